@@ -6,7 +6,9 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, RoleId};
 use anabranch_rewriter::cohash::find_keys;
-use anabranch_rewriter::explain::{Gain, Obstacle, Outlook, Way, outlook_by, table};
+use anabranch_rewriter::explain::{
+    Gain, Obstacle, Outlook, Way, alternatives, alternatives_text, outlook_by, table,
+};
 use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -32,10 +34,11 @@ pub fn run(args: &Explain) -> Result {
             )));
         }
     }
+    let others = alternatives(&p, &roles);
     match args.format {
         Format::Text => {
             let file = args.file.display();
-            print!("{}", table(&p.name, &file.to_string(), &roles));
+            print!("{}{}", table(&p.name, &file.to_string(), &roles), alternatives_text(&others));
             if args.details || args.role.is_some() {
                 roles
                     .iter()
@@ -55,7 +58,11 @@ pub fn run(args: &Explain) -> Result {
         }
         Format::Json => {
             let all: Vec<Value> = roles.iter().map(|role| to_json(&args.file, &text, &p, role)).collect();
-            let document = json!({ "protocol": p.name, "roles": all });
+            let others = others
+                .iter()
+                .map(|a| json!({ "title": a.title, "how": a.how, "caution": a.caution, "step": a.step }));
+            let document =
+                json!({ "protocol": p.name, "roles": all, "alternatives": Vec::from_iter(others) });
             println!(
                 "{}",
                 serde_json::to_string_pretty(&document).map_err(|e| CommandError::failure(e.to_string()))?
@@ -90,6 +97,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
         for (line, column) in obstacle.places.iter().skip(1) {
             println!("     also at {}:{line}:{column}", file.display());
         }
+        obstacle.refusal.caution().iter().for_each(|caution| println!("     caution: {caution}"));
         println!("     prevents");
         obstacle.prevents(role, usize::MAX).iter().for_each(|what| println!("       {what}"));
     };
@@ -155,6 +163,7 @@ fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
             "item": o.refusal.item.to_string(),
             "refusal": diagnostic_json(file, text, &o.refusal.diagnostic),
             "places": o.places.iter().map(|(line, column)| json!({ "line": line, "column": column })).collect::<Vec<_>>(),
+            "caution": o.refusal.caution(),
             "partitioning": o.whole,
             "keys": o.keys,
             "splits": o.splits,

@@ -5,6 +5,11 @@ pub mod constant_keys;
 #[path = "cases/constant_keys_scaled.rs"]
 #[rustfmt::skip] // A test compares it with the output of the command.
 mod constant_keys_scaled;
+#[path = "cases/quota.rs"]
+mod quota;
+#[path = "cases/quota_scaled.rs"]
+#[rustfmt::skip]
+mod quota_scaled;
 
 use crate::workdir::Workdir;
 use anabranch::core::value::Value;
@@ -120,4 +125,86 @@ fn compiled_requests_for_a_constant_key_reach_its_partition() {
         let checked = of_compiled(base, scaled, &Default::default(), &options).unwrap();
         assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
     }
+}
+
+/// Applies the plan of a case, whose result must be the one that is checked in.
+fn is_checked_in(name: &str) {
+    let dir = Workdir::new();
+    dir.run(&format!(
+        "cp {CASES}/{name}.* .; anabranch rewrite {name}.rs --plan {name}.plan.toml --check none --out ."
+    ));
+    dir.run(&format!("diff {name}_scaled.rs {CASES}"));
+}
+
+#[test]
+fn the_carried_ledger_matches() {
+    is_checked_in("ledger");
+    let said =
+        Workdir::new().run(&format!("anabranch rewrite {CASES}/ledger.rs --plan {CASES}/ledger.plan.toml"));
+    assert!(said.contains("matched"), "{said}");
+}
+
+#[test]
+fn compiled_totals_are_those_of_all_keys() {
+    is_checked_in("quota");
+    let call = |request: &str, args: &[i128]| Call {
+        request: request.into(),
+        at: 0,
+        args: args.iter().map(|n| Value::Int(*n)).collect(),
+    };
+    let (spend, report) = (|user, amount| call("spend", &[user, amount]), || call("report", &[]));
+    let lists = [
+        vec![spend(1, 3), spend(2, 9), spend(3, 4), report()],
+        vec![spend(1, 3), call("clear", &[]), spend(2, 9), report()],
+    ];
+    for asks in lists {
+        let (base, scaled) = (quota::quota::protocol(), quota_scaled::quota_scaled::protocol());
+        let checked =
+            of_compiled(base, scaled, &Default::default(), &Options { asks, ..Options::default() }).unwrap();
+        assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
+    }
+}
+
+#[test]
+fn a_split_message_is_validated_at_its_senders_and_readers() {
+    let dir = with(
+        "role t; request cast(b: u64, p: u64) -> () at t; request has(b: u64) -> (yes: bool) at s; message vote(b: u64, p: u64) to s;
+        at t { vote(b, p) @ x <~ cast(_, b, p), s(x); reply cast(req) <~ cast(req, ..); }
+        at s { table low(b: u64 => yes: bool); table high(b: u64 => yes: bool);
+            low(b, true) <= vote(b, p), if b < p; high(b, true) <= vote(b, p), if b >= p;
+            reply has(req, low[b] == high[b]) <~ has(req, b); }",
+        "rewrite = 'split_message'\nmessage = 'vote'\ninto = 'outbid'\nmove = ['low']",
+    );
+    let said = dir.run(REWRITE);
+    assert_eq!(said.matches("validated step 1 (`split_message`)").count(), 2, "{said}");
+    assert!(said.contains("matched"), "{said}");
+}
+
+/// Requests that waited at a frozen partition run in one tick, so the original must be allowed such a tick.
+#[test]
+fn a_limiter_that_admits_one_request_in_a_tick_matches() {
+    let dir = with(
+        "request enter(user: u64) -> (ok: bool) at s;
+        at s { table used(user: u64 => n: u64); timer over every 1s; used(_, _) <- over();
+            event turn(u => min(req)) <= enter(req, u);
+            event ok(req, u, n) <= turn(u, req), let n = used[u].unwrap_or(0), if n < 2;
+            on ok(req, u, n) { used(u, n + 1) <+; reply enter(req, true) <~; }
+            reply enter(req, false) <~ enter(req, _), !ok(req, ..); }",
+        "rewrite = 'partial'\nkey = 'user'\nsequencer = 'chief'",
+    );
+    let said = dir.run(REWRITE);
+    assert!(said.contains("matched"), "{said}");
+}
+
+#[test]
+fn carried_keys_may_be_lists() {
+    let dir = with(
+        "request put(k: Vec<u8>, v: u64) -> (before: Option<u64>) at s; request copy(a: Vec<u8>, b: Vec<u8>) -> () at s;
+        at s { table kv(k: Vec<u8> => v: u64); event write(k: Vec<u8>, v: u64);
+            write(k, v) <= put(_, k, v); write(b, v) <= copy(_, a, b), kv(a, v); kv(k, max(v)) <+ write(k, v);
+            reply put(req, kv[k]) <~ put(req, k, _); reply copy(req) <~ copy(req, ..); }",
+        "rewrite = 'carry'\nkey = 'k'",
+    );
+    let said = dir.run(REWRITE);
+    assert!(said.contains("matched") && !said.contains("uninterpreted"), "{said}");
 }

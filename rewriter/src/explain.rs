@@ -3,16 +3,19 @@
 //! [`ways`] tries every rewrite; [`outlook`] puts what they say in the order in which it matters, each reason once. [`table`] is
 //! the page that `anabranch explain` begins with.
 
+mod alternatives;
 mod table;
 
+pub use alternatives::{Alternative, alternatives, alternatives_text};
 pub use table::table;
 
+use crate::analysis::arguments::sent_by_clients;
 use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
 use crate::plan::{Plan, Rewrite, Step, carry_out, file};
 use crate::routing::is_input;
-use crate::{Cut, Item, Justification, Naming, Refusal, cohash, functional, monotone};
+use crate::{Cut, Item, Justification, Naming, Refusal, carry, cohash, functional, monotone};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::query;
 use anabranch_lang::ir::{Head, Hole, Protocol, Relation, RelationKind, Role, RoleId, Rule, Version};
@@ -129,8 +132,10 @@ pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     let refused =
         candidates.iter().filter(|c| c.verdict.is_err()).flat_map(|c| std::iter::once(&c.key).chain(&c.also));
     let mut likely: Vec<String> = refused.cloned().collect();
+    let sent = sent_by_clients(p, role);
     likely.sort_by_cached_key(|key| {
-        Reverse((cohash::near::is_natural(p, role, key), cohash::known(p, role, key)))
+        let is_natural = cohash::near::is_natural(p, role, key);
+        Reverse((is_natural && sent.contains(key), is_natural, cohash::known(p, role, key)))
     });
     likely.truncate(KEYS_SEQUENCED);
     for candidate in candidates {
@@ -141,6 +146,12 @@ pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
             &likely,
             candidate.verdict,
         ));
+    }
+    // By `req`, all keyed state would go to the sequencer.
+    ways.sort_by_key(|way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if key == "req"));
+    if !ways.iter().any(|way| way.rewrite.name() == cohash::NAME && way.verdict.is_ok()) {
+        // It costs less than a sequencer.
+        ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
     let mut all: Vec<(usize, Cut)> = cuts::cuts(p, &p.role(role).name).into_iter().enumerate().collect();
@@ -287,6 +298,16 @@ fn key_ways(
     ways
 }
 
+/// A key with `carry`.
+fn carried(p: &Protocol, role: RoleId, key: &str) -> Way {
+    let (name, all) = (&p.role(role).name, rules(p, role));
+    let rewrite = carry::step(name, key, Default::default());
+    let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+    let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
+    let title = format!("partition {name} by {key}, carrying rows between two keys");
+    Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
+}
+
 /// A key with a sequencer.
 fn sequenced(p: &Protocol, role: RoleId, key: &str) -> Way {
     let (name, all) = (&p.role(role).name, rules(p, role));
@@ -396,6 +417,22 @@ impl Obstacle {
     }
 }
 
+const UNDIVIDED: &str = "none: no key that clients send reaches this role, and a copy of this state for each request or sender would change \
+    behaviour. Keep the role on one node, and give it little other work";
+
+impl Refusal {
+    /// What to know before following its advice. Advice is an edit of the rules, which no check compares with the original.
+    pub fn caution(&self) -> Option<&'static str> {
+        let help = self.diagnostic.help.as_deref()?;
+        let keeps_behaviour = matches!(
+            self.item.name,
+            "key" | "types" | "cut" | "needless" | "divided" | "checks" | "keyed" | "whole"
+        );
+        (!keeps_behaviour && !help.contains("change behaviour") && !help.contains("changes behaviour"))
+            .then_some("this edit may change behaviour: compare the result with `verify --against`")
+    }
+}
+
 /// Looks at a role from all sides.
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     outlook_by(p, role, None)
@@ -406,7 +443,9 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let only = |key: &str| {
         let rewrite = Rewrite::cohash(&p.role(role).name, key);
         let verdict = carry_out(p, &rewrite).map(|done| done.justification);
-        key_ways(p, role, vec![key.into()], &[key.into()], verdict)
+        let carried =
+            (verdict.is_err() && !carry::inputs(p, role, key).is_empty()).then(|| carried(p, role, key));
+        key_ways(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
     };
     let mut ways = key.map_or_else(|| ways(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
@@ -458,6 +497,18 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     }
     obstacles.retain(|o| o.whole || !o.keys.is_empty() || !o.splits.is_empty() && key.is_none());
     obstacles.sort_by_key(|o| (!o.whole, Reverse(o.splits.len())));
+    // Without a key that clients send, state that all inputs share is the purpose of the role.
+    let is_keyless = |o: &&mut Obstacle| {
+        o.whole && o.refusal.diagnostic.labels.iter().any(|(_, text)| text == cohash::check::KEYLESS)
+    };
+    if !ways.iter().any(|way| way.partitions() && way.verdict.is_ok())
+        && sent_by_clients(p, role).is_empty()
+        && let Some(shared) = obstacles.iter_mut().find(is_keyless)
+    {
+        shared.refusal.diagnostic.help = Some(UNDIVIDED.into());
+        obstacles.retain(|o| !o.whole || o.refusal.diagnostic.help.as_deref() == Some(UNDIVIDED));
+        tried = None;
+    }
     for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
         // All rules of a module from the library have the place of its name, and nobody can change them.
         let name = diagnostic.primary.0.source_text().unwrap_or_default();

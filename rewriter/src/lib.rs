@@ -20,8 +20,9 @@
 //! ```
 //!
 //! Decoupling moves some rules of a role into a part ([`Cut`]): [`independent()`], [`functional()`], [`monotone()`],
-//! [`echo()`], [`in_order()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`] and [`hoist`].
-//! Partitioning divides a role by a key ([`cohash`], [`partial`]), and [`shard`] runs copies of the whole protocol.
+//! [`echo()`], [`in_order()`], [`state_machine()`] and [`asymmetric()`], prepared by [`naming()`], [`hoist`] and
+//! [`split_message`].
+//! Partitioning divides a role by a key ([`cohash`], [`partial`], [`carry`]), and [`shard`] runs copies of the whole protocol.
 //! The result is an ordinary protocol, whose source locations are those of its canonical text. Each rewrite checks all of its preconditions again.
 //!
 //! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
@@ -32,6 +33,7 @@
 
 pub mod analysis;
 pub mod asymmetric;
+pub mod carry;
 pub mod cohash;
 mod cut;
 pub mod cuts;
@@ -52,6 +54,7 @@ pub mod plan;
 pub mod routing;
 pub mod shard;
 pub mod split;
+pub mod split_message;
 pub mod state_machine;
 mod substitute;
 mod verdict;

@@ -452,7 +452,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
 }
 
 /// Puts a rule among the others; numbers of later ones move.
-fn insert(p: &mut Protocol, at: usize, rule: Rule) {
+pub(crate) fn insert(p: &mut Protocol, at: usize, rule: Rule) {
     p.rules.insert(at, rule);
     for relation in &mut p.relations {
         if let Some(id) = &mut relation.declared_by

@@ -88,6 +88,13 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Against> {
     }
     let (per_shard, keyed): (Vec<_>, Vec<_>) =
         requests(p).partition(|(_, r)| r.name == MEMBERSHIP || wanted.per_shard.contains(&r.name));
+    if let Some((_, request)) =
+        per_shard.iter().find(|request| request.1.name != MEMBERSHIP && key.columns(p, &[**request]).is_ok())
+    {
+        let message =
+            format!("`{}` has the key, so callers could send it to another key's shard", request.name);
+        return Err(Against::new("keyed", request.place, message).help("remove it from `per_shard`"));
+    }
     let columns = key.columns(p, &keyed)?;
     calls::have_distinct_ids(p, if key.is_column() { &columns } else { &[] })?;
 

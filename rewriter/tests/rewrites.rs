@@ -1,6 +1,8 @@
 //! Rewrites on whole programs: what fires, what is refused where, what comes out.
 
+mod advice;
 mod asymmetric;
+mod carry;
 mod cohash;
 mod cuts;
 mod dependencies;
@@ -17,7 +19,9 @@ mod plan;
 mod relaxed;
 mod search;
 mod shard;
+mod split_message;
 mod state_machine;
+mod totals;
 mod two_pc;
 
 use anabranch_lang::ir::Protocol;

@@ -151,7 +151,11 @@ pub fn obstacles(original: &Original, prediction: &Prediction) -> String {
     let by_name = p.roles.iter().position(|role| role.name == bottleneck.role).map(|i| RoleId(i as u32));
     let role = by_name.or(bottleneck.costliest.map(|rule| p.rules[rule.index()].role));
     let outlooks = Vec::from_iter(role.map(|role| explain::outlook(p, role)));
+    // `offers` has the gain of `shard`.
+    let mut others = explain::alternatives(p, &outlooks);
+    others.retain(|other| other.step.is_none());
     explain::table(&p.name, &original.file.display().to_string(), &outlooks)
+        + &explain::alternatives_text(&others)
 }
 
 /// The error for a search in which nothing gains. The obstacles and offers are printed.

@@ -84,6 +84,7 @@ impl Original {
                 }
             };
             eprintln!("{}\n", render_diagnostic(&path, source, &stuck.refusal.diagnostic, styled()));
+            stuck.refusal.caution().inspect(|caution| eprintln!("note: {caution}"));
             let message = format!(
                 "step {} of the plan ({}) is refused: the precondition {} does not hold",
                 stuck.step + 1,

@@ -8,10 +8,12 @@
 pub mod accumulate;
 mod against;
 pub mod apart;
+pub(crate) mod arguments;
 pub mod cone;
 pub mod echo;
 pub mod fate;
 pub mod forget;
+pub(crate) mod guards;
 pub mod maps;
 pub(crate) mod rust;
 pub mod sides;

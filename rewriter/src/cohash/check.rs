@@ -412,7 +412,8 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     let mut open: Vec<RelId> = uses.needs.keys().copied().filter(|r| !routings.0.contains_key(r)).collect();
     let aggregate =
         |rel: RelId| uses.scopes.iter().any(|s| s.writes == Some(rel) && s.closure.group.is_some());
-    let keyless = |rel: RelId| routable(p.relation(rel)).is_empty() && !aggregate(rel);
+    let keyless =
+        |rel: RelId| routable(p.relation(rel)).is_empty() && (p.relation(rel).is_table() || !aggregate(rel));
     let timer = |rel: RelId| matches!(p.relation(rel).kind, RelationKind::Timer(_));
     open.sort_by_key(|rel| (timer(*rel), !keyless(*rel), *rel));
     let Some(rel) = open.first() else { return Ok(()) };
@@ -456,7 +457,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
         }
     }
     Err(refusing.help(if routable.is_empty() {
-        "add the key as a column; state that all keys must share needs partitioning with a sequencer"
+        "add the key as a column. That changes behaviour: each key gets its own copy, so nothing is ordered or counted across keys any more. State that all keys must share needs a sequencer"
     } else if relation.key.is_some_and(|key| key < relation.columns.len())
         && relation.columns.iter().all(|c| c.lattice.is_none())
     {
@@ -594,7 +595,7 @@ fn two_keys(one: &Meeting, other: &Meeting) -> Option<(String, String)> {
     let message =
         format!("this rule touches two keys, `{one}` and `{other}`, which may be in different partitions");
     let help = format!(
-        "handle `{one}` here, and send the rest in a message that another rule handles under `{other}`; the module `transactions` hides the intermediate state"
+        "use the rewrite `carry` if it applies. Otherwise handle `{one}` here, and send the rest in a message that another rule handles under `{other}`. That changes behaviour, unless the module `transactions` hides the intermediate state"
     );
     (one != other).then_some((message, help))
 }
@@ -699,7 +700,7 @@ fn head(
                 format!("this deletes rows of `{name}` from several partitions"),
             )
             .here(format!("`_` is in the place of its key `{v}`"))
-            .help("bind the key in the body and delete by it"));
+            .help("partition with a sequencer (`partial`), which clears volatile rows in all partitions at once"));
         }
     }
     let columns: Vec<Term> = (0..scope.closure.head.len())

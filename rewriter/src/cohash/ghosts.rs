@@ -15,14 +15,14 @@ pub(crate) struct Shed {
 }
 
 /// Leaves out the ghost that a refusal points at, and all that reads it. `None` if it points at none.
-pub(super) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
+pub(crate) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
     let at = refusal.diagnostic.primary.0;
     let ghost = p.rules.iter().find_map(|rule| {
         let rel = rule.head.relation().filter(|rel| p.relation(*rel).ghost)?;
         (holds(rule, at) || start(p.relation(rel).place.0) == start(at)).then_some(rel)
     })?;
     let why = match refusal.item.name {
-        "agree" | "head" | "group" | "needs" => SPANS,
+        "agree" | "head" | "group" | "needs" | "one-row" | "carried-key" => SPANS,
         "clock" => "reads the clock, and each partition has its own (see `assume = [\"clocks\"]`)",
         _ => "cannot be partitioned",
     };

@@ -132,9 +132,22 @@ fn finish(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
 
 fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome {
     let cutting = check::owed(uses)?;
-    let mut found = None;
+    let (routings, mut justification) = route(uses, &cutting, start)?;
+    let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
+    let mut p = p.clone();
+    justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
+    Ok(Rewritten { protocol: apply(&p, uses.role, &routings, shares_fate), justification })
+}
+
+/// Routings that pass the check, as they are written into the result.
+pub(crate) fn route(
+    uses: &mut Uses<'_>,
+    cutting: &Cutting<'_>,
+    start: &Start,
+) -> Result<(Routings, Justification), Box<Refusal>> {
+    let (p, mut found) = (uses.p, None);
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
-        found = Some(check::check(uses, &cutting, routings)?);
+        found = Some(check::check(uses, cutting, routings)?);
         Ok(())
     };
     let (Proposal { mut routings, typed }, verdict) = infer::search(uses, start, judge);
@@ -153,10 +166,13 @@ fn with_all_ghosts(p: &Protocol, uses: &mut Uses<'_>, start: &Start) -> Outcome 
         }
     }
     routings.0.extend(typed.0);
-    let shares_fate = check::lost(uses).is_some() && !uses.assume.crashes;
-    let (mut p, mut justification) = (p.clone(), found.expect("the verdict was favourable"));
-    justification.assumptions.extend(ghosts::unchecked(&mut p, &uses.everywhere()));
-    Ok(Rewritten { protocol: apply(&p, uses.role, &routings, shares_fate), justification })
+    Ok((routings, found.expect("the verdict was favourable")))
+}
+
+/// The routings that a key suggests, unchecked.
+pub(crate) fn suggested(uses: &mut Uses<'_>, key: &str) -> Option<Routings> {
+    let start = Start::of(uses.p, uses, &Key::parse(uses.p, uses.role, key))?;
+    Some(infer::search(uses, &start, |_, _| Ok::<(), ()>(())).0.routings)
 }
 
 /// All routings that follow from some, unchecked: of a role that is partitioned already, from those of its inputs.
@@ -187,8 +203,8 @@ pub fn force_by(p: &Protocol, role: RoleId, key: &str) -> Result<Protocol, Box<R
     Ok(force(p, role, &routings))
 }
 
-fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> Protocol {
-    let mut out = p.clone();
+/// Declares a role as partitioned, with its routings.
+pub(crate) fn declare(out: &mut Protocol, role: RoleId, routings: &Routings, shares_fate: bool) {
     let r = &mut out.roles[role.index()];
     r.partitioned = true;
     r.shares_fate |= shares_fate;
@@ -198,6 +214,11 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
             relation.routing = Some(crate::routing::typed(routing));
         }
     }
+}
+
+fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> Protocol {
+    let mut out = p.clone();
+    declare(&mut out, role, routings, shares_fate);
     anabranch_lang::print::prune(&mut out);
     anabranch_lang::ir::number_leaves(&mut out);
     // Places of the result are those of its own text; what cannot be read again is reported by whoever prints it.

@@ -7,10 +7,11 @@
 use super::check::{self, KEYLESS};
 use super::uses::Uses;
 use super::{Assume, candidate, keys_of, known};
+use crate::analysis::arguments::sent_by_clients;
 use crate::analysis::walk;
 use crate::routing::is_input;
 use crate::verdict::{Justification, Refusal};
-use anabranch_lang::ir::{Head, Place, Protocol, Relation, RelationKind, RoleId, Rule, RuleId};
+use anabranch_lang::ir::{Head, Place, Protocol, RelId, Relation, RelationKind, RoleId, Rule, RuleId};
 use proc_macro2::Span;
 use std::cmp::Reverse;
 
@@ -26,7 +27,7 @@ pub struct Near {
     pub refusals: Vec<Refusal>,
 }
 
-/// So many reasons are enough for anybody.
+/// Keys are compared by at most this many obstacles.
 const MOST: usize = 6;
 /// So many keys are tried.
 const KEYS: usize = 16;
@@ -53,7 +54,7 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
         }
     }
     if let Some(key) = given {
-        return along(rest, role, key.into(), refusals);
+        return all_obstacles(&rest, role, along(rest.clone(), role, key.into(), refusals.clone()), refusals);
     }
     let found = keys_of(with_clocks(&rest, role));
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
@@ -80,6 +81,12 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
             known(p, role, key),
         ))
     });
+    // An internal counter is tried only if clients send no key.
+    let sent = sent_by_clients(p, role);
+    let is_sent = |key: &String| sent.contains(key) && is_natural(p, role, key);
+    if keys.iter().any(is_sent) {
+        keys.retain(|key| is_sent(key) || p.relations.iter().any(|r| spreads(r, key)));
+    }
     let all: Vec<Near> =
         keys.into_iter().take(KEYS).map(|key| along(rest.clone(), role, key, refusals.clone())).collect();
     let wanted =
@@ -89,11 +96,54 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let other = || all.iter().find(|near| near.key.as_ref().is_some_and(|key| keys_a_table(p, role, key)));
     let best = all.first().filter(wanted).or(nearest).or_else(other);
     // Where no key is near, the one that requests go by is what the user has in mind.
-    best.or(all.iter().find(wanted)).or(all.first()).cloned().unwrap_or(Near {
-        key: None,
-        tried: None,
-        refusals,
-    })
+    match best.or(all.iter().find(wanted)).or(all.first()) {
+        Some(near) => all_obstacles(&rest, role, near.clone(), refusals),
+        None => Near { key: None, tried: None, refusals },
+    }
+}
+
+/// Extends the obstacles of a key beyond those that one rule causes. `known` are those that no key can help.
+///
+/// A relation that lacks the key is taken to be available in every partition, and the rest is looked at again.
+fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>) -> Near {
+    let (None, Some(key)) = (&near.key, &near.tried) else { return near };
+    let (mut p, mut has_copies) = (p.clone(), false);
+    while let Some(Err(refusal)) = judge(&p, role, key) {
+        let diagnostic = &refusal.diagnostic;
+        let is_named = |r: &Relation| {
+            let mut places = diagnostic.labels.iter().map(|(at, _)| *at).chain([diagnostic.primary.0]);
+            r.role == Some(role)
+                && !r.replicated
+                && places.any(|at| start(at) == start(r.place.0))
+                && diagnostic.message.contains(&format!("`{}`", r.name))
+        };
+        let lacking =
+            p.relations.iter().position(is_named).filter(|_| matches!(refusal.item.name, "needs" | "timer"));
+        // These only follow from what was assumed of other relations.
+        let follows = has_copies && matches!(refusal.item.name, "same" | "divided" | "start");
+        let goes_on = match lacking {
+            Some(rel) => {
+                has_copies = true;
+                set_aside(&mut p, RelId(rel as u32));
+                true
+            }
+            None => leave_out(&mut p, role, diagnostic.primary.0),
+        };
+        known.extend((!follows).then_some(*refusal));
+        if !goes_on {
+            break;
+        }
+    }
+    Near { refusals: known, ..near }
+}
+
+fn set_aside(p: &mut Protocol, rel: RelId) {
+    p.relations[rel.index()].replicated = true;
+    if let RelationKind::Timer(timer) = &mut p.relations[rel.index()].kind {
+        timer.rows.clear();
+    }
+    let is_writer = |rule: &&mut Rule| matches!(rule.head, Head::Now { rel: head, .. } | Head::Next { rel: head, .. } | Head::Delete { rel: head, .. } if head == rel);
+    p.rules.iter_mut().filter(is_writer).for_each(|rule| rule.head = Head::Nothing);
 }
 
 /// Whether a user would think of a column as a role's key: it comes with an input, and the role's tables are organised by it.

@@ -1,14 +1,13 @@
 //! The page that `anabranch explain` begins with: a table of what can be done, and below it what is in the way.
 
 use super::{CUTS_EXAMINED, Obstacle, Outlook, Way, heads};
+use crate::carry;
 use crate::plan::{Rewrite, auto};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// How many splits of a role the table shows: those that relieve it most.
 pub(super) const SPLITS: usize = 3;
-/// How many reasons are told of each role.
-const REASONS: usize = 3;
 /// How many splits a reason is said to prevent by name.
 const NAMED: usize = 3;
 
@@ -19,16 +18,16 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     let mut reasons: Vec<String> = Vec::new();
     for role in roles {
         let first = reasons.len() + 1;
-        let told = told(role);
-        reasons.extend(told.iter().map(|o| reason(file, role, o)));
+        let told = grouped(role, told(role));
+        reasons.extend(told.iter().map(|group| reason(file, role, group)));
         // What stands against all partitioning comes first. A reason after that is about another way.
-        let whole = told.iter().filter(|o| o.whole).count();
+        let whole = told.iter().filter(|group| group[0].whole).count();
         let why = match (whole, told.len() - whole) {
             (0, 0) => String::new(),
             (0, _) | (1, 0) => format!("see {first}"),
             (_, 0) => format!("see {first} to {}", reasons.len()),
-            (1, _) => format!("see {first}; for an alternative, see {}", reasons.len()),
-            _ => format!("see {first} to {}; for an alternative, see {}", reasons.len() - 1, reasons.len()),
+            (1, _) => format!("see {first}; for an alternative, see {}", first + 1),
+            _ => format!("see {first} to {}; for an alternative, see {}", first + whole - 1, first + whole),
         };
         let mut name = role.role.clone();
         let mut row = |what: String, moves: String| rows.push([std::mem::take(&mut name), what, moves]);
@@ -106,14 +105,21 @@ fn told(role: &Outlook) -> Vec<&Obstacle> {
     if role.partitioned {
         return Vec::new();
     }
-    let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).take(REASONS).collect();
+    let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).collect();
     // What all keys share calls for a sequencer, so it must be said why that does not help either.
     let shares = told.iter().any(|o| o.refusal.item.name == "needs");
     let sequenced = |o: &&Obstacle| {
         let title = role.tried.as_ref().map(|key| format!(" by {key}, with a sequencer"));
         !o.whole && title.is_some_and(|title| o.keys.iter().any(|key| key.ends_with(&title)))
     };
-    told.extend(role.obstacles.iter().find(sequenced).filter(|_| shares && role.nearly.is_none()));
+    told.extend(
+        role.obstacles
+            .iter()
+            .find(sequenced)
+            .filter(|o| (shares || o.refusal.item.rewrite == "sealing") && role.nearly.is_none()),
+    );
+    let carried = |o: &&Obstacle| !o.whole && o.refusal.item.rewrite == carry::NAME;
+    told.extend(role.obstacles.iter().find(carried).filter(|_| !told.is_empty()));
     let idle = !role.ways.iter().any(|way| way.verdict.is_ok() && way.relieves());
     if idle && role.nearly.is_none() && role.tried.is_none() && told.iter().all(|o| o.splits.is_empty()) {
         told.extend(role.obstacles.iter().find(|o| !o.whole && !o.splits.is_empty()));
@@ -121,9 +127,25 @@ fn told(role: &Outlook) -> Vec<&Obstacle> {
     told
 }
 
+/// Obstacles that prevent the same rewrites and have the same remedy form one entry.
+fn grouped<'a>(role: &Outlook, obstacles: Vec<&'a Obstacle>) -> Vec<Vec<&'a Obstacle>> {
+    let entry = |o: &Obstacle| (o.whole, o.prevents(role, NAMED), o.refusal.diagnostic.help.clone());
+    let mut groups: Vec<Vec<&Obstacle>> = Vec::new();
+    for obstacle in obstacles {
+        match groups.iter_mut().find(|group| entry(group[0]) == entry(obstacle)) {
+            Some(group) => group.push(obstacle),
+            None => groups.push(vec![obstacle]),
+        }
+    }
+    groups
+}
+
 fn what(way: &Way) -> String {
     match &way.rewrite {
-        Rewrite::Cohash { key, .. } => format!("partition by `{key}`"),
+        Rewrite::Cohash { key, .. } => match carry::key_of(&way.rewrite) {
+            Some(key) => format!("partition by `{key}`, with `carry`"),
+            None => format!("partition by `{key}`"),
+        },
         Rewrite::Partial { key, .. } => format!("partition by `{key}`, with a sequencer"),
         Rewrite::Split(_, cut) => format!("split off {}", heads(cut)),
         Rewrite::Naming(_) => way.title.clone(),
@@ -136,9 +158,7 @@ fn gain(way: &Way) -> String {
     way.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))
 }
 
-/// A reason: where, what, what it prevents, and what would help.
-fn reason(file: &str, role: &Outlook, o: &Obstacle) -> String {
-    let diagnostic = &o.refusal.diagnostic;
+fn place(file: &str, o: &Obstacle) -> String {
     let mut lines: Vec<usize> = o.places.iter().map(|(line, _)| *line).collect();
     lines.sort_unstable();
     lines.dedup();
@@ -148,10 +168,22 @@ fn reason(file: &str, role: &Outlook, o: &Obstacle) -> String {
         let more = if lines.len() > 5 { " …" } else { "" };
         out += &format!(" (and {}{more})", others.join(", "));
     }
-    let _ = writeln!(out, "\n     {}", diagnostic.message);
+    out
+}
+
+/// An entry: where, what, what it prevents, and what would help.
+fn reason(file: &str, role: &Outlook, group: &[&Obstacle]) -> String {
+    let (o, diagnostic) = (group[0], &group[0].refusal.diagnostic);
+    let mut out = format!("{}\n     {}\n", place(file, o), diagnostic.message);
+    for other in &group[1..] {
+        let _ = writeln!(out, "     also      {}: {}", place(file, other), other.refusal.diagnostic.message);
+    }
     let _ = writeln!(out, "     prevents  {}", o.prevents(role, NAMED).join("; "));
     if let Some(help) = &diagnostic.help {
         let _ = writeln!(out, "     change    {help}");
+    }
+    if let Some(caution) = o.refusal.caution() {
+        let _ = writeln!(out, "     caution   {caution}");
     }
     out
 }

@@ -5,7 +5,8 @@
 //! original either. So two answers may change places if
 //!
 //! - they are equal, or both follow from the request alone, or
-//! - they belong to one tick of the original: the one that takes the request, or the one that forgets who asked ([`Tick`]).
+//! - they belong to one tick of the original: the one that takes the request, or the one that forgets who asked ([`Tick`]), or
+//! - one redirects the request on arrival, and all rules that could lead to the other have the opposite condition.
 //!
 //! The same holds of two answers by one rule. That a rule says one thing to a request is taken on trust where the rules do
 //! not show it; but a request with `resend` is taken again and again, so there the rules must show it, or a machine's
@@ -16,13 +17,14 @@
 
 use super::effects::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
+use crate::analysis::guards::Guards;
 use crate::analysis::{Against, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
 use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId,
-    Version,
+    Tokens, Version,
 };
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::resolve::types::is_everybodys;
@@ -49,7 +51,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                 Some(there) => ordered(c, (id, run), (other, *there)),
                 None => run.ticks == Ticks::Own && !(run.node == Node::Partition && streamed),
             };
-            if keeps || equal(p, rule, rival) {
+            if keeps || equal(p, rule, rival) || turns_away(p, rule) || turns_away(p, rival) {
                 continue;
             }
             if at_once(p, rule, rival) {
@@ -122,6 +124,40 @@ fn equal(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
 /// Whether it cannot matter which of two rules answers a request first.
 pub(crate) fn commute(p: &Protocol, rule: &Rule, rival: &Rule) -> bool {
     equal(p, rule, rival) || at_once(p, rule, rival)
+}
+
+/// Whether a rule redirects a request on arrival, and no rule then keeps or sends its `Req`. Without `resend` that `Req` arrives only
+/// once, so it gets no response in any other tick.
+fn turns_away(p: &Protocol, rule: &Rule) -> bool {
+    let Head::Redirect { rel: request, req, .. } = &rule.head else { return false };
+    let arrivals = |rule: &'_ Rule| -> Vec<Atom> {
+        let atoms = walk::mentions(rule).into_iter().filter(|m| m.rel == *request && m.drives(p));
+        atoms
+            .filter_map(|m| m.atom)
+            .filter(|atom| !matches!(atom.args[0], Pattern::Wild(_)))
+            .cloned()
+            .collect()
+    };
+    let is_named = |atom: &Atom, req: &Expr| matches!(&atom.args[0], Pattern::Var(v) if Some(&v.name) == req.var.as_ref());
+    let Some(atom) = arrivals(rule).into_iter().find(|atom| is_named(atom, req)) else { return false };
+    let guards = Guards::of_atom(p, &rule.body, &atom);
+    let ignores = |other: &Rule| {
+        let responds = |atom: &Atom| {
+            other.head.relation() == Some(*request)
+                && answer(other).is_some_and(|(req, _)| is_named(atom, req))
+        };
+        arrivals(other)
+            .iter()
+            .all(|atom| responds(atom) || guards.excludes(&Guards::of_atom(p, &other.body, atom)))
+    };
+    // The `Req` could also arrive with `gone`, or as an argument of another request.
+    let gone =
+        p.watched().filter(|(watched, _)| watched == request).flat_map(|(_, gone)| walk::readers(p, gone));
+    let requests = p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Request(_)));
+    !resent(p, *request)
+        && p.rules.iter().all(ignores)
+        && gone.into_iter().all(|id| matches!(p.rules[id.index()].head, Head::Delete { .. }))
+        && requests.flat_map(|r| &r.columns[1..]).all(|column| !has_req(p, &column.ty))
 }
 
 /// Whether the answers of two rules to one request leave in the order in which they left before.
@@ -371,19 +407,34 @@ fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
     Some((search.rule(rule, req.var.as_ref()?)?, search.indirect))
 }
 
-/// Says so if two answers of an accepted cut may change places only because of such a deletion.
-pub(super) fn exception(c: &Cutting<'_>) -> Option<(&'static str, &'static str)> {
+/// The relaxations without which two answers of an accepted cut could not change places, each with its reason.
+pub(super) fn exceptions(c: &Cutting<'_>) -> Vec<(&'static str, &'static str)> {
+    let p = c.p;
     let answering = || c.rules().filter(|(_, effects, _)| effects.answers.is_some());
-    let needed = answering().any(|(id, one, run)| {
-        answering().any(|(other, rival, there)| {
-            other != id
-                && one.answers == rival.answers
-                && !ordered(c, (id, run), (other, there))
-                && !equal(c.p, one.rule, rival.rule)
-                && stems(c.p, one.rule).is_some_and(|(_, indirect)| indirect)
+    let is_needed = |relaxed: &dyn Fn(&Rule, &Rule) -> bool| {
+        answering().any(|(id, one, run)| {
+            answering().any(|(other, rival, there)| {
+                other != id
+                    && one.answers == rival.answers
+                    && !ordered(c, (id, run), (other, there))
+                    && !equal(p, one.rule, rival.rule)
+                    && relaxed(one.rule, rival.rule)
+            })
         })
-    });
-    needed.then_some(("one-answer", "each rule that answers a request deletes the only row that holds it"))
+    };
+    let deleted = is_needed(&|one, _| stems(p, one).is_some_and(|(_, indirect)| indirect));
+    let redirected = is_needed(&|one, rival| turns_away(p, one) && !at_once(p, one, rival));
+    let found = [
+        deleted
+            .then_some(("one-answer", "each rule that answers a request deletes the only row that holds it")),
+        redirected.then_some(("redirect", "a request that is redirected on arrival has no other effect")),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+/// Whether a type is known to contain a `Req`.
+pub(crate) fn has_req(p: &Protocol, ty: &Tokens) -> bool {
+    holds(p, ty.0.clone()) == Holds::Req
 }
 
 struct Search<'p> {

@@ -40,7 +40,7 @@ mod answers;
 mod effects;
 mod start;
 
-pub(crate) use answers::commute;
+pub(crate) use answers::{commute, has_req};
 pub(crate) use effects::{Effects, all_or_nothing};
 
 use crate::analysis::rust::has_bare_number;
@@ -143,7 +143,7 @@ pub(crate) fn answers(
     let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
     let because = format!("the obligations common to all splits and partitionings hold ({})", all.join(", "));
     let evidence = |name, because| Evidence { item: Item { rewrite, name }, because, rules: Vec::new() };
-    let exceptions = start::exception(c).into_iter().chain(answers::exception(c));
+    let exceptions = start::exception(c).into_iter().chain(answers::exceptions(c));
     let exceptions = exceptions.map(|(name, because)| evidence(name, because.into()));
     Ok((std::iter::once(evidence("owed", because)).chain(exceptions).collect(), assumed))
 }

@@ -8,14 +8,14 @@
 //! so that all begin frozen, until the sequencer has brought what it remembers).
 
 use super::divide::{Division, Kind};
+use super::totals::{self, Write};
 use crate::analysis::rust::may_panic;
 use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
-use crate::keys::aggregates_of;
 use crate::routing::is_input;
 use anabranch_lang::fresh;
 use anabranch_lang::ir::{
     Aggregate, AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol,
-    RelId, Relation, RelationKind, Role, RoleId, Rule, Tokens, Var, Version,
+    RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
 };
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +28,7 @@ pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -
     b.inputs();
     b.send_seen();
     b.rules();
+    b.reset_once();
     b.sealing();
     b.steps();
     anabranch_lang::with_modules(&b.out, include_str!("sequencer.anabranch"), &b.uses).map_err(|errors| {
@@ -365,6 +366,10 @@ impl<'d> Builder<'d> {
             let (row, Names { sequencer, wanted, idle, go, .. }) = (row(&original.columns), &self.names);
             self.uses
                 .push(format!("stepped({sequencer}, {name}, {row}, {now}, {wanted}, {idle}, {go}) as {now}"));
+            if matches!(&original.kind, RelationKind::Timer(timer) if matches!(timer.schedule, Schedule::Every { .. }))
+            {
+                self.pause(rel, &now);
+            }
         }
         let own: Vec<RelId> = (0..self.p.relations.len() as u32).map(RelId).collect();
         for rel in own {
@@ -388,6 +393,35 @@ impl<'d> Builder<'d> {
             self.uses.push(format!("gate({arguments}) as {now}_gate"));
             if !timer {
                 self.uses.push(format!("keep({arguments}, {thaw}) as {now}"));
+            }
+        }
+    }
+
+    /// Stops a periodic timer from its firing to the end of its step.
+    fn pause(&mut self, timer: RelId, now: &str) {
+        let mut like = self.p.relation(timer).clone();
+        like.columns = vec![Column { ty: Tokens::name("bool"), ..counting("yes", like.place) }];
+        let (name, paused) = (&like.name, self.free.stem(&format!("{}_paused", like.name)));
+        let table = self.relation(&like, paused.clone(), self.new, RelationKind::Table);
+        let running = self.free.fresh(&format!("{name}_runs"));
+        let view = self.relation(&like, running.clone(), self.new, RelationKind::View);
+        if let RelationKind::Timer(timer) = &mut self.out.relations[timer.index()].kind {
+            timer.rows = vec![atom(view, Version::Now, vec![Pattern::Wild(like.place)])];
+        }
+        let (Names { sequencer, complete, .. }, paused) = (&self.names, &self.out.relation(table).name);
+        self.uses
+            .push(format!("pause({sequencer}, {name}, {now}, {paused}, {running}, {complete}) as {paused}"));
+    }
+
+    /// The value that a variable is reset to goes to one partition, if the variable is added to.
+    fn reset_once(&mut self) {
+        for total in self.d.totals.partial.iter().filter(|total| totals::is_sum(self.p, **total)) {
+            for id in walk::writers(self.p, *total) {
+                if Write::of(self.p, &self.p.rules[id.index()]) == Some(Write::Resets) {
+                    head_exprs_mut(&mut self.out.rules[id.index()].head)
+                        .into_iter()
+                        .for_each(|e| *e = totals::reset(self.p.relation(*total), e));
+                }
             }
         }
     }
@@ -459,15 +493,35 @@ impl<'d> Builder<'d> {
     /// Parts of aggregates, and what is sent when they are together.
     fn sealing(&mut self) {
         let mut totals: BTreeMap<RelId, RelId> = BTreeMap::new();
-        for rel in self.d.parts.clone() {
+        for rel in &self.d.totals.combined {
+            // It is derived once for each step.
+            let relation = &mut self.out.relations[rel.index()];
+            relation.columns.insert(0, counting(&self.names.number, relation.place));
+            (relation.role, relation.kind, relation.declared_by) =
+                (Some(self.new), RelationKind::Event, None);
+            relation.key = relation.key.map(|key| key + 1);
+            totals.insert(*rel, *rel);
+        }
+        for rel in &self.d.parts - &self.d.totals.combined {
             let mut like = self.p.relation(rel).clone();
+            like.columns.iter_mut().for_each(|column| (column.lattice, column.first) = (None, None));
             let (name, row, place) = (like.name.clone(), row(&like.columns), like.place);
             let called = self.free.stem(&format!("{name}_part"));
             let [kept, total, sent, here] =
                 ["parts", "total", "sent", "here"].map(|what| self.free.fresh(&format!("{name}_{what}")));
             let Names { role, sequencer, applied, complete, .. } = &self.names;
+            let mut share = name.clone();
+            if let Some(initial) =
+                totals::initial(self.p.relation(rel)).filter(|_| totals::is_sum(self.p, rel))
+            {
+                share = self.free.stem(&format!("{name}_share"));
+                self.uses.push(format!(
+                    "added({role}, {name}, {}, ({}), {share}) as {share}",
+                    like.columns[0].ty.0, initial.tokens.0
+                ));
+            }
             self.uses.push(format!(
-                "gather({sequencer}, {role}, {name}, {row}, {kept}, {sent}, {here}, {applied}, {complete}) as {called}"
+                "gather({sequencer}, {role}, {share}, {row}, {kept}, {sent}, {here}, {applied}, {complete}) as {called}"
             ));
             self.parts.push([sent, here]);
 
@@ -481,7 +535,7 @@ impl<'d> Builder<'d> {
             let mut patterns: Vec<Pattern> = vars.iter().map(|name| bind(name)).collect();
             patterns.insert(1, Pattern::Wild(place));
             let mut args: Vec<Expr> = vars.iter().map(|name| variable(name)).collect();
-            if let Some((at, function)) = self.merged(rel) {
+            for (at, function) in self.merged(rel) {
                 let merge = Aggregate { function, args: vec![args[at + 1].clone()], over: Vec::new(), place };
                 let holes = vec![Hole::Aggregate(merge)];
                 args[at + 1] = Expr { tokens: Tokens::name("__hole0"), holes, ..Expr::me(place) };
@@ -492,15 +546,21 @@ impl<'d> Builder<'d> {
         self.sealed_rules(&totals);
     }
 
-    /// Which column of a relation is aggregated, and by what its parts are put together.
-    fn merged(&self, rel: RelId) -> Option<(usize, AggregateFn)> {
-        let head = &self.p.rules.iter().find(|r| super::divide::local_head(r) == Some(rel))?.head;
-        let (Head::Now { args, .. } | Head::Next { args, .. }) = head else { return None };
-        let at = args.iter().position(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_))))?;
-        match aggregates_of(head).first()?.function {
-            extreme @ (AggregateFn::Min | AggregateFn::Max) => Some((at, extreme)),
-            _ => Some((at, AggregateFn::Sum)),
+    /// The aggregated columns of a relation, each with the function that combines its partial results.
+    fn merged(&self, rel: RelId) -> Vec<(usize, AggregateFn)> {
+        if let Some(function) = totals::accumulated(self.p, rel) {
+            return vec![(0, function)];
         }
+        let function = |hole: &Hole| match hole {
+            Hole::Aggregate(Aggregate {
+                function: extreme @ (AggregateFn::Min | AggregateFn::Max), ..
+            }) => Some(*extreme),
+            Hole::Aggregate(_) => Some(AggregateFn::Sum),
+            _ => None,
+        };
+        let rule = self.p.rules.iter().find(|rule| super::divide::local_head(rule) == Some(rel));
+        let args = rule.into_iter().flat_map(|rule| anabranch_lang::ir::query::head_exprs(&rule.head));
+        args.enumerate().filter_map(|(at, e)| Some((at, e.holes.iter().find_map(function)?))).collect()
     }
 
     /// Each in two: what it binds at the decision is kept, and sent with the whole.
@@ -571,6 +631,9 @@ impl<'d> Builder<'d> {
             ];
             body.extend(then);
             rule.body = body;
+            if let Head::Now { args, .. } = &mut rule.head {
+                args.insert(0, variable(&self.names.number));
+            }
             for e in head_exprs_mut(&mut rule.head) {
                 lookups(e, totals, &self.names.number);
             }

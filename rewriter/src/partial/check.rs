@@ -2,6 +2,7 @@
 
 use super::build::{fires, is_switched};
 use super::divide::{Division, Kind, driven, edge, local_head};
+use super::totals::{Write, is_placed, is_sum};
 use crate::analysis::rust;
 use crate::analysis::{Against, walk};
 use crate::cohash::uses::Uses;
@@ -11,8 +12,8 @@ use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{
-    AggregateFn, Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Routing,
-    Rule, RuleId, Schedule, Version,
+    Aggregate, AggregateFn, Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId,
+    Routing, Rule, RuleId, Schedule, Version,
 };
 use std::collections::BTreeSet;
 
@@ -54,6 +55,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     applied(p, &uses, d, &partitions.everywhere())?;
     durable(p, &led)?;
     sealed(p, role, &uses, d)?;
+    totals(p, role, &partitions, d, &led)?;
     let mut inner = crate::cohash::check::meet(&mut partitions, &d.routings)?;
     let (owed, assumed) = obligations::answers(&cutting, super::NAME).map_err(refuse)?;
     inner.established.splice(0..0, owed);
@@ -98,7 +100,7 @@ fn durable(p: &Protocol, led: &BTreeSet<RuleId>) -> Result<(), Box<Refusal>> {
                 ),
                 "a crash between the two keeps one without the other",
                 &[],
-                "if it only cleans up, use `forget`; otherwise trigger it with one of the partition's own events",
+                "if it only cleans up, use `forget`; otherwise make it volatile, or trigger it with one of the partition's own events",
             ));
         }
     }
@@ -295,7 +297,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
                         format!("`{name}` carries the key, and writes state that all keys share"),
                         "each one would freeze all partitions",
                         &[(rule.place, format!("here `{name}` works for its key"))],
-                        "only compare here, and write on a separate message",
+                        "a total may only be added to (`n + x`) or raised (`n.max(x)`), and only requests without the key may read it; for other state, only compare here, and write on a separate message",
                     ));
                 }
             }
@@ -329,13 +331,15 @@ fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refu
                 s.closure.reads.iter().any(|r| r.rel == rel)
                     && s.rule.is_some_and(|(id, _)| d.kinds[&id] != Kind::Sequencer)
             });
-            if read || d.leads.contains(&rel) {
+            let backs_off = matches!(timer.schedule, Schedule::Every { to: Some(_), .. });
+            let can_wait = timer.rows.is_empty() && !backs_off && d.stepped.contains(&rel);
+            if (read || d.leads.contains(&rel)) && !can_wait {
                 return Err(refuse(
                     "partial",
                     "timer",
                     relation.place,
                     format!("the timer `{}` would have to wait for a step", relation.name),
-                    "its row may not hold any more when the step is decided",
+                    "only a timer without `while` and with one fixed delay can",
                     &[],
                     "let the timer send a message to `me`, and act on that",
                 ));
@@ -535,6 +539,24 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
         match d.kinds[&id] {
             Kind::Part => part(p, role, id, d)?,
             Kind::Sealed => {
+                let is_total =
+                    |rel: &RelId| d.totals.partial.contains(rel) || d.totals.combined.contains(rel);
+                if let Some(read) =
+                    scope.closure.reads.iter().find(|r| is_total(&r.rel) && r.version != Version::Now)
+                {
+                    let message =
+                        format!("`{}` is combined only when it is asked for", p.relation(read.rel).name);
+                    let here = "no node has its old value, or sees it change";
+                    return Err(refuse(
+                        "sealing",
+                        "total",
+                        read.place,
+                        message,
+                        here,
+                        &[],
+                        "read it without `old` and `new`, in a rule that an input without the key triggers",
+                    ));
+                }
                 let sends = matches!(
                     rule.head,
                     Head::Send { .. } | Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. }
@@ -557,7 +579,8 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                         "send the keyed data separately",
                     ));
                 }
-                if !sends {
+                let combined = local_head(rule).filter(|head| d.totals.combined.contains(head));
+                if !sends && (combined.is_none() || !matches!(rule.head, Head::Now { .. })) {
                     return Err(refuse(
                         "sealing",
                         "head",
@@ -568,8 +591,9 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                         "use the aggregate in what is sent, and nowhere else",
                     ));
                 }
-                let drives = scope.closure.reads.iter().any(|r| d.shared.contains(&r.rel) && r.drives(p));
-                if !drives {
+                let asks = |rel: &RelId| d.shared.contains(rel) || d.totals.combined.contains(rel);
+                let drives = scope.closure.reads.iter().any(|r| asks(&r.rel) && r.drives(p));
+                if !drives && combined.is_none_or(|head| p.relation(head).is_event()) {
                     return Err(refuse(
                         "sealing",
                         "trigger",
@@ -599,6 +623,53 @@ fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(
                 kept(p, rule, d)?;
             }
             _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The partial results of a total must add up to the original's value.
+fn totals(
+    p: &Protocol,
+    role: RoleId,
+    partitions: &Uses<'_>,
+    d: &Division,
+    led: &BTreeSet<RuleId>,
+) -> Result<(), Box<Refusal>> {
+    for (id, rule) in p.rules_of(role) {
+        let Some(head) = local_head(rule).filter(|head| d.totals.is_local(*head)) else { continue };
+        let name = &p.relation(head).name;
+        let wrong = |message: String, help: &str| {
+            Err(refuse(
+                "sealing",
+                "total",
+                rule.place,
+                message,
+                "each partition has only a partial result",
+                &[],
+                help,
+            ))
+        };
+        if Write::of(p, rule) == Some(Write::Resets) {
+            let is_known =
+                |m: &walk::Mention<'_>| d.shared.contains(&m.rel) || p.relation(m.rel).role.is_none();
+            if d.kinds[&id] != Kind::Applied || !walk::mentions(rule).iter().all(is_known) {
+                return wrong(
+                    format!("this sets `{name}` in only one partition"),
+                    "set it on a request or timer without the key, and read no rows there",
+                );
+            }
+            continue;
+        }
+        let is_view = p.relation(head).kind == RelationKind::View;
+        if !is_placed(partitions, p, &d.totals, id, 0) || !is_view && led.contains(&id) {
+            return wrong(
+                format!("every partition would add this to `{name}`"),
+                "derive it from a row or an input that has the key",
+            );
+        }
+        if is_view {
+            part(p, role, id, d)?;
         }
     }
     Ok(())
@@ -682,18 +753,10 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
 fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<Refusal>> {
     let masked = d.partitions(p, role);
     let rule = &p.rules[id.index()];
-    let aggregates = aggregates_of(&rule.head);
-    let [aggregate] = &aggregates[..] else {
-        return Err(refuse(
-            "sealing",
-            "aggregate",
-            rule.place,
-            "several aggregates in one head",
-            "",
-            &[],
-            "give each an event of its own",
-        ));
-    };
+    aggregates_of(&rule.head).into_iter().try_for_each(|aggregate| combines(&masked, rule, aggregate, d))
+}
+
+fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division) -> Result<(), Box<Refusal>> {
     let apart = |here: &str, help: &str| {
         Err(refuse(
             "sealing",
@@ -707,7 +770,7 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     };
     // The parts are added up, or compared, as they are.
     let head = anabranch_lang::ir::query::head_exprs(&rule.head);
-    if !head.iter().any(|e| walk::aggregate(e).is_some()) {
+    if !head.iter().any(|e| walk::aggregate(e).is_some_and(|whole| std::ptr::eq(whole, aggregate))) {
         return apart(
             "each partition would compute this with its own part",
             "derive the aggregate alone, and compute with it in what is sent",
@@ -729,10 +792,10 @@ fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<
     match aggregate.function {
         AggregateFn::Min | AggregateFn::Max => {}
         function @ (AggregateFn::Count | AggregateFn::Sum | AggregateFn::CountDistinct) => {
-            let mut closure = Closure::of_rule(&masked, rule, &d.known);
+            let mut closure = Closure::of_rule(masked, rule, &d.known);
             let counted =
                 (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
-            if !tells_partition(&masked, d, &mut closure, counted.as_deref(), &[]) {
+            if !tells_partition(masked, d, &mut closure, counted.as_deref(), &[]) {
                 return apart(
                     "two partitions may count the same value",
                     "count something that determines the key",
@@ -860,6 +923,27 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             rules: rules(Kind::Part).into_iter().chain(rules(Kind::Sealed)).collect(),
         });
     }
+    if !d.totals.partial.is_empty() {
+        established.push(Evidence {
+            item: item("sealing", "total"),
+            because: format!(
+                "each partition keeps a partial result of {}, which only steps read",
+                names(&mut d.totals.partial.iter())
+            ),
+            rules: Vec::new(),
+        });
+    }
+    let timers = Vec::from_iter(d.stepped.iter().filter(|rel| !is_input(p.relation(**rel))));
+    if !timers.is_empty() {
+        established.push(Evidence {
+            item: item("partial", "timed-step"),
+            because: format!(
+                "{} fires in a step, and its next period begins after that step",
+                names(&mut timers.into_iter())
+            ),
+            rules: Vec::new(),
+        });
+    }
     // Of partitions alone it holds that they may restart apart.
     established.extend(inner.established.drain(..).filter(|e| e.item.name != "fate"));
     let mut assumptions: Vec<Assumption> = std::mem::take(&mut inner.assumptions);
@@ -869,6 +953,16 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         if aggregates_of(&rule.head).iter().any(|a| a.function == AggregateFn::Sum) {
             let text = anabranch_lang::print::rule_text(p, rule);
             assumptions.push(Assumption::Other(format!("`{text}` does not overflow in any partition")));
+        }
+    }
+    for total in &d.totals.partial {
+        let sums = |id: &RuleId| {
+            aggregates_of(&p.rules[id.index()].head).iter().any(|a| a.function == AggregateFn::Sum)
+        };
+        if is_sum(p, *total) || walk::writers(p, *total).iter().any(sums) {
+            let name = &p.relation(*total).name;
+            assumptions
+                .push(Assumption::Other(format!("`{name}` does not overflow, in any partition or in total")));
         }
     }
     assumptions.sort();

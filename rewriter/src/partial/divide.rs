@@ -1,5 +1,6 @@
 //! Which relations and rules of a role go to the sequencer, which stay with the partitions, and which are in between.
 
+use super::totals::Totals;
 use crate::analysis::walk;
 use crate::cohash::infer::{self, Proposal, Start};
 use crate::cohash::uses::{Scope, Uses};
@@ -7,7 +8,7 @@ use crate::dependencies::Dependencies;
 use crate::keys::{Mode, Read};
 use crate::routing::{Key, Routings, is_input};
 use anabranch_lang::ir::{
-    Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
+    Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId, Rule, RuleId, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,15 +35,17 @@ pub struct Division {
     pub pulled: Option<(RelId, Place)>,
     /// Each rule's kind.
     pub kinds: BTreeMap<RuleId, Kind>,
-    /// Events that are aggregates over all keys.
+    /// Aggregates over all keys: events, totals, and what is derived from totals.
     pub parts: BTreeSet<RelId>,
+    /// Which of these are totals, or derived from them.
+    pub totals: Totals,
     /// State of the sequencer that partitions read.
     pub copied: BTreeSet<RelId>,
     /// Events of the sequencer that partitions see.
     pub seen: BTreeSet<RelId>,
     /// All of the sequencer that partitions may notice, at any distance.
     pub leads: BTreeSet<RelId>,
-    /// Inputs of the sequencer that partitions may notice: they wait for a step.
+    /// Inputs and timers of the sequencer that partitions may notice: they wait for a step.
     pub stepped: BTreeSet<RelId>,
     /// Routings of the partitions' relations.
     pub routings: Routings,
@@ -53,18 +56,20 @@ pub struct Division {
 }
 
 impl Division {
-    /// Divides a role by a key. `None`: no relation has the key.
-    pub fn of(p: &Protocol, role: RoleId, key: &Key) -> Option<Division> {
-        let mut shared: BTreeSet<RelId> = BTreeSet::new();
+    /// Divides a role by a key, with or without [`Totals`]. `None`: no relation has the key.
+    pub fn of(p: &Protocol, role: RoleId, key: &Key, with_totals: bool) -> Option<Division> {
         let mut pulled = None;
         let known = Dependencies::of(p);
         let mut uses = Uses::of_part(p, role, &known);
         let start = Start::of(p, &uses, key)?;
         let routings = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(())).0.routings;
         let mut parts: BTreeSet<RelId> = p.rules_of(role).filter_map(|(_, r)| part(p, r)).collect();
-        parts.retain(|r| !routings.0.contains_key(r));
+        let totals = if with_totals { Totals::of(&uses, &routings) } else { Totals::default() };
+        parts.retain(|r| !routings.0.contains_key(r) && !totals.feeding.contains(r));
+        parts.extend(&totals.partial | &totals.combined);
+        let mut shared = &totals.asking - &parts;
         let Proposal { routings, typed } = loop {
-            let masked = mask(p, role, &shared, &parts, &BTreeMap::new());
+            let masked = mask(p, role, &shared, &parts, &totals, &BTreeMap::new());
             let mut uses = Uses::of_part(&masked, role, &known);
             let Some(start) = Start::of(&masked, &uses, key) else { break Proposal::default() };
             let (Proposal { routings, typed }, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
@@ -105,7 +110,8 @@ impl Division {
             }
         };
         // Without an event of the sequencer behind it, it is no sealed answer.
-        let (sealed, open) = parts.into_iter().partition(|r| behind(p, role, *r, &shared));
+        let is_total = |r: &RelId| totals.partial.contains(r) || totals.combined.contains(r);
+        let (sealed, open) = parts.into_iter().partition(|r| is_total(r) || behind(p, role, *r, &shared));
         let parts: BTreeSet<RelId> = sealed;
         let open: BTreeSet<RelId> = open;
         shared.extend(open);
@@ -114,6 +120,7 @@ impl Division {
             pulled,
             kinds: BTreeMap::new(),
             parts,
+            totals,
             copied: BTreeSet::new(),
             seen: BTreeSet::new(),
             leads: BTreeSet::new(),
@@ -141,6 +148,9 @@ impl Division {
             let sealed = reads.iter().any(|r| self.parts.contains(&r.rel));
             let head = local_head(rule);
             let kind = match head {
+                Some(h) if self.totals.is_local(h) && driven => Kind::Applied,
+                Some(h) if self.totals.is_local(h) => Kind::Partition,
+                Some(h) if self.totals.combined.contains(&h) => Kind::Sealed,
                 _ if sealed => Kind::Sealed,
                 Some(h) if self.parts.contains(&h) => Kind::Part,
                 Some(h) if self.shared.contains(&h) => Kind::Sequencer,
@@ -187,13 +197,15 @@ impl Division {
                 break;
             }
         }
-        self.stepped = leads.iter().copied().filter(|r| is_input(p.relation(*r))).collect();
+        let waits =
+            |r: &RelId| is_input(p.relation(*r)) || matches!(p.relation(*r).kind, RelationKind::Timer(_));
+        self.stepped = leads.iter().copied().filter(waits).collect();
         self.leads = leads;
     }
 
     /// The role as the partitions have it: what the sequencer has is the same everywhere.
     pub fn partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
-        mask(p, role, &self.shared, &self.parts, &self.kinds)
+        mask(p, role, &self.shared, &self.parts, &self.totals, &self.kinds)
     }
 }
 
@@ -229,15 +241,32 @@ fn mask(
     role: RoleId,
     shared: &BTreeSet<RelId>,
     parts: &BTreeSet<RelId>,
+    totals: &Totals,
     kinds: &BTreeMap<RuleId, Kind>,
 ) -> Protocol {
     let mut out = p.clone();
-    for rel in shared.iter().chain(parts) {
+    for rel in shared.iter().chain(parts).chain(&totals.feeding) {
         out.relations[rel.index()].replicated = true;
     }
     for (i, rule) in out.rules.iter_mut().enumerate().filter(|(_, r)| r.role == role) {
         let head = local_head(rule);
         match kinds.get(&RuleId(i as u32)) {
+            _ if head.is_some_and(|h| totals.is_local(h)) => {
+                // A view is read in all partitions at once, so each of its rows must be in only one.
+                if !walk::is_driven(p, rule) {
+                    let (rel, place) = (p.role(role).start, rule.place);
+                    let args = vec![Pattern::Wild(place)];
+                    rule.body.push(Literal::Atom(Atom {
+                        rel,
+                        version: Version::Now,
+                        negated: false,
+                        args,
+                        at: None,
+                        place,
+                    }));
+                }
+                behead(rule);
+            }
             Some(Kind::Sequencer | Kind::Sealed) => crate::cohash::near::blank(rule),
             Some(Kind::Part) => behead(rule),
             Some(Kind::Partition | Kind::Applied) => {}

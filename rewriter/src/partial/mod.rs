@@ -16,7 +16,10 @@
 //!   only looked up.
 //! - `durable`: a step leads to nothing durable at the partitions, at any distance, deletions by `forget` excepted: a crash between the
 //!   decision and its application would keep half of a tick.
-//! - `timer`: the sequencer's timers lead to nothing that partitions notice; those of the partitions repeat.
+//! - `timer`: a timer of the sequencer that partitions notice has no `while` and no backoff. It waits for a step, and its next period
+//!   begins after that step. The timers of the partitions repeat.
+//! - `sealing.total`: totals (`totals.rs`) grow only in a partition's own ticks, are reset only by a step, and are read without `old` or
+//!   `new`.
 //! - `negated`, `ordered`, `machine`, `needless`: cases that are not treated.
 //!
 //! **Mechanism**: see [`build`]; all of it is rules of the language, so that evaluators and checks know nothing of it.
@@ -38,6 +41,9 @@
 mod build;
 mod check;
 mod divide;
+mod totals;
+
+pub(crate) use totals::accumulated;
 
 use crate::cohash::uses::Uses;
 use crate::cohash::{ghosts, params};
@@ -59,7 +65,16 @@ pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcom
 
 fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     check::without_machine(p, role)?;
-    let d = divide(p, role, key)?;
+    // A plan that needs no totals has the same result as in earlier releases.
+    divided(p, role, key, sequencer, divide(p, role, key, false)?).or_else(|refusal| {
+        match divide(p, role, key, true)? {
+            d if d.totals.is_empty() => Err(refusal),
+            d => divided(p, role, key, sequencer, d),
+        }
+    })
+}
+
+fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) -> Outcome {
     // The rules that copy state are no ghosts, and may not read one.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
         let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
@@ -68,7 +83,7 @@ fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome 
         return Ok(done);
     }
     let mut p = p.clone();
-    let unchecked = ghosts::unchecked(&mut p, &d.copied);
+    let unchecked = ghosts::unchecked(&mut p, &(&d.copied | &d.parts));
     let mut justification = check::check(&p, role, &d)?;
     let strays = Uses::of_part(&d.partitions(&p, role), role, &d.known).everywhere();
     justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &strays)].concat());
@@ -86,11 +101,11 @@ pub fn force_partial(
     key: &str,
     sequencer: &str,
 ) -> Result<Protocol, Box<Refusal>> {
-    let d = divide(p, role, key)?;
+    let d = divide(p, role, key, true)?;
     build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))
 }
 
-fn divide(p: &Protocol, role: RoleId, key: &str) -> Result<Division, Box<Refusal>> {
+fn divide(p: &Protocol, role: RoleId, key: &str, with_totals: bool) -> Result<Division, Box<Refusal>> {
     let r = p.role(role);
     let item = |name| Item { rewrite: "partial", name };
     if r.partitioned || r.sequencer {
@@ -99,7 +114,7 @@ fn divide(p: &Protocol, role: RoleId, key: &str) -> Result<Division, Box<Refusal
                 .help("to change the key, partition the original");
         return Err(Box::new(Refusal { item: item("divided"), diagnostic }));
     }
-    Division::of(p, role, &Key::parse(p, role, key)).ok_or_else(|| {
+    Division::of(p, role, &Key::parse(p, role, key), with_totals).ok_or_else(|| {
         let message = format!("no relation of `{}` can be routed by `{key}`", r.name);
         let diagnostic = Diagnostic::error("partial", r.place.0, message)
             .help("a key is a column, `relation.column` or `relation by expression`");

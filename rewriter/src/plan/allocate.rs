@@ -1,11 +1,13 @@
 //! Divides a budget of nodes among roles, so that the busiest node has the least to do.
 
 /// Nanoseconds per operation for each other node that a node exchanges batches with: a read and a write for each batch.
-const PEER: f64 = 4.0;
+const PEER: f64 = 12.0;
 /// A role is given spare nodes while it has this share of the bottleneck's load, since the model may underestimate it.
 const CLOSE: f64 = 0.75;
 /// The load that remains with one more partition must be below this share.
 const WORTHWHILE: f64 = 0.99;
+/// How many partitions may be added at once to a role that has one.
+const FIRST_PARTITIONS: u32 = 7;
 
 /// A role or part, with the work of its busiest instance.
 #[derive(Clone, Debug)]
@@ -25,12 +27,29 @@ pub(super) struct Sharding {
     pub commonest: f64,
     /// With a sequencer: the nanoseconds that its steps cost each node of the instance.
     pub steps_ns: Option<f64>,
-    /// Whether the protocol has the sequencer even with one partition.
+    /// Whether the protocol has the sequencer, or carries rows, even with one partition.
     pub is_built: bool,
+    /// With inputs that have two keys: what carrying rows costs.
+    pub carrying: Option<Carrying>,
+    /// With either: the nanoseconds in which all partitions together decide whether their inputs must wait.
+    pub gate_ns: f64,
 }
 
-/// Gating each input costs a partition this factor, if the role has a sequencer.
-const GATED: f64 = 1.2;
+impl Sharding {
+    /// Plain partitioning, which a plan may still leave out.
+    pub fn by(commonest: f64) -> Sharding {
+        Sharding { commonest, steps_ns: None, is_built: false, carrying: None, gate_ns: 0.0 }
+    }
+}
+
+/// The costs of `carry`, in nanoseconds per operation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Carrying {
+    /// The added work of all partitions together.
+    pub ns: f64,
+    /// The time for which the most frequent key is away. No number of partitions gets below it.
+    pub away_ns: f64,
+}
 
 impl Demand {
     fn steps_ns(&self, partitions: u32) -> Option<f64> {
@@ -49,8 +68,14 @@ pub(super) fn costs(demands: &[Demand], partitions: &[u32]) -> Vec<f64> {
         let commonest = demand.sharding.map_or(1.0, |sharding| sharding.commonest);
         let share = commonest + (1.0 - commonest) / f64::from(*n);
         let peers: u32 = demand.peers.iter().map(|(role, instances)| instances * partitions[*role]).sum();
-        let ns = share * (demand.ns + PEER * f64::from(peers));
-        demand.steps_ns(*n).map_or(ns, |steps| ns * GATED + steps)
+        let built = demand.sharding.filter(|sharding| sharding.is_built || *n > 1);
+        let ns =
+            share * (demand.ns + built.map_or(0.0, |sharding| sharding.gate_ns) + PEER * f64::from(peers));
+        match built.and_then(|sharding| sharding.carrying) {
+            // Every partition exchanges rows with every other one.
+            Some(carrying) => (ns + share * (carrying.ns + PEER * f64::from(*n))).max(carrying.away_ns),
+            None => ns + demand.steps_ns(*n).unwrap_or(0.0),
+        }
     };
     demands.iter().zip(partitions).map(cost).collect()
 }
@@ -72,10 +97,16 @@ pub(super) fn allocate(demands: &[Demand], budget: u32) -> Option<Vec<u32>> {
         let highest = order.first().map_or(0.0, |role| before[*role]);
         let close = order.into_iter().take_while(|role| before[*role] >= CLOSE * highest);
         let mut options = close.filter(|role| demands[*role].sharding.is_some()).filter_map(|role| {
-            let mut more = partitions.clone();
-            more[role] += 1;
-            (nodes(demands, &more) <= budget && costs(demands, &more)[role] < WORTHWHILE * before[role])
-                .then_some(more)
+            // The first partitions may not yet pay for the cost of the mechanism.
+            let further = if partitions[role] == 1 { 1..=FIRST_PARTITIONS } else { 1..=1 };
+            let with = |further: u32| {
+                let mut more = partitions.clone();
+                more[role] += further;
+                more
+            };
+            further.map(with).find(|more| {
+                nodes(demands, more) <= budget && costs(demands, more)[role] < WORTHWHILE * before[role]
+            })
         });
         match options.next() {
             Some(more) => partitions = more,
@@ -89,7 +120,7 @@ mod tests {
     use super::*;
 
     fn demand(instances: u32, ns: f64, commonest: Option<f64>) -> Demand {
-        let sharding = commonest.map(|commonest| Sharding { commonest, steps_ns: None, is_built: false });
+        let sharding = commonest.map(Sharding::by);
         Demand { instances, ns, peers: Vec::new(), sharding }
     }
 

@@ -3,7 +3,8 @@
 use super::origin::in_source;
 use super::{Plan, Rewrite};
 use crate::analysis::{Against, fate};
-use crate::{Justification, Moved, Outcome, Refusal, cohash, cuts, hoist, naming, partial, shard};
+use crate::split_message::{SplitMessage, split_message};
+use crate::{Justification, Moved, Outcome, Refusal, carry, cohash, cuts, hoist, naming, partial, shard};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
 use anabranch_lang::keys::{Keys, Span};
@@ -131,7 +132,7 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
 fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     let heads = steps.iter().flat_map(|step| match step {
         Rewrite::Naming(naming) => vec![naming.head.clone()],
-        Rewrite::Split(name, cut) if ![hoist::NAME, shard::NAME].contains(name) => {
+        Rewrite::Split(name, cut) if cuts::named(name).is_some() => {
             cut.heads.iter().map(|h| h.head.clone()).collect()
         }
         _ => Vec::new(),
@@ -155,6 +156,13 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     if let Some(wanted) = shard::Shard::of(rewrite) {
         return shard::shard(p, &wanted);
     }
+    // All rules stay in their nodes, and messages keep their keys.
+    if let Some(wanted) = SplitMessage::of(rewrite) {
+        let done = split_message(p, &wanted)?;
+        return crate::obligations::keeps_types(p, &done.protocol)
+            .map(|()| done)
+            .map_err(|why| why.refuse(rewrite.name()));
+    }
     let mut done = match rewrite {
         Rewrite::Naming(wanted) => naming(p, wanted),
         // It separates no rules, so nothing below applies.
@@ -166,12 +174,17 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
         Rewrite::Partial { role, key, sequencer } => {
             partial::partial(p, find(p, role, "partial")?, key, sequencer)
         }
-        Rewrite::Cohash { role, key, assume } => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
+        Rewrite::Cohash { role, key, assume } => match carry::key_of(rewrite) {
+            Some(key) => carry::carry(p, find(p, role, carry::NAME)?, key, *assume),
+            None => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
+        },
     }?;
     for keeps in [fate::keeps_disks, crate::obligations::keeps_types] {
         keeps(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
     }
-    declare_keys(p, &mut done.protocol);
+    if carry::key_of(rewrite).is_none() {
+        declare_keys(p, &mut done.protocol);
+    }
     if !matches!(rewrite, Rewrite::Naming(_)) {
         answer_later(p, rewrite.role(), &mut done.protocol);
     }

@@ -36,6 +36,18 @@
 //! key = "slot"
 //! sequencer = "arbiter"             # the part that holds what has no key
 //!
+//! [[step]]
+//! rewrite = "carry"
+//! role = "bank"
+//! key = "account"                   # a column of the tables; `assume` is as for `cohash`
+//!
+//! [[step]]
+//! rewrite = "split_message"
+//! role = "proposer"                 # the receiver
+//! message = "phase2b"
+//! into = "outbid"                   # the new message
+//! move = ["preempted"]              # the heads of the rules that read the new message
+//!
 //! [roles.participant]               # for the deployment that is emitted
 //! instances = 3
 //! partitions = 5
@@ -54,7 +66,8 @@ use super::{Plan, Rewrite, Size, Step};
 use crate::cohash::Assume;
 use crate::cuts::{self, Costs};
 use crate::shard::{self, Shard};
-use crate::{Cut, Naming};
+use crate::split_message::{self, SplitMessage};
+use crate::{Cut, Naming, carry};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -123,14 +136,19 @@ struct RawStep {
     general: Option<Spanned<bool>>,
     assume: Option<Spanned<Vec<Spanned<String>>>>,
     per_shard: Option<Spanned<Vec<String>>>,
+    message: Option<Spanned<String>>,
+    into: Option<Spanned<String>>,
 }
 
 /// All rewrites, in words.
 fn rewrites() -> String {
     let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
-    let all: Vec<String> =
-        ["`naming`".into(), "`hoist`".into()].into_iter().chain(split).chain(["`cohash`".into()]).collect();
-    format!("{}, `partial` or `shard`", all.join(", "))
+    let all: Vec<String> = ["`naming`".into(), "`hoist`".into(), "`split_message`".into()]
+        .into_iter()
+        .chain(split)
+        .chain(["`cohash`".into()])
+        .collect();
+    format!("{}, `carry`, `partial` or `shard`", all.join(", "))
 }
 
 /// Reads a plan.
@@ -168,7 +186,8 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     let allowed: &[&str] = match kind {
         "naming" => &["role", "head", "rules", "event"],
         "hoist" => &["role", "move"],
-        "cohash" => &["role", "key", "assume"],
+        split_message::NAME => &["role", "message", "into", "move"],
+        "cohash" | carry::NAME => &["role", "key", "assume"],
         "partial" => &["role", "key", "sequencer"],
         shard::NAME => &["key", "per_shard"],
         _ if matches!(split, Some((.., Costs::Time))) => &["role", "part", "move", "general"],
@@ -191,6 +210,8 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
         ("general", raw.general.as_ref().map(Spanned::span)),
         ("assume", raw.assume.as_ref().map(Spanned::span)),
         ("per_shard", raw.per_shard.as_ref().map(Spanned::span)),
+        ("message", raw.message.as_ref().map(Spanned::span)),
+        ("into", raw.into.as_ref().map(Spanned::span)),
     ];
     for (name, span) in given {
         if let Some(span) = span
@@ -220,7 +241,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             rules: raw.rules.map(Spanned::into_inner).unwrap_or_default(),
             event: need(raw.event, "event")?,
         }),
-        "cohash" => {
+        "cohash" | carry::NAME => {
             let mut assume = Assume::default();
             for word in raw.assume.map(Spanned::into_inner).unwrap_or_default() {
                 match word.get_ref().as_str() {
@@ -232,7 +253,12 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
                     }
                 }
             }
-            Rewrite::Cohash { role, key: need(raw.key, "key")?, assume }
+            let key = need(raw.key, "key")?;
+            if kind == carry::NAME {
+                carry::step(&role, &key, assume)
+            } else {
+                Rewrite::Cohash { role, key, assume }
+            }
         }
         "partial" => Rewrite::Partial {
             role,
@@ -245,6 +271,9 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
             if moved.is_empty() {
                 let message = match split {
                     Some(_) => format!("`{kind}` needs `move`: the heads whose rules go to `{part}`"),
+                    None if kind == split_message::NAME => {
+                        format!("`{kind}` needs `move`: the heads whose rules read the new message")
+                    }
                     None => format!("`{kind}` needs `move`: the heads that a later step will move"),
                 };
                 return Err(PlanError::at(raw.rewrite.span(), message));
@@ -256,6 +285,10 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
                     .parse()
                     .map_err(|e: crate::BadHead| PlanError::at(head.span(), e.to_string()))?;
                 heads.push(parsed);
+            }
+            if kind == split_message::NAME {
+                let (message, into) = (need(raw.message, "message")?, need(raw.into, "into")?);
+                return Ok(Step { rewrite: SplitMessage::new(&role, &message, &into, heads).into(), place });
             }
             let general = raw.general.is_some_and(Spanned::into_inner);
             let name = split.map_or(crate::hoist::NAME, |(name, ..)| name);
@@ -284,6 +317,11 @@ pub fn write(plan: &Plan) -> String {
             continue;
         }
         let _ = writeln!(out, "role = {}", quote(rewrite.role()));
+        if let Some(SplitMessage { message, into, heads, .. }) = SplitMessage::of(rewrite) {
+            let heads = toml::Value::from(Vec::from_iter(heads.iter().map(ToString::to_string)));
+            let _ = writeln!(out, "message = {}\ninto = {}\nmove = {heads}", quote(&message), quote(&into));
+            continue;
+        }
         match rewrite {
             Rewrite::Naming(naming) => {
                 let _ = writeln!(out, "head = {}", quote(&naming.head));
@@ -303,7 +341,7 @@ pub fn write(plan: &Plan) -> String {
                 }
             }
             Rewrite::Cohash { key, assume, .. } => {
-                let _ = writeln!(out, "key = {}", quote(key));
+                let _ = writeln!(out, "key = {}", quote(carry::key_of(rewrite).unwrap_or(key)));
                 let words = [assume.clocks.then_some("clocks"), assume.crashes.then_some("crashes")];
                 let words: Vec<&str> = words.into_iter().flatten().collect();
                 if !words.is_empty() {

@@ -5,7 +5,7 @@
 
 use super::Rewrite;
 use super::origin::origin;
-use crate::hoist;
+use crate::{hoist, split_message};
 use anabranch_lang::ir::{Protocol, Rule};
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) enum Footprint {
 impl Footprint {
     /// The protocols are [tagged](super::origin::tagged): the original, and those before and after the step.
     pub fn of(base: &Protocol, before: &Protocol, after: &Protocol, step: &Rewrite) -> Footprint {
-        let p = if matches!(step, Rewrite::Split(name, _) if *name != hoist::NAME) { after } else { before };
+        let p = if matches!(step, Rewrite::Split(name, _) if !is_preparation(name)) { after } else { before };
         let head = |p: &Protocol, rule: &Rule| rule.head.relation().map(|rel| p.relation(rel).name.clone());
         let origins = |role: &str, heads: Option<Vec<&str>>| {
             let is_selected = |rule: &&Rule| {
@@ -48,7 +48,9 @@ impl Footprint {
             found
         };
         let (key, heads) = match step {
-            Rewrite::Split(hoist::NAME, cut) => ("", Some(cut.heads.iter().map(|h| &*h.head).collect())),
+            Rewrite::Split(name, cut) if is_preparation(name) => {
+                ("", Some(cut.heads.iter().map(|h| &*h.head).collect()))
+            }
             Rewrite::Split(_, cut) => {
                 let moved = origins(&cut.part, None);
                 return Footprint::Split { kept: &origins(&cut.role, None) - &moved, moved };
@@ -79,4 +81,8 @@ impl Footprint {
             _ => false,
         }
     }
+}
+
+fn is_preparation(name: &str) -> bool {
+    [hoist::NAME, split_message::NAME].contains(&name)
 }

@@ -3,9 +3,11 @@
 use super::{Applied, Derivation, Rewrite};
 use crate::cohash::params;
 use crate::hoist;
-use anabranch_lang::ir::{Protocol, RoleId};
+use crate::split_message::{self, SplitMessage};
+use anabranch_lang::ir::{Head, Protocol, RoleId, Rule};
+use std::collections::BTreeSet;
 
-/// A role before and after `hoist`, `naming` or the fixing of params.
+/// A role before and after `hoist`, `naming`, `split_message` or the fixing of params.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LocalStep {
@@ -24,7 +26,10 @@ pub struct LocalStep {
 impl Derivation {
     /// The local steps, for `anabranch_verifier::validation`. A partitioning has one if it fixes params.
     pub fn local_steps(&self) -> Vec<LocalStep> {
-        self.steps.iter().enumerate().filter_map(|(number, step)| local(number, step)).collect()
+        let of_step = |(number, step)| {
+            local(number, step).into_iter().chain(of_message(number, step).unwrap_or_default())
+        };
+        self.steps.iter().enumerate().flat_map(of_step).collect()
     }
 
     /// The params that the steps have fixed to their defaults.
@@ -53,4 +58,23 @@ fn local(number: usize, step: &Applied) -> Option<LocalStep> {
         (name, after) = (format!("fixing `{}`", fixed.join("`, `")), params::fix(&before, id, &fixed));
     }
     Some(LocalStep { step: number, name, role, before, after })
+}
+
+/// `split_message` changes the receiver and each sender. Their ticks stay the same, but for the name of the message.
+fn of_message(number: usize, step: &Applied) -> Option<Vec<LocalStep>> {
+    let wanted = SplitMessage::of(&step.rewrite)?;
+    let (before, after) = protocols(step)?;
+    let after = split_message::rejoined(&before, &after, &wanted)?;
+    let sends = |rule: &&Rule| matches!(rule.head, Head::Send { rel, .. } if before.relation(rel).name == wanted.message);
+    let senders = before.rules.iter().filter(sends).map(|rule| before.role(rule.role).name.clone());
+    let roles = BTreeSet::from_iter(senders.chain([wanted.role.clone()]));
+    let name = format!("`{}`", split_message::NAME);
+    let of_role = |role| LocalStep {
+        step: number,
+        name: name.clone(),
+        role,
+        before: before.clone(),
+        after: after.clone(),
+    };
+    Some(roles.into_iter().map(of_role).collect())
 }

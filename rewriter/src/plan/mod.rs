@@ -64,9 +64,10 @@ pub enum Rewrite {
     /// Gives what rules send an event of its own.
     Naming(crate::Naming),
     /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]). The name
-    /// [`crate::hoist::NAME`] only prepares the cut, and [`crate::shard::NAME`] stands for a [`Shard`](crate::shard::Shard).
+    /// [`crate::hoist::NAME`] only prepares the cut. [`crate::shard::NAME`] stands for a [`Shard`](crate::shard::Shard), and
+    /// [`crate::split_message::NAME`] for a [`SplitMessage`](crate::split_message::SplitMessage).
     Split(&'static str, crate::Cut),
-    /// Partitions a role by a key.
+    /// Partitions a role by a key. [`crate::carry::step`] gives this variant too.
     Cohash {
         /// The role.
         role: String,
@@ -101,6 +102,7 @@ impl Rewrite {
         match self {
             Rewrite::Naming(_) => "naming",
             Rewrite::Split(name, _) => name,
+            Rewrite::Cohash { .. } if crate::carry::key_of(self).is_some() => crate::carry::NAME,
             Rewrite::Cohash { .. } => "cohash",
             Rewrite::Partial { .. } => "partial",
         }

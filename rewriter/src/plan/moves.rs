@@ -1,14 +1,15 @@
 //! The rewrites that the [`search`](super::search) may take next, with their results remembered.
 
 use super::Rewrite;
-use super::allocate::Sharding;
+use super::allocate::{Carrying, Sharding};
 use super::cost::{Load, Model};
 use super::origin::{carry_out_tagged, origin};
 use super::traffic::broadcasts;
 use crate::analysis::{Side, Sides, Way, walk};
+use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns, routable};
-use crate::{Assumption, Cut, Moved, Naming, Rewritten, cuts, explain, hoist};
+use crate::{Assumption, Cut, Moved, Naming, Rewritten, carry, cuts, explain, hoist, partial, split_message};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{Column, Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
 use std::cell::RefCell;
@@ -25,6 +26,14 @@ const SEQUENCED_KEYS: usize = 3;
 pub(super) const SKEWED: f64 = 0.75;
 /// Nanoseconds for one step of a sequencer, in which all partitions wait for three rounds of messages.
 const STEP: f64 = 30_000.0;
+/// The CPU time of deciding whether an input must wait, as a multiple of the time to receive it.
+const GATE: f64 = 0.4;
+/// The same for carrying an input's rows to another partition and back: with plain and with `logged` messages.
+const CARRY: [f64; 2] = [11.0, 18.0];
+/// Without a profile, inputs with two keys are taken to be at most this share of all inputs.
+const TWO_KEYS: f64 = 0.1;
+/// Nanoseconds for which a key is away: a round trip in a local network, without and with two fsyncs.
+const ROUND_TRIP: [f64; 2] = [100_000.0, 500_000.0];
 
 /// A protocol that splits made of the original.
 pub(super) struct State {
@@ -81,11 +90,39 @@ impl<'a> Moves<'a> {
         if let Some(known) = self.splits.borrow().get(&key) {
             return known.clone();
         }
-        let accepted = promising_cuts(state, role).into_iter().take(CUTS_TRIED).filter_map(|(_, options)| {
+        let mut cuts = promising_cuts(state, role);
+        cuts.extend(self.behind_split_messages(state, role));
+        cuts.sort_by(|a, b| b.0.total_cmp(&a.0));
+        let accepted = cuts.into_iter().take(CUTS_TRIED).filter_map(|(_, options)| {
             options.iter().find_map(|steps| self.after(state, steps)).map(Rc::new)
         });
         let found: Rc<[Rc<State>]> = accepted.take(SPLITS_KEPT).collect();
         self.splits.borrow_mut().insert(key, found.clone());
+        found
+    }
+
+    /// The cuts across which nothing crosses once a message is split by its guards, as [`promising_cuts`] gives them.
+    fn behind_split_messages(&self, state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> {
+        let independent = |state: &State| {
+            let cuts = promising_cuts(state, role)
+                .into_iter()
+                .filter_map(|(saving, options)| Some((saving, options.into_iter().next()?)));
+            Vec::from_iter(cuts.filter(|(_, steps)| {
+                steps.last().is_some_and(|step| step.name() == crate::independent::NAME)
+            }))
+        };
+        let heads = |steps: &[Rewrite]| match steps.last() {
+            Some(Rewrite::Split(_, cut)) => cut.heads.clone(),
+            _ => Vec::new(),
+        };
+        let mut found = Vec::new();
+        for step in split_message::candidates(&state.p, role, |id| state.load.firings[id.index()]) {
+            let step = [Rewrite::from(step)];
+            let Some(prepared) = self.after(state, &step) else { continue };
+            let known = Vec::from_iter(independent(state).iter().map(|(_, steps)| heads(steps)));
+            let new = independent(&prepared).into_iter().filter(|(_, steps)| !known.contains(&heads(steps)));
+            found.extend(new.map(|(saving, steps)| (saving, vec![[&step[..], &steps].concat()])));
+        }
         found
     }
 
@@ -108,7 +145,13 @@ impl<'a> Moves<'a> {
         let mut found = self.find_keys(state, role);
         found.retain(|key| key.sharding.commonest < SKEWED);
         // Small differences are sampling noise; `find_keys` has put the finest key first.
-        found.sort_by_key(|key| (key.sharding.steps_ns.is_some(), (key.sharding.commonest * 50.0) as u32));
+        found.sort_by_key(|key| {
+            (
+                key.sharding.steps_ns.is_some(),
+                key.sharding.carrying.is_some(),
+                (key.sharding.commonest * 50.0) as u32,
+            )
+        });
         self.keys.borrow_mut().entry(key).or_insert(found.into()).clone()
     }
 
@@ -118,8 +161,18 @@ impl<'a> Moves<'a> {
             return Vec::new();
         }
         // If ordinary operations write state that has no key, each of them would be a step of a sequencer.
+        let is_total = |rel: RelId| {
+            let readers = walk::readers(p, rel)
+                .into_iter()
+                .filter(|id| p.rules[id.index()].head.relation() != Some(rel));
+            partial::accumulated(p, rel).is_some()
+                && readers.map(|id| state.load.firings[id.index()]).sum::<f64>() <= 0.5
+        };
         let is_keyless = |rel: RelId| {
-            p.relation(rel).is_table() && !p.relation(rel).ghost && routable(p.relation(rel)).is_empty()
+            p.relation(rel).is_table()
+                && !p.relation(rel).ghost
+                && routable(p.relation(rel)).is_empty()
+                && !is_total(rel)
         };
         let keyless = || {
             p.rules_of(role).filter(|(_, rule)| crate::analysis::local_head(p, rule).is_some_and(is_keyless))
@@ -139,7 +192,7 @@ impl<'a> Moves<'a> {
                 Ok(why) => {
                     let routings = candidate.routings.0.iter().map(|(rel, routing)| (*rel, routing));
                     let commonest = state.load.commonest(&self.model, p, routings);
-                    let sharding = Sharding { commonest, steps_ns: None, is_built: false };
+                    let sharding = Sharding::by(commonest);
                     found.push(Key {
                         step: cohashed(&candidate.key),
                         assumptions: why.assumptions,
@@ -159,9 +212,14 @@ impl<'a> Moves<'a> {
                 .filter(|key| tables().any(|table| table.columns.iter().any(|c| c.name == **key)));
             found.extend(stored.take(SEQUENCED_KEYS).find_map(|key| self.key(state, cohashed(key))));
         }
+        found.extend(
+            carry::candidate(p, role).and_then(|key| self.key(state, carry::step(name, &key, assume))),
+        );
+        let mut uses = Uses::of(p, role);
         let mut columns: Vec<(f64, String)> =
-            refused.into_iter().map(|key| (self.skew(state, role, &key), key)).collect();
-        columns.sort_by(|a, b| a.0.total_cmp(&b.0));
+            refused.into_iter().map(|key| (self.skew(state, &mut uses, &key), key)).collect();
+        // By `req`, all keyed state would go to the sequencer.
+        columns.sort_by(|a, b| (a.1 == "req").cmp(&(b.1 == "req")).then(a.0.total_cmp(&b.0)));
         let sequencer = explain::sequencer(p, name);
         let sequenced = |(_, key)| {
             self.key(state, Rewrite::Partial { role: name.clone(), key, sequencer: sequencer.clone() })
@@ -172,12 +230,46 @@ impl<'a> Moves<'a> {
         found
     }
 
-    /// The share of a role's inputs that lack a column, or have its most frequent value.
-    fn skew(&self, state: &State, role: RoleId, column: &str) -> f64 {
-        let by =
-            |rel: RelId| (rel, over_columns(state.p.relation(rel), column).map_or(Routing::All, Routing::By));
-        let routings: Vec<(RelId, Routing)> = inputs(&state.p, role).map(by).collect();
+    /// The share of a role's inputs that lack a key, or have its most frequent value. An input may have the key as a column, or determine it.
+    fn skew(&self, state: &State, uses: &mut Uses<'_>, key: &str) -> f64 {
+        let inferred = cohash::suggested(uses, key).unwrap_or_default();
+        let by = |rel: RelId| {
+            let computed = || inferred.0.get(&rel).filter(|_| uses.needs.contains_key(&rel)).cloned();
+            (
+                rel,
+                over_columns(state.p.relation(rel), key)
+                    .map(Routing::By)
+                    .or_else(computed)
+                    .unwrap_or(Routing::All),
+            )
+        };
+        let routings: Vec<(RelId, Routing)> = inputs(&state.p, uses.role).map(by).collect();
         state.load.commonest(&self.model, &state.p, routings.iter().map(|(rel, routing)| (*rel, routing)))
+    }
+
+    /// What the inputs with two keys cost. `after` is the result of `carry`.
+    fn carrying(&self, state: &State, role: RoleId, key: &str, after: &Protocol) -> Carrying {
+        let p = &state.p;
+        let logged = |p: &Protocol| p.relations.iter().filter(|relation| relation.delivery.logged).count();
+        let is_logged = logged(after) > logged(p);
+        let (mut rate, mut hottest, mut received) = (0.0, 0.0, 0.0);
+        for (input, columns) in carry::inputs(p, role, key) {
+            let relation = p.relation(input);
+            let routings = columns
+                .iter()
+                .filter_map(|i| over_columns(relation, &relation.columns[*i].name).map(Routing::By));
+            let shares =
+                routings.map(|by| state.load.commonest(&self.model, p, std::iter::once((input, &by))));
+            rate += state.load.rates[input.index()];
+            received += state.load.inputs[input.index()];
+            hottest += state.load.rates[input.index()] * shares.fold(0.0, f64::max);
+        }
+        let all: f64 = inputs(p, role).map(|rel| state.load.rates[rel.index()]).sum();
+        let share = if self.model.profile.is_measured() { 1.0 } else { (TWO_KEYS * all / rate).min(1.0) };
+        Carrying {
+            ns: share * received * CARRY[usize::from(is_logged)],
+            away_ns: share * hottest * ROUND_TRIP[usize::from(is_logged && self.model.profile.durable)],
+        }
     }
 
     /// How a partitioning step divides the work of its role. `None` if the step is refused.
@@ -222,7 +314,10 @@ impl<'a> Moves<'a> {
             };
             steps_ns = Some(sequenced.iter().filter(is_frequent).map(cost).sum());
         }
-        let sharding = Sharding { commonest, steps_ns, is_built: false };
+        let carrying = carry::key_of(&step).map(|key| self.carrying(state, role, key, after));
+        let gated = inputs(p, role).filter(|_| steps_ns.is_some() || carrying.is_some());
+        let gate_ns = GATE * gated.map(|rel| state.load.inputs[rel.index()]).sum::<f64>();
+        let sharding = Sharding { steps_ns, carrying, gate_ns, ..Sharding::by(commonest) };
         Some(Key { step, assumptions: done.justification.assumptions, sharding })
     }
 }
@@ -293,7 +388,6 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
             found.push((saving, options));
         }
     }
-    found.sort_by(|a, b| b.0.total_cmp(&a.0));
     found
 }
 

@@ -28,6 +28,8 @@ use std::rc::Rc;
 const BEAM: usize = 2;
 /// The most splits in a plan.
 const DEPTH: usize = 6;
+/// Without a budget, the partitions of a role that carries rows. Fewer would gain little beyond what carrying costs.
+const CARRYING_PARTITIONS: u32 = 8;
 /// What a split must gain to be worth its latency and its nodes.
 const SPLIT_PENALTY: f64 = 1.06;
 /// The least predicted gain for which a plan is proposed.
@@ -344,15 +346,12 @@ impl<'a> Search<'a> {
         let partitions = match limits.nodes {
             Some(budget) => allocate::allocate(&demands, budget)?,
             None => {
-                let all =
-                    |n: u32| Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, |_| n)));
+                let usual =
+                    |sharding: Sharding| sharding.carrying.map_or(PARTITIONS, |_| CARRYING_PARTITIONS);
+                let all = Vec::from_iter(demands.iter().map(|demand| demand.sharding.map_or(1, usual)));
                 let (whole, divided) =
-                    (allocate::costs(&demands, &all(1)), allocate::costs(&demands, &all(PARTITIONS)));
-                whole
-                    .iter()
-                    .zip(divided)
-                    .map(|(whole, divided)| if divided < *whole { PARTITIONS } else { 1 })
-                    .collect()
+                    (allocate::costs(&demands, &vec![1; all.len()]), allocate::costs(&demands, &all));
+                (0..all.len()).map(|role| if divided[role] < whole[role] { all[role] } else { 1 }).collect()
             }
         };
         keys.iter_mut().zip(&partitions).filter(|(_, n)| **n == 1).for_each(|(key, _)| *key = None);
@@ -376,7 +375,7 @@ impl<'a> Search<'a> {
             let as_written = (p.role(role).partitioned && !p.is_sharded()).then(|| {
                 let routings = Routings::written(p, role);
                 let commonest = state.load.commonest(model, p, routings.0.iter().map(|(rel, by)| (*rel, by)));
-                Sharding { commonest, steps_ns: None, is_built: true }
+                Sharding { is_built: true, ..Sharding::by(commonest) }
             });
             let sharding = as_written.or(keys[role.index()].as_ref().map(|key| key.sharding));
             Demand {

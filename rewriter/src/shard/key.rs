@@ -2,9 +2,10 @@
 
 use super::{MEMBERSHIP, requests};
 use crate::analysis::Against;
-use anabranch_lang::ir::{Column, Expr, Machine, Protocol, RelId, Relation, Tokens};
+use anabranch_lang::ir::{Column, Expr, Machine, Protocol, RelId, Relation, RoleId, Tokens};
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::quote;
+use std::collections::BTreeSet;
 use std::fmt;
 
 pub(super) enum Key {
@@ -26,7 +27,14 @@ pub fn candidates(p: &Protocol) -> Vec<String> {
             .iter()
             .any(|key| matches!(key, Key::Command { command, .. } if *command == plain(p, &c.ty.0)))
     };
-    let columns = keyed.iter().take(1).flat_map(|(_, r)| &r.columns[1..]).filter(|c| !is_command(c));
+    // A request that uses the rows of a second key does not commute with the requests for that key.
+    let has_twin = |c: &Column| {
+        let inputs =
+            (0..p.roles.len() as u32).flat_map(|role| crate::carry::inputs(p, RoleId(role), &c.name));
+        inputs.into_iter().any(|(input, _)| keyed.iter().any(|(request, _)| *request == input))
+    };
+    let columns =
+        keyed.iter().take(1).flat_map(|(_, r)| &r.columns[1..]).filter(|c| !is_command(c) && !has_twin(c));
     let all = p.machines.iter().map(|m| format!("{}.key", m.name)).chain(columns.map(|c| c.name.clone()));
     all.filter(|name| Key::find(p, name).is_ok_and(|key| key.columns(p, &keyed).is_ok())).collect()
 }
@@ -52,7 +60,17 @@ pub(super) fn plain(p: &Protocol, ty: &TokenStream) -> String {
 
 impl Key {
     pub fn find(p: &Protocol, text: &str) -> Result<Key, Against> {
-        let Some(name) = text.strip_suffix(".key") else { return Ok(Key::Column(text.into())) };
+        let Some(name) = text.strip_suffix(".key") else {
+            let arguments =
+                BTreeSet::from_iter(requests(p).flat_map(|(_, r)| &r.columns[1..]).map(|c| &*c.name));
+            if !arguments.contains(text) {
+                let help = format!("the arguments are `{}`", Vec::from_iter(arguments).join("`, `"));
+                return Err(
+                    Against::new("keyed", p.place, format!("no request has an argument `{text}`")).help(help)
+                );
+            }
+            return Ok(Key::Column(text.into()));
+        };
         let machine = p.machines.iter().find(|m| m.name == name).ok_or_else(|| {
             Against::new("keyed", p.place, format!("there is no state machine `{name}`"))
                 .help("write the name of an argument, or `NAME.key` for a `machine NAME(..)`")

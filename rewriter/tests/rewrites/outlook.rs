@@ -41,7 +41,13 @@ fn ids_that_do_not_spread_are_named() {
 
 #[test]
 fn a_rule_under_two_keys_is_named() {
-    let bank = first(ACCOUNTS);
+    // With a row for each currency, the table cannot be carried.
+    let text = ACCOUNTS.replace("a: u64 =>", "a: u64, euros: bool =>");
+    let bank = first(
+        &["a", "from", "to"]
+            .iter()
+            .fold(text, |text, k| text.replace(&format!("free({k}, "), &format!("free({k}, true, "))),
+    );
     assert_eq!(bank.nearly.as_deref(), Some("a"), "{bank:#?}");
     let whole: Vec<_> = bank.obstacles.iter().filter(|o| o.whole).collect();
     let [transfer] = whole[..] else { panic!("one reason: {whole:#?}") };
@@ -132,7 +138,7 @@ fn what_can_be_done_comes_first() {
 #[test]
 fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
     let text = "protocol p; role node; request add(name: String) -> () at node by name; at node {
-        event batch(name => count(req)) <= add(req, name); table seen(name: String, n: u64); seen(name, n) <= batch(name, n);
+        event batch(name => count(req)) <= add(req, name); durable table seen(name: String, n: u64); seen(name, n) <= batch(name, n);
         event known(req) <= add(req, name), old seen(name, _); reply add(req) <~ add(req, _), !known(req);
         timer round every 1s; seen(name, n) <- round(), seen(name, n); }";
     let p = anabranch_lang::parse_str(text).protocol.expect("a protocol");
@@ -153,7 +159,7 @@ fn only_what_stands_against_the_key_is_named() {
         (store.tried.clone(), whole.map(|(line, _)| *line).collect::<Vec<_>>())
     };
     assert_eq!(lines(None), (Some("series".into()), vec![5]));
-    assert_eq!(lines(Some("req")), (Some("req".into()), vec![4]));
+    assert_eq!(lines(Some("req")), (Some("req".into()), vec![4, 5]));
 }
 
 #[test]

@@ -308,7 +308,8 @@ fn timers_and_the_rest() {
     check(&node(&unless), "k", Ok(&["<- raise_seen(_), kv(k, v), !again_now(k);"]));
     check(&node(&every.replace("every", "after")), "k", Err(("partial.timer", "again")));
     let far = format!("{RAISE} timer tick every 1s; event late() <= tick(); top(9) <= late();");
-    check(&node(&far), "k", Err(("partial.timer", "tick")));
+    check(&node(&far), "k", Ok(&["timer tick every 1s while tick_runs(_);"]));
+    check(&node(&far.replace("every 1s", "every 1s..9s")), "k", Err(("partial.timer", "tick")));
     let shared = format!(
         "{RAISE} timer bump(t: u64) every 1s while top(t); told(k, v) @ p <~ bump(_), kv(k, v), peer(p);"
     );

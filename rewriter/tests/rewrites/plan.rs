@@ -47,7 +47,7 @@ fn mistakes_have_places() {
     };
     assert_eq!(
         wrong("\"naming\"", "\"nameing\""),
-        "5:11: there is no rewrite `nameing`: write `naming`, `hoist`, `independent`, `functional`, `monotone`, `echo`, `in_order`, `state_machine`, `asymmetric`, `cohash`, `partial` or `shard`"
+        "5:11: there is no rewrite `nameing`: write `naming`, `hoist`, `split_message`, `independent`, `functional`, `monotone`, `echo`, `in_order`, `state_machine`, `asymmetric`, `cohash`, `carry`, `partial` or `shard`"
     );
     assert_eq!(
         wrong("head = \"tell\"\n", ""),

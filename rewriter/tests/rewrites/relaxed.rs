@@ -200,3 +200,44 @@ fn an_executor_that_follows_a_cursor_moves() {
     );
     refused(&text, ("var done(", "durable var done("), &plan, "in_order.volatile", "var done");
 }
+
+const REDIRECTED: &str = "protocol chain;
+role server;
+request put(k: u64) -> (had: bool) at server;
+message update(k: u64, req: Req) to server;
+at server {
+    table kv(k: u64);
+    table closed(k: u64);
+    redirect put(req, server.at(0)) <~ put(req, _), if me.index() != 0;
+    update(k, req) @ server.after(me) <~ put(req, k), if me.index() == 0;
+    kv(k) <= update(k, _), !old kv(k);
+    closed(k) <+ update(k, _), old kv(k);
+    reply put(req, true) <~ update(_, req);
+}";
+const BY_KEY: &str = "name = 's'\n[[step]]\nrewrite = 'cohash'\nrole = 'server'\nkey = 'k'";
+
+#[test]
+fn a_redirection_on_arrival_races_no_reply() {
+    let with = |redirected: &str, served: &str| {
+        REDIRECTED
+            .replace("put(req, _), if me.index() != 0", redirected)
+            .replace("put(req, k), if me.index() == 0", served)
+    };
+    accepted(REDIRECTED, BY_KEY, "cohash.redirect");
+    for (redirected, served) in [
+        ("put(req, j), closed(j)", "put(req, k), !closed(k)"),
+        ("put(req, j), let i = me.index(), if j < i", "put(req, k), if k > 0 && me.index() <= k"),
+        ("put(req, 0)", "put(req, k), if k != 0"),
+    ] {
+        accepted(&with(redirected, served), BY_KEY, "cohash.redirect");
+    }
+    for (redirected, served) in [
+        ("put(req, _), if me.index() != 0", "put(req, k)"),
+        ("put(req, _), if me.index() != 0", "put(req, k), if me.index() != 1"),
+        ("put(req, j), closed(j)", "put(req, k), !old closed(k)"),
+        ("put(req, _), if random() < 9", "put(req, k), if random() >= 9"),
+    ] {
+        refused(&with(redirected, served), ("", ""), BY_KEY, "cohash.answers", "redirect put");
+    }
+    refused(REDIRECTED, ("at server;", "at server, resend;"), BY_KEY, "cohash.answers", "redirect put");
+}

@@ -8,7 +8,7 @@ use anabranch_rewriter::plan::profile::{Profile, Values};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Rewrite, auto};
 
-fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Found {
+pub(crate) fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Found {
     let instances = auto::instances(p, &Default::default());
     let mut profile = Profile::estimate(p, &instances);
     measured(&mut profile);
@@ -17,7 +17,7 @@ fn search(p: &Protocol, limits: &Limits, measured: impl Fn(&mut Profile)) -> Fou
     found
 }
 
-fn within(nodes: u32) -> Limits {
+pub(crate) fn within(nodes: u32) -> Limits {
     Limits { nodes: Some(nodes), ..Limits::default() }
 }
 
@@ -94,9 +94,11 @@ fn a_key_may_be_computed_from_the_inputs() {
 
 #[test]
 fn plans_that_leave_the_bottleneck_as_busy_are_not_chosen() {
-    for name in ["auto_forwards_everything", "auto_freezes_on_write"] {
-        assert_eq!(auto::choose(&parse(&case(&format!("{name}.anabranch")))).steps, [], "{name}");
-    }
+    assert_eq!(auto::choose(&parse(&case("auto_forwards_everything.anabranch"))).steps, []);
+    // It needs no sequencer. With `resend` its `redirect` races the reply, and only a sequencer for every write would remain.
+    let primary = case("auto_freezes_on_write.anabranch");
+    assert_eq!(keys(&search(&parse(&primary), &Limits::default(), |_| {})), ["db by k"]);
+    assert_eq!(auto::choose(&parse(&primary.replace("-> () at db;", "-> () at db, resend;"))).steps, []);
 }
 
 #[test]

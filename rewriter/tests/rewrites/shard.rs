@@ -50,6 +50,11 @@ fn a_request_without_the_key_must_be_listed() {
     assert!(print(&done.protocol).contains("size(shard: u64) -> (n: u64) at server routed to shard"));
     assert!(consequences(&done.protocol).iter().any(|line| line.contains("`size`")));
 
+    let mut keyed = listed.clone();
+    keyed.per_shard.push("put".into());
+    refuses(&text, shard(&parse(&text), &keyed), "shard.keyed", "put");
+    assert!(shard(&parse(&text), &Shard::by("kee")).unwrap_err().diagnostic.help.unwrap().contains("`key`"));
+
     listed.per_shard.push("sise".into());
     let refusal = shard(&parse(&text), &listed).unwrap_err();
     assert!(refusal.diagnostic.message.contains("`sise`, which is no request"), "{}", refusal.diagnostic);

@@ -151,7 +151,7 @@ fn scope(seed: u64, source: &Source) -> Scope {
     let is_about = |word: &str| seed >= RELAXED && source.to_string().contains(word);
     let crashes = u32::from(d.percent(if is_about("start(") { 80 } else { 30 }));
     let (timers, together) =
-        (u32::from(d.percent(if is_about("timer late(") { 80 } else { 20 })), 1 + usize::from(d.percent(20)));
+        (u32::from(d.percent(if is_about("timer late") { 80 } else { 20 })), 1 + usize::from(d.percent(20)));
     Scope { clients, crashes, timers, together, hasty: u32::from(d.percent(50)), ..Scope::default() }
 }
 
@@ -166,7 +166,8 @@ pub(crate) fn covered(assumptions: &[Assumption], contradicts: bool) -> bool {
         // Which of two answers comes first.
         Assumption::Answers { .. } => contradicts,
         Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
-        Assumption::Other(text) => !text.contains("`general`"),
+        // The numbers here are small.
+        Assumption::Other(text) => !text.contains("`general`") && !text.contains("does not overflow"),
     })
 }
 

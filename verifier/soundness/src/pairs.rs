@@ -3,7 +3,7 @@
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 use anabranch_lang::print::print;
 use anabranch_rewriter::plan::{Plan, Rewrite, Step, carry_out, file};
-use anabranch_rewriter::{Assumption, Cut, Moved, Naming, cuts};
+use anabranch_rewriter::{Assumption, Cut, Moved, Naming, carry, cuts, split_message};
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
 
@@ -24,8 +24,21 @@ pub struct Rewriting {
 
 /// The items that a step establishes only if it needs an exception to a precondition, or is a preparation or mechanism of its
 /// own.
-pub const RELAXATIONS: [&str; 8] =
-    ["passive", "seed", "unconditional", "param", "constant", "switched", "one-answer", "cursor"];
+pub const RELAXATIONS: [&str; 13] = [
+    "passive",
+    "seed",
+    "unconditional",
+    "param",
+    "constant",
+    "switched",
+    "one-answer",
+    "cursor",
+    "carried-key",
+    "total",
+    "timed-step",
+    "redirect",
+    "guard",
+];
 
 impl Rewriting {
     /// A program before any rewrite.
@@ -73,8 +86,8 @@ impl Rewriting {
     }
 }
 
-/// Every rewrite that may be asked for: all decouplings along all cuts of all roles, co-hashing and partial partitioning
-/// by every column that an input has, and an event for whatever is sent.
+/// Every rewrite that may be asked for: all decouplings along all cuts of all roles, co-hashing, `carry` and partial partitioning
+/// by every column that an input has, every message that guards split, and an event for whatever is sent.
 pub fn all(p: &Protocol) -> Vec<Rewrite> {
     let mut steps = Vec::new();
     for (i, role) in p.roles.iter().enumerate() {
@@ -95,8 +108,10 @@ pub fn all(p: &Protocol) -> Vec<Rewrite> {
             let role = role.name.clone();
             let sequencer = format!("order{}", p.roles.len());
             steps.push(Rewrite::cohash(&role, &key));
+            steps.push(carry::step(&role, &key, Default::default()));
             steps.push(Rewrite::Partial { role, key, sequencer });
         }
+        steps.extend(split_message::candidates(p, id, |_| 1.0).into_iter().map(Rewrite::from));
     }
     steps.extend(namings(p));
     let in_blocks = p.rules.iter().filter(|rule| !anabranch_lang::strata::guarding(rule).is_empty());

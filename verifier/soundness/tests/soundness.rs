@@ -3,7 +3,7 @@
 use anabranch_soundness::campaign::{Report, Table};
 use anabranch_soundness::pairs::RELAXATIONS;
 use anabranch_soundness::pinned::parse;
-use anabranch_soundness::program::{RELAXED, program};
+use anabranch_soundness::program::{ACROSS_KEYS, RELAXED, program};
 
 #[test]
 fn accepted_rewrites_cannot_be_told_from_the_original() {
@@ -24,7 +24,9 @@ fn accepted_rewrites_cannot_be_told_from_the_original() {
 #[test]
 fn every_relaxation_is_used_and_changes_nothing() {
     let mut report = Report::default();
-    report.run(RELAXED..RELAXED + 60, true, &mut |failure| panic!("seed {}: {}", failure.seed, failure.text));
+    report.run((RELAXED..RELAXED + 60).chain(ACROSS_KEYS..ACROSS_KEYS + 24), true, &mut |failure| {
+        panic!("seed {}: {}", failure.seed, failure.text)
+    });
     assert!(report.problems.is_empty(), "{}", report.problems[0]);
     for relaxation in RELAXATIONS {
         assert!(

@@ -91,6 +91,18 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("whole", "shard: the result would not be a valid protocol"),
     ("keyed", "shard: a request without the key has no routing"),
     ("call-ids", "shard: no comparison observes a `CallId`; the rewriter's tests have its refusal"),
+    ("two-keys", "carry: there is no mechanism for more keys, or for keys of two types"),
+    ("one-row", "carry: its messages have room for one row of each table"),
+    (
+        "carried-key",
+        "carry: without a column for the key, an input cannot wait for it; random programs have such neighbours",
+    ),
+    ("unwatched", "carry: cannot be forced; random programs have such neighbours"),
+    ("carried-effect", "carry: cannot be forced; the rewriter's tests have its refusal"),
+    ("waits", "carry: cannot be forced; the rewriter's tests have its refusal"),
+    ("plain", "split_message: a preparation, which is validated tick by tick"),
+    ("guard", "split_message: without a guard, a sender has nothing to test"),
+    ("sender", "split_message: a preparation, which is validated tick by tick"),
     ("checks", "a fault of the rewriter, reported instead of a panic"),
 ];
 

@@ -313,6 +313,14 @@ pub(super) const ALL: &[Entry] = &[
         forced: Differs(asks(&[&[("a", 1), ("a", 4), ("c", 1)]])),
     },
     Entry {
+        item: "sealing.total",
+        rules: "request c(n: u64) -> (n: u64) at node;  ||| table t(k: u64); t(k) <= a(_, k); var all(n: u64) = 0; all(n + 1) <+ a(_, k), !old t(k), all(n);
+            \nall(0) <+ b(_, k), t(k); reply c(r, n) <~ c(r, _), all(n); reply a(r, 0) <~ a(r, _); reply b(r, 0) <~ b(r, _);",
+        how: Partial("k"),
+        at: "all(0)",
+        forced: Differs(asks(&[&[("a", 1), ("a", 4), ("b", 1), ("c", 1)]])),
+    },
+    Entry {
         item: "sealing.head",
         rules: "request c(n: u64) -> (n: u64) at node;  ||| var top(n: Max<u64>); top(n) <= c(_, n); table t(k: u64); t(k) <= a(_, k);
             event all_c(r: Req => n: u64); all_c(r, count(k)) <= c(r, _), t(k); table totals(n: u64);\ntotals(n) <= all_c(_, n); reply c(r, all_c[r].unwrap_or(0)) <~ c(r, _); reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",

@@ -111,11 +111,17 @@ fn column(d: &mut Dice, plain: &'static str) -> &'static str {
 /// From this seed on, most programs are near the exceptions to the preconditions.
 pub const RELAXED: u64 = 2_000_000;
 
+/// From this seed on, programs have two keys, totals, redirections or guarded messages.
+pub const ACROSS_KEYS: u64 = 3_000_000;
+
 /// The program of a seed.
 pub fn program(seed: u64) -> Source {
     let mut dice = Dice::part(seed, 20);
+    if seed >= ACROSS_KEYS {
+        return relaxed::program(&mut dice, relaxed::ACROSS_KEYS);
+    }
     if seed >= RELAXED && dice.percent(95) {
-        return relaxed::program(&mut dice);
+        return relaxed::program(&mut dice, relaxed::EXCEPTIONS);
     }
     if dice.percent(70) { wires::program(&mut dice) } else { shapes::program(&mut dice) }
 }

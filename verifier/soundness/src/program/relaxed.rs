@@ -128,10 +128,93 @@ const EXECUTOR: Shape = &[
     ],
 ];
 
-/// A program. Its peer counts what it is sent.
-pub fn program(d: &mut Dice) -> Source {
-    let shape =
-        *d.pick(&[START, START, HOIST, KEYS, KEYS, KEYS, SWITCH, SWITCH, TIMEOUT, EXECUTOR, EXECUTOR]);
+/// A request with two keys.
+const CARRY: Shape = &[
+    &["table kv(k: u64 => v: u64);", "durable table kv(k: u64 => v: u64);"],
+    &["event claim(k: u64, r: Req); claim(k, r) <= a(r, k); event first(k => min(r)) <= claim(k, r);"],
+    &["claim(k, r) <= two(r, x, y), for k in [x, y];"],
+    &["kv(k, k + 1) <+ a(r, k), first(k, r);", "kv(k, 7) <= a(r, k), first(k, r), !old kv(k, _);"],
+    &["event go(r, x, y) <= two(r, x, y), first(x, r), first(y, r);"],
+    &[
+        "on go(_, x, y), kv(x, v) { kv(y, v) <+; kv(x, _) <-; }",
+        "kv(x, kv[y].unwrap_or(3)) <+ go(_, x, y); kv(y, kv[x].unwrap_or(3)) <+ go(_, x, y);",
+        "kv(x.max(y), 5) <+ go(_, x, y), !old kv(x, _);",
+        "kv(v, 5) <+ go(_, x, y), kv(x, v), !kv(y, _);",
+        "kv(x + 1, 5) <+ go(_, x, y), !kv(y, _);",
+    ],
+    &["", "", "", "ping(k) @ p <~ go(_, _, k), peer(p);", "ping(k) @ p <~ new kv(k, _), peer(p);"],
+    &["reply two(r, kv[x].unwrap_or(0) + kv[y].unwrap_or(0)) <~ two(r, x, y);"],
+    &[
+        "reply a(r, kv[k].unwrap_or(9)) <~ a(r, k);",
+        "reply a(r, v) <~ a(r, k), old kv(k, v); reply a(r, 9) <~ a(r, k), !old kv(k, _);",
+    ],
+];
+
+/// An aggregate over all keys, and a rule that clears them.
+const TOTALS: Shape = &[
+    &["table kv(k: u64 => v: u64);", "table kv(k: u64 => v: u64);", "durable table kv(k: u64 => v: u64);"],
+    &["kv(k, k % 2 + 1) <+ a(_, k);", "kv(k, k + 1) <= a(_, k);"],
+    &["reply a(r, kv[k].unwrap_or(0)) <~ a(r, k);"],
+    &[
+        "view all(=> max(v)) <= kv(_, v);",
+        "view all(=> sum(v)) <= kv(_, v);",
+        "view all(=> count()) <= kv(_, _);",
+        "view all(=> count(v)) <= kv(_, v);",
+        "var all(n: u64) = 3; all(n + count()) <+ a(_, k), !old kv(k, _), all(n);",
+        "durable var all(n: u64) = 1; all(n + sum(k)) <+ a(_, k), all(n);",
+        "var all(n: u64) = 1; all(n * 2) <+ a(..), all(n);",
+        "var all(n: u64) = 2; all(n + 1) <+ a(..), all(n), !c(_, 0); all(4) <+ c(_, 0);",
+        "var all(n: Max<u64>); all(k) <= a(_, k);",
+    ],
+    &[
+        "reply c(r, all[].unwrap_or(9)) <~ c(r, _);",
+        "event got(r, t) <= c(r, _), all(t); reply c(r, t) <~ got(r, t); reply c(r, 9) <~ c(r, _), !got(r, _);",
+        "reply c(r, n) <~ c(r, n);",
+    ],
+    &[
+        "",
+        "kv(_, _) <- c(_, 1);",
+        "timer late every 1s; kv(_, _) <- late();",
+        "timer late after 1s; kv(_, _) <- late();",
+    ],
+];
+
+/// A request that is redirected, or answered after a message.
+const REDIRECT: Shape = &[
+    &["table seen(k: u64); seen(k) <= b(_, k), !old seen(k); reply b(r, 0) <~ b(r, _);"],
+    &["redirect a(r, me) <~ a(r, k), seen(k); seen(k) <- a(_, k), seen(k);"],
+    &[
+        "pass(k, r) @ me <~ a(r, k), !seen(k);",
+        "pass(k, r) @ me <~ a(r, k), !seen(k);",
+        "pass(k, r) @ me <~ a(r, k);",
+        "pass(k, r) @ me <~ a(r, k), !old seen(k);",
+    ],
+    &["reply a(r, 1) <~ pass(_, r);"],
+];
+
+/// A message whose readers have guards.
+const GUARDS: Shape = &[
+    &["table low(k: u64); var high(n: Max<u64>);"],
+    &["pair(k, 1) @ me <~ a(_, k);", "pair(x, y) @ me <~ two(_, x, y); reply two(r, 0) <~ two(r, ..);"],
+    &[
+        "low(k) <= pair(k, n), if k < n; high(k) <= pair(k, n), if k >= n;",
+        "on pair(k, n) { low(k) <= if k == n; high(k + 1) <= if n != k; }",
+        "on pair(k, n) { low(k) <= if k == n; high(k) <= if n != k; }",
+        "low(k) <= pair(k, n), if k <= n; high(k) <= pair(k, n), if k >= n;",
+    ],
+    &["reply a(r, 1) <~ a(r, k), low(k); reply a(r, 0) <~ a(r, k), !low(k);"],
+    &["reply b(r, n) <~ b(r, _), high(n);"],
+];
+
+/// The shapes of the exceptions to the preconditions.
+pub const EXCEPTIONS: &[Shape] =
+    &[START, START, HOIST, KEYS, KEYS, KEYS, SWITCH, SWITCH, TIMEOUT, EXECUTOR, EXECUTOR];
+/// The shapes of rules that span keys, and of guards.
+pub const ACROSS_KEYS: &[Shape] = &[CARRY, CARRY, TOTALS, TOTALS, TOTALS, REDIRECT, GUARDS];
+
+/// A program of one of these shapes. Its peer counts what it is sent.
+pub fn program(d: &mut Dice, shapes: &[Shape]) -> Source {
+    let shape = *d.pick(shapes);
     let lines: Vec<String> =
         shape.iter().map(|line| d.pick(line).to_string()).filter(|line| !line.is_empty()).collect();
     let uses = |word: &str| lines.iter().any(|line| line.contains(word));
@@ -144,6 +227,12 @@ pub fn program(d: &mut Dice) -> Source {
         frame.push(format!("request {request}({column}: u64) -> (n: u64) at node;"));
         calls.push((request.to_owned(), 1));
     }
+    if uses(" two(") {
+        frame.push("request two(x: u64, y: u64) -> (n: u64) at node;".into());
+        calls.extend([("two".to_owned(), 2), ("two".to_owned(), 2)]);
+    }
+    frame.extend(uses("pass(").then(|| "message pass(k: u64, r: Req) to node;".to_owned()));
+    frame.extend(uses("pair(").then(|| "message pair(k: u64, n: u64) to node;".to_owned()));
     frame.extend(uses("width").then(|| "param width: u64 = 2;".to_owned()));
     let mut peer = vec!["var heard(n: u64) = 0;".to_owned(), "heard(n + 1) <+ ping(_), heard(n);".to_owned()];
     if uses("ping") {

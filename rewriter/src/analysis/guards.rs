@@ -1,0 +1,224 @@
+//! The conditions of a rule, in a form that can be compared with those of another rule.
+//!
+//! Each variable is replaced by what it stands for: a column of one chosen row, or the value under a key. Conditions that mention any
+//! other variable are left out, so two rules may exclude each other without that being noticed here.
+
+use crate::substitute::{Values, substitute_all};
+use anabranch_lang::ir::{Atom, Expr, Hole, Literal, Pattern, Protocol, RelId, Version};
+use proc_macro2::TokenStream;
+use quote::{ToTokens, format_ident, quote};
+
+const LESS: u8 = 1;
+const EQUAL: u8 = 2;
+const GREATER: u8 = 4;
+
+/// What stands for column `n` of the chosen row is this prefix, then `n`.
+pub(crate) const COLUMN: &str = "__column";
+
+/// The orders that two values may have.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Comparison {
+    left: String,
+    right: String,
+    orders: u8,
+}
+
+impl Comparison {
+    /// As a Rust condition.
+    pub fn text(&self) -> String {
+        let Comparison { left, right, orders } = self;
+        let operator = ["<", "==", "<=", ">", "!=", ">="][usize::from(*orders) - 1];
+        let operand = |text: &String| match syn::parse_str(text) {
+            Ok(syn::Expr::Path(_) | syn::Expr::Lit(_) | syn::Expr::Field(_) | syn::Expr::MethodCall(_)) => {
+                text.clone()
+            }
+            _ => format!("({text})"),
+        };
+        format!("{} {operator} {}", operand(left), operand(right))
+    }
+}
+
+/// An atom with the patterns that are known; `None` for any other.
+struct Row {
+    rel: RelId,
+    version: Version,
+    columns: Vec<Option<String>>,
+}
+
+/// What holds in every match of a body.
+#[derive(Default)]
+pub(crate) struct Guards {
+    pub comparisons: Vec<Comparison>,
+    present: Vec<Row>,
+    /// Here `None` is `_`.
+    absent: Vec<Row>,
+    values: Values,
+}
+
+impl Guards {
+    /// The guards of a body, about the row that one of its atoms matches.
+    pub fn of_atom(p: &Protocol, body: &[Literal], atom: &Atom) -> Guards {
+        let mut guards = Guards::default();
+        atom.args.iter().enumerate().for_each(|(index, pattern)| guards.bind(pattern, column(index)));
+        guards.with(p, body)
+    }
+
+    /// The guards of a body, about the row that its head derives.
+    pub fn of_head(p: &Protocol, body: &[Literal], args: &[Expr]) -> Guards {
+        let mut guards = Guards::default();
+        for (index, name) in args.iter().enumerate().filter_map(|(index, e)| Some((index, e.var.clone()?))) {
+            guards.values.entry(name).or_insert(column(index));
+        }
+        guards.with(p, body)
+    }
+
+    /// Whether every match satisfies a comparison.
+    pub fn implies(&self, wanted: &Comparison) -> bool {
+        self.about(wanted).any(|orders| orders & !wanted.orders == 0)
+    }
+
+    /// Whether no match satisfies a comparison.
+    pub fn contradicts(&self, other: &Comparison) -> bool {
+        self.about(other).any(|orders| orders & other.orders == 0)
+    }
+
+    /// Whether at most one of two bodies matches a given row in a tick.
+    pub fn excludes(&self, other: &Guards) -> bool {
+        let covers = |absent: &Row, present: &Row| {
+            (absent.rel, absent.version) == (present.rel, present.version)
+                && absent.columns.iter().zip(&present.columns).all(|(a, b)| a.is_none() || a == b)
+        };
+        let negates = |one: &Guards, other: &Guards| {
+            one.absent.iter().any(|absent| other.present.iter().any(|present| covers(absent, present)))
+        };
+        other.comparisons.iter().any(|comparison| self.contradicts(comparison))
+            || negates(self, other)
+            || negates(other, self)
+    }
+
+    fn about<'a>(&'a self, other: &'a Comparison) -> impl Iterator<Item = u8> + 'a {
+        let same =
+            self.comparisons.iter().filter(|own| (&own.left, &own.right) == (&other.left, &other.right));
+        same.map(|own| own.orders)
+    }
+
+    fn with(mut self, p: &Protocol, body: &[Literal]) -> Guards {
+        for literal in body {
+            match literal {
+                Literal::Atom(atom) => self.atom(p, atom),
+                Literal::If(e) => {
+                    self.value(e).and_then(|e| syn::parse2(e).ok()).iter().for_each(|e| self.condition(e))
+                }
+                Literal::Let(pattern, e) => {
+                    self.value(e).into_iter().for_each(|value| self.bind(pattern, quote!((#value))))
+                }
+                Literal::NewJoin(..) | Literal::For(..) => {}
+            }
+        }
+        self
+    }
+
+    fn atom(&mut self, p: &Protocol, atom: &Atom) {
+        let relation = p.relation(atom.rel);
+        // Only the keys of local relations are enforced.
+        let key = relation.key.filter(|_| !atom.negated && !crate::routing::is_input(relation));
+        let known =
+            key.and_then(|key| atom.args[..key].iter().map(|x| self.pattern(x)).collect::<Option<Vec<_>>>());
+        if let Some(known) = known {
+            for (index, pattern) in atom.args.iter().enumerate().skip(known.len()) {
+                let name = format_ident!("__value_{}_{}_{index}", atom.rel.0, atom.version as u8);
+                self.bind(pattern, quote!(#name(#(#known),*)));
+            }
+        }
+        let columns = Vec::from_iter(atom.args.iter().map(|x| Some(self.pattern(x)?.to_string())));
+        let is_exact =
+            atom.args.iter().zip(&columns).all(|(x, known)| known.is_some() || matches!(x, Pattern::Wild(_)));
+        let row = Row { rel: atom.rel, version: atom.version, columns };
+        match atom.negated {
+            true => self.absent.extend(is_exact.then_some(row)),
+            false => self.present.push(row),
+        }
+    }
+
+    /// Notes that a pattern matches a value.
+    fn bind(&mut self, pattern: &Pattern, value: TokenStream) {
+        match (self.pattern(pattern), pattern) {
+            (Some(known), _) => self.compare(&known, &value, EQUAL),
+            (None, Pattern::Var(variable)) => _ = self.values.insert(variable.name.clone(), value),
+            _ => {}
+        }
+    }
+
+    fn pattern(&self, pattern: &Pattern) -> Option<TokenStream> {
+        match pattern {
+            Pattern::Var(variable) => self.values.get(&variable.name).cloned(),
+            Pattern::Value(e) => self.value(e),
+            Pattern::Wild(_) | Pattern::Nested(_) => None,
+        }
+    }
+
+    fn value(&self, e: &Expr) -> Option<TokenStream> {
+        let known = e.vars.iter().map(|name| Some((name.clone(), self.values.get(name)?.clone())));
+        let mut values: Values = known.collect::<Option<_>>()?;
+        for (number, hole) in e.holes.iter().enumerate() {
+            let Hole::Lookup { rel, args, .. } = hole else { return None };
+            let name = format_ident!("__lookup_{}", rel.0);
+            let args: Vec<TokenStream> = args.iter().map(|e| self.value(e)).collect::<Option<_>>()?;
+            values.insert(format!("__hole{number}"), quote!(#name(#(#args),*)));
+        }
+        substitute_all(&e.tokens.0, &values)
+    }
+
+    fn condition(&mut self, e: &syn::Expr) {
+        use syn::BinOp::{And, Eq, Ge, Gt, Le, Lt, Ne};
+        if let syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) = bare(e) {
+            let orders = match op {
+                And(_) => return [left, right].into_iter().for_each(|part| self.condition(part)),
+                Lt(_) => LESS,
+                Le(_) => LESS | EQUAL,
+                Eq(_) => EQUAL,
+                Ne(_) => LESS | GREATER,
+                Ge(_) => EQUAL | GREATER,
+                Gt(_) => GREATER,
+                _ => 0,
+            };
+            if orders != 0 {
+                self.compare(&bare(left).to_token_stream(), &bare(right).to_token_stream(), orders);
+            }
+        }
+        let (value, holds) = match bare(e) {
+            syn::Expr::Unary(syn::ExprUnary { op: syn::UnOp::Not(_), expr, .. }) => {
+                (bare(expr).to_token_stream(), false)
+            }
+            syn::Expr::MethodCall(syn::ExprMethodCall { receiver, method, .. }) if method == "is_none" => {
+                (quote!(#receiver.is_some()), false)
+            }
+            other => (other.to_token_stream(), true),
+        };
+        self.compare(&value, &holds.to_token_stream(), EQUAL);
+    }
+
+    fn compare(&mut self, left: &TokenStream, right: &TokenStream, mut orders: u8) {
+        let (mut left, mut right) = (left.to_string(), right.to_string());
+        let is_bool = |text: &str| matches!(text, "true" | "false");
+        if (is_bool(&left), &left) > (is_bool(&right), &right) {
+            (left, right) = (right, left);
+            orders = orders & EQUAL | (orders & LESS) << 2 | (orders & GREATER) >> 2;
+        }
+        if right == "false" && orders == EQUAL {
+            (right, orders) = ("true".into(), LESS | GREATER);
+        }
+        self.comparisons.extend((left != right).then_some(Comparison { left, right, orders }));
+    }
+}
+
+fn column(index: usize) -> TokenStream {
+    format_ident!("{COLUMN}{index}").into_token_stream()
+}
+
+fn bare(e: &syn::Expr) -> &syn::Expr {
+    match e {
+        syn::Expr::Paren(inner) => bare(&inner.expr),
+        other => other,
+    }
+}

@@ -1,0 +1,161 @@
+//! A ledger that `carry` has partitioned conserves its money, and leaves no account locked.
+//!
+//! It runs without libtest's harness, since this program is also the node process. `KILLS=100` and `SEEDS=N` run longer campaigns.
+
+#[path = "cases/ledger_scaled.rs"]
+#[rustfmt::skip] // `tests/rewritten.rs` compares it with the output of the command.
+mod scaled;
+
+use anabranch::core::data::Data;
+use anabranch::core::node::{Layout, NodeIndex, Protocol};
+use anabranch::core::value::Value;
+use anabranch::deploy::Deployment;
+use anabranch::launch::{Cluster, LaunchOptions, child};
+use anabranch_verifier::random::Dice;
+use anabranch_verifier::sim::{Ask, Check, Faults, RunEnd, Shape, Tester, Workload};
+use libtest_mimic::{Arguments, Trial};
+use scaled::ledger_scaled::{Client, protocol};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const ACCOUNTS: usize = 6;
+const PARTITIONS: u32 = 3;
+const MONEY: i64 = 100 * ACCOUNTS as i64;
+
+fn main() {
+    if std::env::args().nth(1).is_some_and(|arg| arg == "node") {
+        std::process::exit(child(|_| Some(Arc::new(protocol()) as Arc<dyn Protocol>)));
+    }
+    let tests: [(&str, fn()); 2] = [("in_the_simulator", in_the_simulator), ("under_kills", under_kills)];
+    let trial = |(name, test): (&str, fn())| {
+        Trial::test(name, move || {
+            test();
+            Ok(())
+        })
+    };
+    libtest_mimic::run(&Arguments::from_args(), tests.map(trial).into()).exit();
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
+fn account(number: usize) -> String {
+    format!("account {number}")
+}
+
+/// The client with this number reads all balances after the others have ended.
+struct Audit(u32);
+
+impl Check for Audit {
+    fn name(&self) -> &'static str {
+        "audit"
+    }
+    fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
+        let read =
+            end.calls.iter().filter(|call| call.client == self.0).map(|call| match end.reply(call)?[..] {
+                [Value::Int(amount)] => Some(amount),
+                _ => None,
+            });
+        match read.collect::<Option<Vec<i128>>>() {
+            Some(all) if all.len() == ACCOUNTS && all.iter().sum::<i128>() == MONEY.into() => Ok(()),
+            other => Err(format!("the balances are {other:?}")),
+        }
+    }
+}
+
+fn in_the_simulator() {
+    let mut layout = Layout::of(&[1]);
+    layout.roles[0].partitions = PARTITIONS;
+    let shape = Shape { clients: 8, requests: 80, faults: Faults::all(), ..Shape::default() };
+    let tester = Tester::new(protocol(), layout.clone(), Default::default()).unwrap();
+    let tester = tester.with_check(Arc::new(move || Box::new(Audit(shape.clients))));
+    let request = |dice: &mut Dice, _| {
+        let [a, b] = [(); 2].map(|()| Value::str(&account(dice.below(ACCOUNTS))));
+        match dice.below(5) {
+            0 => ("swap".to_string(), vec![a, b]),
+            1 => ("balance".to_string(), vec![a]),
+            _ => ("transfer".to_string(), vec![a, b, Value::Int(dice.below(60) as i128)]),
+        }
+    };
+    let workload = Workload::of(protocol(), Arc::new(layout), Arc::new(request));
+    let tag = protocol().requests().iter().find(|request| request.name == "balance").unwrap().tag;
+    for seed in 0..setting("SEEDS", 60) {
+        let mut plan = tester.plan(&shape, &workload, seed);
+        let read = |number| {
+            let mut args = Vec::new();
+            account(number).encode(&mut args);
+            Ask {
+                tag,
+                args,
+                after: None,
+                think_us: if number == 0 { plan.calm_us + plan.settle_us } else { 0 },
+            }
+        };
+        plan.clients.push((0..ACCOUNTS).map(read).collect());
+        plan.settle_us *= 2;
+        let outcome = tester.run(&plan);
+        assert!(outcome.violation.is_none(), "seed {seed}: {:?}", outcome.violation);
+    }
+}
+
+fn under_kills() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut deployment = Deployment::local(protocol(), &[1]).durable_in(folder.path());
+    deployment.roles[0].partitions = PARTITIONS;
+    let options = LaunchOptions::this_program(&["node"]).unwrap();
+    let mut cluster = Cluster::launch(Arc::new(protocol()), deployment, options, &mut |_| {}).unwrap();
+    let (deployment, is_over) = (cluster.deployment().clone(), Arc::new(AtomicBool::new(false)));
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+
+    let transfers = async |client: Client, seed: u64, is_over: Arc<AtomicBool>| {
+        let (mut dice, mut done) = (Dice::new(seed), 0);
+        while !is_over.load(Ordering::Relaxed) {
+            let [from, to] = [(); 2].map(|()| account(dice.below(ACCOUNTS)));
+            done += u64::from(client.transfer(from, to, dice.below(60) as i64).await == Ok(true));
+        }
+        done
+    };
+    let load = std::thread::spawn({
+        let (deployment, is_over) = (deployment.clone(), is_over.clone());
+        move || {
+            runtime().block_on(async {
+                let client =
+                    Client::connect(&deployment).await.unwrap().with_timeout(Duration::from_millis(500));
+                let clients = (0..16).map(|seed| transfers(client.clone(), seed, is_over.clone()));
+                tokio::task::JoinSet::from_iter(clients).join_all().await.into_iter().sum::<u64>()
+            })
+        }
+    });
+    let mut dice = Dice::new(1);
+    for _ in 0..setting("KILLS", 15) {
+        std::thread::sleep(Duration::from_millis(200 + dice.below(200) as u64));
+        let node = NodeIndex(dice.below(PARTITIONS as usize) as u32);
+        cluster.kill(node);
+        cluster.restart(node).unwrap();
+        cluster.wait_ready(node).unwrap();
+    }
+    is_over.store(true, Ordering::Relaxed);
+    let done = load.join().unwrap();
+    println!("{done} transfers");
+    assert!(done > 0);
+
+    runtime().block_on(async {
+        let client = Client::connect(&deployment).await.unwrap().with_timeout(Duration::from_secs(60));
+        let balances = async || {
+            let mut all = Vec::new();
+            for number in 0..ACCOUNTS {
+                all.push(client.balance(account(number)).await.expect("the account is not locked"));
+            }
+            all
+        };
+        // A transfer that its client has given up may still be under way. Equal readings show that none ran between them.
+        let (mut before, mut now) = (Vec::new(), balances().await);
+        while before != now {
+            (before, now) = (now, balances().await);
+        }
+        assert_eq!(now.iter().sum::<i64>(), MONEY, "{now:?}");
+    });
+    cluster.stop(Duration::from_secs(10));
+}
