@@ -400,6 +400,15 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         BAR.get().iter().for_each(|bar| bar.set_message(name.clone()));
         let run = report.runs.push_mut(measure(target, clients, &plan).map_err(failure)?);
         let failed = run.refused + run.unknown;
+        if run.operations == 0 {
+            let message = format!(
+                "no request to `{}` completed within `--duration`, so there is nothing to measure",
+                run.target
+            );
+            return Err(CommandError::failure(
+                message + "\n  help: measure for longer, and check the nodes' logs",
+            ));
+        }
         if 2 * failed > run.operations {
             let (name, answered) = (&run.target, run.operations - failed);
             let message = gain::mostly_failed(name, answered, run.refused, run.unknown);

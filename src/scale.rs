@@ -1,5 +1,6 @@
 //! `anabranch scale`: profiles a protocol, searches for a plan, checks and builds the result, and measures its gain.
 
+mod doubt;
 mod measure;
 mod out;
 mod package;
@@ -15,11 +16,12 @@ use crate::rewrite::choose::{self, Chosen};
 use crate::rewrite::{Comparison, Original, compare};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, RelationKind};
-use anabranch_measure::{Gain, WorkloadFile, gain};
+use anabranch_measure::{Gain, WorkloadFile};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Derivation, Plan, Step};
 use anabranch_rewriter::shard::Shard;
 use anabranch_scale_worker::Verdict;
+use doubt::Judged;
 use measure::{Bench, Measured};
 use out::Out;
 use package::Package;
@@ -41,6 +43,9 @@ struct Scaled {
     curve: Vec<Prediction>,
     /// The original, then the scaled protocol at several numbers of nodes. The last one is the plan's.
     gains: Vec<Gain>,
+    /// See [`Judged`].
+    doubts: Vec<String>,
+    is_decisive: bool,
 }
 
 /// Runs the command.
@@ -149,22 +154,25 @@ pub fn run(args: &Scale) -> Result {
         let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
         curve.dedup_by_key(|prediction| prediction.nodes);
         let counts = three_counts(&curve, planned);
-        let mut gains = bench.measure(&worker, &chosen, &counts)?;
-        print!("{}", gain::table(&gains));
+        let predicted = Vec::from_iter(counts.iter().map(|count| count.gain));
+        let Judged { mut gains, doubts, is_decisive } =
+            doubt::measure(&predicted, || bench.measure(&worker, &chosen, &counts))?;
         let measured = Vec::from_iter(gains[1..].iter().map(|gain| gain.gain.value));
-        if let Some(better) = better_than_last(&measured).filter(|_| kept.is_none()) {
+        if let Some(better) = better_than_last(&measured).filter(|_| is_decisive && kept.is_none()) {
             println!("\nMore nodes gain less, so the deployment gets {}.", counts[better].nodes);
             chosen.found.plan = measure::resized(&chosen.found.plan, &counts[better]);
             chosen.found.prediction = counts[better].clone();
             gains[1 + better..].rotate_left(1);
         }
-        break Scaled { chosen, compiled, curve, gains };
+        break Scaled { chosen, compiled, curve, gains, doubts, is_decisive };
     };
 
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
     offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
-    if let Some(last) =
-        scaled.gains.last().filter(|last| last.gain.value < LEAST_MEASURED_GAIN && kept.is_none())
+    if let Some(last) = scaled
+        .gains
+        .last()
+        .filter(|last| last.gain.value < LEAST_MEASURED_GAIN && scaled.is_decisive && kept.is_none())
     {
         let message = format!(
             "the best plan gains nothing when it is measured, so nothing is written\n  {}\n  after the rewrite, `{}` limits it",
@@ -254,7 +262,7 @@ fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Res
 }
 
 fn predict(search: &Search<'_>, plan: &Plan, budgets: &[u32]) -> Result<(Prediction, Vec<Prediction>)> {
-    let help = "the cost model cannot follow this plan\n  help: put its `cohash` and `partial` steps last, or use `rewrite --plan`";
+    let help = "the cost model cannot follow this plan\n  help: put its `cohash`, `carry` and `partial` steps last, or use `rewrite --plan`";
     search.predict(plan, budgets).ok_or_else(|| CommandError::usage(help))
 }
 

@@ -1,5 +1,6 @@
 //! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
 
+use super::doubt::Measurement;
 use super::package::{Main, Package, subtable};
 use super::program::Program;
 use super::worker::Worker;
@@ -7,7 +8,7 @@ use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::{Original, deployment};
 use anabranch_dsl::ir::RoleId;
-use anabranch_measure::{Gain, WorkloadFile};
+use anabranch_measure::WorkloadFile;
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
@@ -70,12 +71,12 @@ impl Bench<'_> {
     }
 
     /// Measures the original, and the scaled protocol with the partitions of each prediction.
-    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Vec<Gain>> {
+    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Measurement> {
         let scaled =
             counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory));
-        worker.run(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
+        worker.run_observed(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
     }
 
     /// The durability that is measured.

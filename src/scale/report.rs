@@ -81,6 +81,11 @@ impl Report<'_> {
             before.nodes,
             workload(self.mix, self.bench)
         ));
+        if let [doubt, observed @ ..] = &self.scaled.doubts[..] {
+            page.heading("The measurement is in doubt");
+            page.paragraph(doubt);
+            page.list(false, observed.iter().cloned());
+        }
         self.gain(&mut page);
         page.heading("CPU time by role");
         page.paragraph("The busiest node of each role, in microseconds per operation of the whole deployment. The longest bar is the bottleneck.");

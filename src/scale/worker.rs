@@ -3,6 +3,7 @@
 use super::package::{PROFILE, cargo};
 use super::program::Program;
 use crate::exit::{CommandError, Result};
+use anabranch_measure::observed::Observed;
 use anabranch_scale_worker::{Job, Said};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
@@ -135,6 +136,15 @@ impl Worker {
         job: impl FnOnce(PathBuf) -> Job,
         pick: impl FnOnce(Said) -> Option<T>,
     ) -> Result<T> {
+        self.run_observed(job, pick).map(|(result, _)| result)
+    }
+
+    /// [`Worker::run`], with what the job observed.
+    pub fn run_observed<T>(
+        &self,
+        job: impl FnOnce(PathBuf) -> Job,
+        pick: impl FnOnce(Said) -> Option<T>,
+    ) -> Result<(T, Observed)> {
         let failed = |e: std::io::Error| {
             CommandError::failure(format!("{} cannot be run: {e}", self.executable.display()))
         };
@@ -155,16 +165,18 @@ impl Worker {
             .take()
             .into_iter()
             .flat_map(|out| BufReader::new(out).split(b'\n').map_while(std::io::Result::ok));
-        for said in lines.filter_map(|line| serde_json::from_slice(&line).ok()) {
-            match said {
-                Said::Progress(text) => progress.show(text),
-                result => last = Some(result),
+        let mut observed = Observed::default();
+        for line in lines {
+            match serde_json::from_slice(&line) {
+                Ok(Said::Progress(text)) => progress.show(text),
+                Ok(result) => last = Some(result),
+                Err(_) => observed = serde_json::from_slice(&line).unwrap_or(observed),
             }
         }
         let status = child.wait().map_err(failed)?;
         match last {
             Some(Said::Failed(message)) => Err(CommandError::failure(message)),
-            last => last.and_then(pick).ok_or_else(|| {
+            last => last.and_then(pick).map(|result| (result, observed)).ok_or_else(|| {
                 CommandError::failure(format!("the measuring program gave no result ({status})"))
             }),
         }

@@ -4,7 +4,8 @@ use crate::Profiled;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
-use anabranch_measure::{Deployed, Gain, WorkloadFile, gains};
+use anabranch_measure::observed::observed_gains;
+use anabranch_measure::{Deployed, Gain, WorkloadFile};
 use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,7 @@ const RUN: Duration = Duration::from_millis(200);
 pub enum Job {
     /// Profile the first deployment, whose protocol was compiled with probes.
     Profile(Measuring),
-    /// Measure all deployments against the first.
+    /// Measure all deployments against the first. A line with an `Observed` precedes the result.
     Measure(Measuring),
     /// Compare the compiled protocols of the first two deployments.
     Compare {
@@ -156,7 +157,9 @@ fn measure(measuring: &Measuring, protocols: &[&'static dyn Protocol]) -> Result
     let mut running: Vec<Deployed> =
         (0..measuring.deployments.len()).map(launch).collect::<Result<_, _>>()?;
     let progress = |round| crate::say(&Said::Progress(format!("round {round} of {ROUNDS}")));
-    let measured = gains(&Vec::from_iter(&running), ROUNDS, RUN, progress);
+    let measured = observed_gains(&mut running, ROUNDS, RUN, progress);
     running.iter_mut().for_each(Deployed::stop);
-    measured.map_err(|error| error.to_string())
+    let (gains, observed) = measured.map_err(|error| error.to_string())?;
+    crate::say(&observed);
+    Ok(gains)
 }

@@ -4,6 +4,7 @@ use super::process::{NodeProcess, Usage};
 use super::{Outcome, Recorder, Shape, Target, Workload};
 use anabranch::client::{CallError, Completion, ConnectError, LoadClient, LoadOptions};
 use anabranch::control::Control;
+use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::sessions::REMEMBERED;
 use anabranch::deploy::Deployment;
@@ -39,6 +40,8 @@ pub struct Deployed {
     cluster: Option<Cluster>,
     /// Whether the nodes may be on other hosts, where their process ids mean nothing here.
     is_remote: bool,
+    /// The tags of the requests whose response is one `bool`.
+    boolean: Vec<u16>,
 }
 
 impl Deployed {
@@ -58,6 +61,7 @@ impl Deployed {
         }
         Ok(Deployed {
             name: name.to_owned(),
+            boolean: boolean(protocol.as_ref()),
             protocol,
             deployment,
             workload,
@@ -92,6 +96,7 @@ impl Deployed {
         }
         Ok(Deployed {
             name: name.to_owned(),
+            boolean: boolean(protocol.as_ref()),
             protocol,
             deployment,
             workload,
@@ -145,6 +150,10 @@ impl Deployed {
         }
     }
 
+    pub(crate) fn replies_bool(&self, tag: u16) -> bool {
+        self.boolean.contains(&tag)
+    }
+
     /// Its deployment, with the addresses that it runs at.
     pub fn deployment(&self) -> &Deployment {
         &self.deployment
@@ -186,6 +195,7 @@ impl Target for Deployed {
         // Of several sessions the first waits for all, and not for long.
         let patience =
             if sessions.len() == 1 { Duration::from_millis(100) } else { Duration::from_micros(200) };
+        let (mut is_answered, mut unsent) = (false, None);
         while sessions.iter().any(|session| session.open() > 0) {
             for (i, session) in sessions.iter_mut().enumerate() {
                 session.poll(if i == 0 { patience } else { Duration::ZERO }, &mut done)?;
@@ -193,6 +203,11 @@ impl Target for Deployed {
                 for completion in done.drain(..) {
                     let token = completion.token as usize;
                     recorder.ended(issued[token], now, outcome(&completion));
+                    match completion.outcome {
+                        Ok(_) | Err(CallError::Refused(_)) => is_answered = true,
+                        Err(CallError::NotSent(why)) => unsent = Some(why),
+                        Err(_) => {}
+                    }
                     if recorder.running() {
                         issued[token] = now;
                         submit(session, token);
@@ -201,7 +216,10 @@ impl Target for Deployed {
                 recorder.at(now);
             }
         }
-        Ok(())
+        match unsent.filter(|_| !is_answered) {
+            Some(why) => Err(Error::other(format!("no request to `{}` could be sent: {why}", self.name))),
+            None => Ok(()),
+        }
     }
 
     fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
@@ -238,6 +256,15 @@ impl Target for Deployed {
         }
         all
     }
+}
+
+fn boolean(protocol: &dyn Protocol) -> Vec<u16> {
+    let requests = protocol.requests();
+    requests
+        .iter()
+        .filter(|request| matches!(request.reply[..], [(_, Schema::Bool)]))
+        .map(|request| request.tag)
+        .collect()
 }
 
 pub(crate) fn outcome(completion: &Completion) -> Outcome {

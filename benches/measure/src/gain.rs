@@ -85,6 +85,7 @@ pub struct Loaded<'a> {
     target: &'a Deployed,
     sent: u64,
     answered: u64,
+    negative: u64,
     /// Seconds per operation while the nodes take turns.
     pace: f64,
 }
@@ -95,7 +96,7 @@ impl<'a> Loaded<'a> {
     /// # Errors
     /// If most requests are refused or get no response.
     pub fn warm(target: &'a Deployed) -> Result<Loaded<'a>> {
-        let mut loaded = Loaded { target, sent: 0, answered: 0, pace: 0.0 };
+        let mut loaded = Loaded { target, sent: 0, answered: 0, negative: 0, pace: 0.0 };
         let pilot =
             |loaded: &mut Loaded<'_>| loaded.run(&mut Clients::connect(target, PILOT_CLIENTS)?, 1, false);
         // The first requests may fail while a leader is elected.
@@ -156,6 +157,7 @@ impl<'a> Loaded<'a> {
         let Run { answered, refused, unanswered, .. } = run;
         self.sent += answered + refused + unanswered;
         self.answered += answered;
+        self.negative += run.negative;
         match refused + unanswered > answered || answered == 0 {
             true => Err(Error::other(mostly_failed(&self.target.name(), answered, refused, unanswered))),
             false => Ok(run),
@@ -176,8 +178,20 @@ pub fn gains(
     targets: &[&Deployed],
     rounds: usize,
     duration: Duration,
-    mut begin: impl FnMut(usize),
+    begin: impl FnMut(usize),
 ) -> Result<Vec<Gain>> {
+    tallied(targets, rounds, duration, begin).map(|(gains, _)| gains)
+}
+
+/// The numbers of a deployment's requests, and of its responses that are just `false`.
+pub(crate) type Tally = (f64, f64);
+
+pub(crate) fn tallied(
+    targets: &[&Deployed],
+    rounds: usize,
+    duration: Duration,
+    mut begin: impl FnMut(usize),
+) -> Result<(Vec<Gain>, Vec<Tally>)> {
     let mut loaded: Vec<Loaded<'_>> =
         targets.iter().map(|target| Loaded::warm(target)).collect::<Result<_>>()?;
     let levels = |loaded: &Loaded<'_>| {
@@ -217,7 +231,8 @@ pub fn gains(
         roles: roles[i].iter().map(|(role, _)| role.clone()).collect(),
         failed: 1.0 - loaded.answered as f64 / loaded.sent as f64,
     };
-    Ok(loaded.iter().enumerate().map(gain).collect())
+    let tallies = loaded.iter().map(|loaded| (loaded.sent as f64, loaded.negative as f64)).collect();
+    Ok((loaded.iter().enumerate().map(gain).collect(), tallies))
 }
 
 /// Each role with the cost of its busiest node in each round, at the number of clients where that is lowest.

@@ -12,6 +12,7 @@ pub mod deployed;
 pub mod gain;
 pub mod interleave;
 pub mod load;
+pub mod observed;
 pub mod open;
 pub mod page;
 pub mod process;

@@ -153,6 +153,9 @@ pub fn saturated(
         measure(targets[at], clients[at], plan)
     })?;
     hold(&pids, None)?;
+    if let Some(run) = runs.iter().flatten().find(|run| run.operations <= run.refused + run.unknown) {
+        return Err(Error::other(crate::gain::mostly_failed(&run.target, 0, run.refused, run.unknown)));
+    }
     let mut forms: Vec<Form> = runs.iter().map(|runs| Form::of(runs)).collect();
 
     let Some(cores) = Cores::divided()? else { return Ok(Saturated { slice: slice.fraction(), forms }) };

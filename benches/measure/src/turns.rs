@@ -30,6 +30,8 @@ pub(crate) struct Run {
     pub answered: u64,
     pub refused: u64,
     pub unanswered: u64,
+    /// Of those answered, the responses that are just `false`.
+    pub negative: u64,
     /// Until the last response.
     pub elapsed: Duration,
     /// By node.
@@ -125,6 +127,10 @@ impl<'a> Clients<'a> {
             }
         };
         (0..self.count).for_each(|client| submit(&mut self.sessions[client / SESSION]));
+        let is_false = |completion: &Completion| {
+            completion.outcome.as_deref() == Ok(&[0][..])
+                && self.target.replies_bool(workload.nth(first + completion.token).tag)
+        };
         let (started, mut answered_at) = (Instant::now(), Instant::now());
         let wait = if in_turns { Duration::ZERO } else { Duration::from_micros(200) };
         while self.sessions.iter().any(|session| session.open() > 0) && answered_at.elapsed() < STALL {
@@ -139,6 +145,7 @@ impl<'a> Clients<'a> {
                             Outcome::Refused => run.refused += 1,
                             Outcome::Unknown => continue,
                         }
+                        run.negative += u64::from(is_false(&completion));
                         submit(session);
                     }
                     if !is_drained {
