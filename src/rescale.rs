@@ -41,7 +41,7 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
     // Of other roles, and of no partitions, `rescale` tells what is wrong.
     let is_partitioned =
         protocol.roles().iter().zip(protocol.role_infos()).any(|(r, i)| *r == role && i.partitioned);
-    if n > 0 && is_partitioned && edited.is_none() && !says(&deployment) {
+    if n > 0 && is_partitioned && !protocol.is_sharded() && edited.is_none() && !says(&deployment) {
         return Err(CommandError::usage(format!(
             "{} cannot be updated automatically, because addresses or other settings depend on the number of \
              partitions; no row was moved\n  \

@@ -180,7 +180,7 @@ impl fmt::Display for StoreError {
                 "`{role}` ran as {before}, and the deployment has {now}: stored rows would be looked up \
                  on the wrong nodes, and majorities would change\n  \
                  help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` \
-                 then changes the partitions. Only if the protocol tolerates a different number of \
+                 then changes the partitions, unless the protocol is sharded. Only if it tolerates a different number of \
                  instances, remove the lines of `{role}` from {}\n  \
                  help: if the data belongs to another protocol, such as the original of this scaled \
                  protocol, give each protocol a `data_dir` of its own",
