@@ -11,8 +11,8 @@ pub const PARTITIONS: [u32; 3] = [1, 3, 5];
 #[derive(Clone, Copy)]
 pub struct Program {
     pub pair: Pair,
-    /// What `anabranch scale` writes, if it finds a plan that gains.
-    pub searched: Option<Scaled>,
+    /// What `anabranch scale` writes.
+    pub searched: Scaled,
     /// Peak commands per second: the original, then each of [`PARTITIONS`].
     pub published: [u32; 4],
 }
@@ -30,7 +30,7 @@ macro_rules! scaled {
 /// The published figures are the peaks in the authors' result files (github.com/rithvikp/autocomp, commit bfe775a8).
 pub fn paper() -> [Program; 4] {
     macro_rules! program {
-        ($module:ident, $original:ident, $scaled:ident, $searched:expr, $published:expr) => {
+        ($module:ident, $original:ident, $scaled:ident, $searched:ident, $published:expr) => {
             Program {
                 pair: Pair {
                     name: stringify!($module),
@@ -38,7 +38,7 @@ pub fn paper() -> [Program; 4] {
                     scaled: scaled!(anabranch_paper, "benches/paper", $scaled),
                     workload: include_str!(concat!("../../paper/workloads/", stringify!($module), ".toml")),
                 },
-                searched: $searched,
+                searched: scaled!(anabranch_paper, "benches/paper", $searched),
                 published: $published,
             }
         };
@@ -48,24 +48,24 @@ pub fn paper() -> [Program; 4] {
             voting,
             paper_voting,
             paper_voting_scaled,
-            Some(scaled!(anabranch_paper, "benches/paper", paper_voting_searched)),
+            paper_voting_searched,
             [106_829, 129_401, 232_648, 249_251]
         ),
         program!(
             two_pc,
             paper_two_pc,
             paper_two_pc_scaled,
-            Some(scaled!(anabranch_paper, "benches/paper", paper_two_pc_searched)),
+            paper_two_pc_searched,
             [29_508, 35_454, 127_299, 166_349]
         ),
-        program!(paxos, paper_paxos, paper_paxos_scaled, None, [53_850, 79_267, 149_693, 143_250]),
         program!(
-            pbft,
-            paper_pbft,
-            paper_pbft_scaled,
-            Some(scaled!(anabranch_paper, "benches/paper", paper_pbft_searched)),
-            [11_100, 25_530, 54_357, 52_797]
+            paxos,
+            paper_paxos,
+            paper_paxos_scaled,
+            paper_paxos_searched,
+            [53_850, 79_267, 149_693, 143_250]
         ),
+        program!(pbft, paper_pbft, paper_pbft_scaled, paper_pbft_searched, [11_100, 25_530, 54_357, 52_797]),
     ]
 }
 
@@ -131,10 +131,7 @@ pub fn sharded() -> [Pair; 2] {
 fn pairs() -> impl Iterator<Item = Pair> {
     let of_paper = paper()
         .into_iter()
-        .flat_map(|program| {
-            [Some(program.pair), program.searched.map(|scaled| Pair { scaled, ..program.pair })]
-        })
-        .flatten();
+        .flat_map(|program| [program.pair, Pair { scaled: program.searched, ..program.pair }]);
     of_paper.chain(micro()).chain(complete()).chain(sharded())
 }
 
@@ -163,11 +160,7 @@ mod tests {
             .map(|program| Vec::from_iter(program.pair.series().unwrap().iter().map(|setup| setup.nodes())));
         assert_eq!(nodes[..3], [[4, 6, 16, 26], [4, 10, 28, 46], [8, 15, 29, 43]]);
         for (program, nodes) in paper().iter().zip(nodes) {
-            assert!(
-                program
-                    .searched
-                    .is_none_or(|plan| program.pair.planned("searched", plan).unwrap().nodes() <= nodes[3])
-            );
+            assert!(program.pair.planned("searched", program.searched).unwrap().nodes() <= nodes[3]);
         }
     }
 }

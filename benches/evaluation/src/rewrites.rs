@@ -12,7 +12,7 @@ use std::io::Result;
 pub fn paper(context: &mut Context<'_>, program: &Program) -> Result<()> {
     let Program { pair, searched, published } = program;
     let mut setups = pair.series()?;
-    setups.extend(searched.map(|plan| pair.planned("plan of `scale`", plan)).transpose()?);
+    setups.push(pair.planned("plan of `scale`", *searched)?);
     let gains = measure(context, &setups)?;
     let beside = |i: usize| {
         format!("{:.2} / {:.2}", gains[i].gain.value, f64::from(published[i]) / f64::from(published[0]))
@@ -25,12 +25,7 @@ pub fn paper(context: &mut Context<'_>, program: &Program) -> Result<()> {
             ("3 partitions", beside(2)),
             ("5 partitions", beside(3)),
             ("Nodes", format!("{} → {}", gains[0].nodes, gains[3].nodes)),
-            (
-                "Plan of `scale`",
-                gains
-                    .get(4)
-                    .map_or("none found".into(), |it| format!("{:.2} on {} nodes", it.gain.value, it.nodes)),
-            ),
+            ("Plan of `scale`", format!("{:.2} on {} nodes", gains[4].gain.value, gains[4].nodes)),
         ],
     );
     for (measurement, published) in context.findings.measurements.iter_mut().zip(published) {

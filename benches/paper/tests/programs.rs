@@ -59,7 +59,8 @@ responds! {
 
 responds! {
     paxos::paper_paxos,
-    paper_paxos_scaled::paper_paxos_scaled;
+    paper_paxos_scaled::paper_paxos_scaled,
+    paper_paxos_searched::paper_paxos_searched;
     [2, 3, 3]; n => write(payload(n)) == payload(n - 1)
 }
 
