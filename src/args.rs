@@ -1125,7 +1125,7 @@ pub(crate) struct MoreRewrite {
 pub(crate) struct MoreKv {
     /// Which pipelined commands of a connection keep their order: all, or those of each shard, which is much faster
     #[arg(long, value_name = "SCOPE", default_value = "connection", value_parser = ["connection", "shard"])]
-    pub order: String,
+    pub order: Option<String>,
 }
 
 // Further options of `bench`.

@@ -55,7 +55,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         protocol,
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
-        order: if more.order == "shard" { Order::Shard } else { Order::Connection },
+        order: if more.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
         format: args.format,
     };
     if !args.deployment.is_empty() {

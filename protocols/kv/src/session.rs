@@ -407,9 +407,9 @@ impl Session {
             }
             (b"RESET", []) => {
                 let turn = (std::mem::take(&mut self.out.bytes), self.aside_bytes);
-                let anew =
+                let fresh =
                     Session::new(self.id, self.durable).with_shards(self.shards).with_order(self.order);
-                *self = anew.with_password(self.password.take());
+                *self = fresh.with_password(self.password.take());
                 (self.out.bytes, self.aside_bytes) = turn;
                 self.out.simple("RESET");
             }
