@@ -150,7 +150,7 @@ fn under_kills() {
             }
             all
         };
-        // A transfer that its client has given up may still be under way. Equal readings show that none ran between them.
+        // A transfer that its client has given up may still be in flight. Equal readings show that none ran between them.
         let (mut before, mut now) = (Vec::new(), balances().await);
         while before != now {
             (before, now) = (now, balances().await);

@@ -147,22 +147,10 @@ fn the_carried_ledger_matches() {
 #[test]
 fn compiled_totals_are_those_of_all_keys() {
     is_checked_in("quota");
-    let call = |request: &str, args: &[i128]| Call {
-        request: request.into(),
-        at: 0,
-        args: args.iter().map(|n| Value::Int(*n)).collect(),
-    };
-    let (spend, report) = (|user, amount| call("spend", &[user, amount]), || call("report", &[]));
-    let lists = [
-        vec![spend(1, 3), spend(2, 9), spend(3, 4), report()],
-        vec![spend(1, 3), call("clear", &[]), spend(2, 9), report()],
-    ];
-    for asks in lists {
-        let (base, scaled) = (quota::quota::protocol(), quota_scaled::quota_scaled::protocol());
-        let checked =
-            of_compiled(base, scaled, &Default::default(), &Options { asks, ..Options::default() }).unwrap();
-        assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
-    }
+    let (base, scaled) = (quota::quota::protocol(), quota_scaled::quota_scaled::protocol());
+    let options = Options { budget: 600_000, ..Options::default() };
+    let checked = of_compiled(base, scaled, &Default::default(), &options).unwrap();
+    assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
 }
 
 #[test]

@@ -251,5 +251,5 @@ fn durable_copies_of_the_rewriter_are_recognised() {
 #[test]
 fn a_benchmark_in_which_nothing_succeeds_is_an_error() {
     let command = "anabranch bench two_pc --clients 2 --duration 0.3 --payload 17000000";
-    crate::workdir::Workdir::new().fails(command, "no request to `two_pc` could be sent");
+    crate::workdir::Workdir::new().fails(command, "error: no request to `two_pc`");
 }

@@ -147,8 +147,9 @@ pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
             candidate.verdict,
         ));
     }
-    // By `req`, all keyed state would go to the sequencer.
-    ways.sort_by_key(|way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if key == "req"));
+    ways.sort_by_key(
+        |way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
+    );
     if !ways.iter().any(|way| way.rewrite.name() == cohash::NAME && way.verdict.is_ok()) {
         // It costs less than a sequencer.
         ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
@@ -296,6 +297,15 @@ fn key_ways(
         ways.push(way);
     }
     ways
+}
+
+/// Whether a key is `req`, and no message or table has it. A sequencer would then hold all state, so other keys come first.
+pub(crate) fn is_only_request_id(p: &Protocol, role: RoleId, key: &str) -> bool {
+    let mut kept = p
+        .relations
+        .iter()
+        .filter(|r| r.role == Some(role) && (r.is_table() || r.kind == RelationKind::Message));
+    key == "req" && kept.all(|r| r.columns.iter().all(|column| column.name != key))
 }
 
 /// A key with `carry`.

@@ -226,7 +226,7 @@ fn has_type(p: &Protocol, rel: RelId, column: usize, wanted: &Tokens) -> Result<
     }
 }
 
-/// Whether the carried tables are durable. A crash must keep all rows that are under way, or none.
+/// Whether the carried tables are durable. A crash must keep all rows that are in flight, or none.
 fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bool, Against> {
     let find =
         |durable: bool| tables.iter().map(|rel| p.relation(*rel)).find(|table| table.durable == durable);
@@ -236,7 +236,7 @@ fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bo
             durable.name, volatile.name
         );
         return Err(Against::new("durable", volatile.place, message)
-            .here("its rows would survive a crash while they are under way")
+            .here("its rows would survive a crash while they are in flight")
             .help(format!("make `{}` durable", volatile.name)));
     }
     if let Some(replaced) = p.role(role).replaced {

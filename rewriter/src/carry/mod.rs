@@ -109,7 +109,7 @@ fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Out
     let whole = Uses { assume, ..Uses::of(p, role) };
     let cutting = cohash::check::owed(&whole)?;
     if assume.crashes && !carried.is_durable {
-        let message = "a crash of one partition would lose volatile rows that are under way, and their keys would stay away";
+        let message = "a crash of one partition would lose volatile rows that are in flight, and their keys would stay away";
         return Err(refuse(
             Against::new("durable", p.role(role).place, message)
                 .help("do not assume `crashes`, or make the carried tables durable"),
@@ -167,7 +167,7 @@ fn justify(
         evidence("unwatched", "no `new` and no timer reads these tables; properties over them are checked only while no key is away".into()),
         evidence("durable", match carried.is_durable {
             true => "rows travel in `logged` messages, so no crash loses them".into(),
-            false => "a crash loses the rows that are under way, together with all others".into(),
+            false => "a crash loses the rows that are in flight, together with all others".into(),
         }),
     ]);
     let routed = Routings(

@@ -218,8 +218,8 @@ impl<'a> Moves<'a> {
         let mut uses = Uses::of(p, role);
         let mut columns: Vec<(f64, String)> =
             refused.into_iter().map(|key| (self.skew(state, &mut uses, &key), key)).collect();
-        // By `req`, all keyed state would go to the sequencer.
-        columns.sort_by(|a, b| (a.1 == "req").cmp(&(b.1 == "req")).then(a.0.total_cmp(&b.0)));
+        columns.sort_by(|a, b| a.0.total_cmp(&b.0));
+        columns.sort_by_key(|(_, key)| explain::is_only_request_id(p, role, key));
         let sequencer = explain::sequencer(p, name);
         let sequenced = |(_, key)| {
             self.key(state, Rewrite::Partial { role: name.clone(), key, sequencer: sequencer.clone() })

@@ -157,6 +157,7 @@ fn a_ghost_over_two_keys_is_left_out() {
 fn the_cost_grows_with_the_share_of_two_keys_and_with_a_hot_key() {
     let gain = |share: f64, commonest: f64| {
         let found = search(&parse(BANK), &within(8), |profile: &mut Profile| {
+            profile.cpu_ns.insert("shard".into(), vec![300.0]);
             for (name, input) in &mut profile.inputs {
                 input.received = vec![if name == "transfer" { share } else { (1.0 - share) / 2.0 }];
                 input.columns = vec![Values { commonest, bytes: 4.0 }; 3];
@@ -165,7 +166,7 @@ fn the_cost_grows_with_the_share_of_two_keys_and_with_a_hot_key() {
         assert!(found.plan.steps.iter().all(|step| carry::key_of(&step.rewrite) == Some("k")));
         found.prediction.gain
     };
-    let (rare, frequent, hot) = (gain(0.1, 0.0), gain(0.5, 0.0), gain(0.1, 0.1));
+    let (rare, frequent, hot) = (gain(0.1, 0.0), gain(0.3, 0.0), gain(0.1, 0.1));
     assert!(rare > frequent && frequent > 1.1 && hot == 1.0, "{rare} {frequent} {hot}");
 }
 

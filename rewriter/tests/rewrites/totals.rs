@@ -90,7 +90,7 @@ fn a_variable_may_be_fed_by_an_event_or_be_a_lattice() {
 fn a_variable_may_be_raised_or_reset_to_an_argument() {
     let raised = SUM.replace("n + sum(v)", "n.max(max(v))");
     let text = accepted(&program(&raised), PLAN, "sealing.total");
-    assert!(text.contains("all_total(number, max(") && !text.contains("partition == 0"), "{text}");
+    assert!(text.contains("all_total(step_number, max(") && !text.contains("partition == 0"), "{text}");
     refused(
         &program(&raised),
         ("reply ask", "all(n + 1) <+ put(_, 0, 0), all(n);\nreply ask"),
@@ -112,8 +112,9 @@ fn a_variable_may_be_raised_or_reset_to_an_argument() {
 #[test]
 fn the_key_of_a_set_is_preferred_to_the_request_id() {
     let text = "protocol p; role n; request hit(k: u64, x: u64) -> () at n; request top() -> (x: u64) at n;
+        request has(k: u64) -> () at n;
         at n { table seen(k: u64); var most(x: Max<u64>); on hit(req, k, x) { seen(k) <=; most(x) <=; reply hit(req) <~; }
-        reply top(req, x) <~ top(req), most(x); }";
+        reply top(req, x) <~ top(req), most(x); reply has(req) <~ has(req, k), seen(k); }";
     let plan = anabranch_rewriter::plan::file::write(&search(&parse(text), &within(9), |_| {}).plan);
     assert!(plan.contains("key = \"k\""), "{plan}");
 }

@@ -30,6 +30,7 @@ const UNSEEN: &[(&str, &str)] = &[
     ("partial.view", STEPS),
     ("sealing.aggregate", STEPS),
     ("sealing.lookup", STEPS),
+    ("sealing.total", STEPS),
 ];
 
 fn program(text: &str) -> anabranch_lang::ir::Protocol {
