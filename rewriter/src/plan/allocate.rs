@@ -2,6 +2,8 @@
 
 /// Nanoseconds per operation for each other node that a node exchanges batches with: a read and a write for each batch.
 const PEER: f64 = 12.0;
+/// Beyond this share of its role's inputs, a node gets larger batches instead of more of them.
+const LARGE_BATCHES: f64 = 1.0 / 3.0;
 /// A role is given spare nodes while it has this share of the bottleneck's load, since the model may underestimate it.
 const CLOSE: f64 = 0.75;
 /// The load that remains with one more partition must be below this share.
@@ -69,8 +71,8 @@ pub(super) fn costs(demands: &[Demand], partitions: &[u32]) -> Vec<f64> {
         let share = commonest + (1.0 - commonest) / f64::from(*n);
         let peers: u32 = demand.peers.iter().map(|(role, instances)| instances * partitions[*role]).sum();
         let built = demand.sharding.filter(|sharding| sharding.is_built || *n > 1);
-        let ns =
-            share * (demand.ns + built.map_or(0.0, |sharding| sharding.gate_ns) + PEER * f64::from(peers));
+        let work = demand.ns + built.map_or(0.0, |sharding| sharding.gate_ns);
+        let ns = share * work + share.min(LARGE_BATCHES) * PEER * f64::from(peers);
         match built.and_then(|sharding| sharding.carrying) {
             // Every partition exchanges rows with every other one.
             Some(carrying) => (ns + share * (carrying.ns + PEER * f64::from(*n))).max(carrying.away_ns),
