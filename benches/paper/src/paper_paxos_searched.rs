@@ -2,25 +2,17 @@
 //!
 //! Steps, each with the preconditions that were checked:
 //!
-//! 1. functional: split proposer_chosen off proposer
-//!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
-//!      ends, start, place, clock, draws, pure, answers)
-//!    - independent: facts cross the split in one direction only
-//!    - one-atom: each rule that depends on a crossing fact reads only that fact
-//!    - head: each such rule derives an event, a message or a response
-//!    - durable: `top` is lost in a crash, so the parts share fate
-//!
-//! 2. split_message: `phase2b` to proposer is sent as `phase2b_2` if `ballot < top`
+//! 1. split_message: `phase2b` to proposer is sent as `phase2b_2` if `ballot < top`
 //!    - guard: every reader of `phase2b` tests `ballot < top` or its opposite
 //!
-//! 3. independent: split proposer_phase2b off proposer
+//! 2. independent: split proposer_phase2b off proposer
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
 //!    - nothing-crosses: neither part reads what the other derives
 //!    - own-inputs: no input is read by both parts
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
-//! 4. functional: split proposer_phase2a off proposer
+//! 3. functional: split proposer_phase2a off proposer
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
 //!    - passive: the new part has no inputs, so it does nothing before the role starts
@@ -29,7 +21,7 @@
 //!    - head: each such rule derives an event, a message or a response
 //!    - durable: `top` is lost in a crash, so the parts share fate
 //!
-//! 5. partial with sealing: partition acceptor, phase2a by cell_of(slot)
+//! 4. partial with sealing: partition acceptor, phase2a by cell_of(slot)
 //!    - independent: the sequencer holds `phase1a`, `promised`, `raised`, and reads nothing that is stored in
 //!      partitions
 //!    - replicated: partitions read `promised`, which only grows, and never change it
@@ -45,7 +37,7 @@
 //!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!
-//! 6. dependencies: partition proposer_phase2b, phase2b by (ballot, slot)
+//! 5. dependencies: partition proposer_phase2b, phase2b by (ballot, slot)
 //!    - owed: the obligations common to all splits and partitionings hold (heads, stream, once, event-driven,
 //!      ends, start, place, clock, draws, pure, answers)
 //!    - agree: all joined atoms of a rule are routed to the same partition
@@ -69,7 +61,6 @@ anabranch::protocol! {
     role proposer, shares fate;
     role acceptor, partitioned, shares fate;
     role replica;
-    role proposer_chosen of proposer, shares fate;
     role proposer_phase2b of proposer, partitioned, shares fate;
     role proposer_phase2a of proposer, shares fate;
     /// Holds what all partitions of `acceptor` share, and takes what changes it in order.
@@ -89,7 +80,6 @@ anabranch::protocol! {
     message phase2b(ballot: Ballot, slot: u64, value: Value, by: acceptor,
             top: Ballot) to proposer_phase2b routed by (ballot, slot);
     message chosen(slot: u64, value: Value) to replica;
-    message new_accepted_to_proposer_chosen(b: Ballot, slot: u64, v: Value) to proposer_chosen;
     message phase2b_2(ballot: Ballot, slot: u64, value: Value, by: acceptor, top: Ballot) to proposer;
     message propose_to_proposer_phase2a(ballot: Ballot, slot: u64, value: Value) to proposer_phase2a;
     /// A step is to be decided: keep what comes.
@@ -218,22 +208,15 @@ anabranch::protocol! {
         learned(slot, v) <= chosen(slot, v);
     }
 
-    at proposer_chosen {
-        on new_accepted_to_proposer_chosen(b, slot, v) {
-            chosen(slot, v) @ r <~ replica(r);
-        }
-    }
-
     at proposer_phase2b {
         table accepts(ballot: Ballot, slot: u64, value: Value, by: acceptor);
         accepts(b, slot, v, a) <= phase2b(b, slot, v, a, p), if b >= p;
         view tally(b, slot, v => count(a)) <= accepts(b, slot, v, a);
         view accepted(b, slot, v) <= tally(b, slot, v, n), if n == acceptor.len();
         on new accepted(b, slot, v) {
+            chosen(slot, v) @ r <~ replica(r);
             accepts(b, slot, v, _) <-;
         }
-
-        new_accepted_to_proposer_chosen(b, slot, v) @ me <~ new accepted(b, slot, v);
     }
 
     at proposer_phase2a {
