@@ -6,14 +6,18 @@
 //! 2. A member runs no tick, and accepts no message or client, until all others have confirmed the view that it has.
 //! 3. From then on its view is fixed. A handshake that would change the view resets the node ([`super::Exit::Outlived`]).
 //!
+//! **Invariant.** All ticks of an incarnation run under one view, which every member has confirmed.
 //! `docs/internals/shared-fate.md` argues that this is safe and that it converges.
 
-use super::{Config, Host, Outside};
+use super::Config;
+use super::conn::Sock;
+use super::membership::Membership;
+use super::network::Network;
+use super::peers::Peers;
 use crate::data::StableHasher;
 use crate::node::NodeIndex;
 use crate::session::frame::Kind;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// A confirmation is a heartbeat whose payload is this prefix and the hash of a view. Versions without the barrier
 /// ignore such a payload.
@@ -21,75 +25,114 @@ const CONFIRMATION: &[u8] = b"fate";
 
 /// The state of a node that waits at the barrier.
 #[derive(Default)]
-pub(super) struct Waiting {
+struct Waiting {
     /// By member: the last view that it has confirmed since its last handshake. The delayed handshake of a dead
     /// process therefore cannot revive an abandoned view.
-    pub confirmed: BTreeMap<u32, u64>,
+    confirmed: BTreeMap<u32, u64>,
     /// The last view that this node confirmed.
     announced: Option<u64>,
     /// Peers whose messages were skipped without an acknowledgement. They resend those on the next connection.
     /// Leaving the messages in the socket would block the control frames behind them.
-    pub skipped: BTreeSet<u32>,
+    skipped: BTreeSet<u32>,
 }
 
-impl Waiting {
-    /// `None` for a node that shares fate with no other.
-    pub fn new(config: &Config) -> Option<Box<Waiting>> {
-        (config.fate.len() > 1).then(Box::default)
+pub(super) struct Barrier {
+    me: u32,
+    boot: u64,
+    /// The group, including this node.
+    group: Vec<u32>,
+    /// Present until the node has passed the barrier.
+    waiting: Option<Box<Waiting>>,
+    /// A member that has restarted since this node passed the barrier.
+    restarted: Option<u32>,
+}
+
+impl Barrier {
+    pub fn new(config: &Config) -> Barrier {
+        let group = config.fate.iter().map(|node| node.0).collect();
+        let waiting = (config.fate.len() > 1).then(Box::default);
+        Barrier { me: config.me, boot: config.boot, group, waiting, restarted: None }
     }
-}
 
-impl<O: Outside> Host<O> {
-    /// Whether the node waits for the nodes that share its fate, and has therefore run no tick.
+    #[inline]
     pub fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// The members that a waiting node is not connected to. If it is connected to all: those that have not
+    pub fn includes(&self, peer: u32) -> bool {
+        self.group.contains(&peer)
+    }
+
+    /// The member whose restart forces this node to reset.
+    #[inline]
+    pub fn restarted_member(&self) -> Option<u32> {
+        self.restarted
+    }
+
+    /// Records a handshake from another incarnation of the peer than the last one. Streams and sequencers rely on no
+    /// message passing from one incarnation of the group into another.
+    pub fn peer_restarted(&mut self, peer: u32) {
+        if self.includes(peer) && !self.is_waiting() {
+            self.restarted = Some(peer);
+        }
+    }
+
+    /// Discards the peer's confirmation, because it has sent a new handshake.
+    pub fn reconnected(&mut self, peer: u32) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.confirmed.remove(&peer);
+        }
+    }
+
+    /// Records that a waiting node has skipped messages of the peer.
+    pub fn skipped(&mut self, peer: u32) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.skipped.insert(peer);
+        }
+    }
+
+    /// Passes the barrier, and returns the peers whose messages were skipped. Their connections must be closed.
+    pub fn pass(&mut self) -> BTreeSet<u32> {
+        self.waiting.take().map(|waiting| waiting.skipped).unwrap_or_default()
+    }
+
+    /// The members that a waiting node is not connected to. If it is connected to all, the members that have not
     /// confirmed its view.
-    pub fn awaited_members(&self) -> Vec<NodeIndex> {
-        let disconnected = |member: &u32| self.is_waiting() && self.connection(*member).is_none();
-        let missing: Vec<NodeIndex> = self.other_members().filter(disconnected).map(NodeIndex).collect();
-        if missing.is_empty() { self.unconfirmed().map(NodeIndex).collect() } else { missing }
+    pub fn awaited<S: Sock>(&self, net: &Network<S>, members: &Membership) -> Vec<NodeIndex> {
+        let disconnected = |member: &u32| self.is_waiting() && net.links.connection(*member).is_none();
+        let missing: Vec<NodeIndex> = self.others().filter(disconnected).map(NodeIndex).collect();
+        let unconfirmed = self.unconfirmed(self.view(&net.peers, members));
+        if missing.is_empty() { unconfirmed.map(NodeIndex).collect() } else { missing }
     }
 
-    /// Injects a bug for tests of the simulator: the node ticks without waiting for its group.
-    #[doc(hidden)]
-    pub fn skip_barrier(&mut self) {
-        self.waiting = None;
-    }
-
-    fn other_members(&self) -> impl Iterator<Item = u32> {
-        self.config.fate.iter().map(|node| node.0).filter(|node| *node != self.config.me)
+    fn others(&self) -> impl Iterator<Item = u32> {
+        self.group.iter().copied().filter(|node| *node != self.me)
     }
 
     /// The hash of the view, once it is complete. A process at an address that its node has left has none.
-    fn view(&self) -> Option<u64> {
+    fn view(&self, peers: &Peers, members: &Membership) -> Option<u64> {
         let mut hasher = StableHasher::new(0);
-        for &NodeIndex(member) in &self.config.fate {
-            let is_me = member == self.config.me;
-            hasher.word(if is_me { self.config.boot } else { self.peers[member as usize].boot? });
+        for &member in &self.group {
+            hasher.word(if member == self.me { self.boot } else { peers[member].boot? });
         }
-        (!self.misplaced).then(|| hasher.finish())
+        (!members.is_misplaced()).then(|| hasher.finish())
     }
 
-    fn unconfirmed(&self) -> impl Iterator<Item = u32> {
-        let view = self.view();
-        self.other_members().filter(move |member| {
-            self.waiting
-                .as_ref()
-                .is_some_and(|waiting| view.is_none() || waiting.confirmed.get(member) != view.as_ref())
+    fn unconfirmed(&self, view: Option<u64>) -> impl Iterator<Item = u32> {
+        self.others().filter(move |member| {
+            let waiting = self.waiting.as_ref();
+            waiting.is_some_and(|waiting| view.is_none() || waiting.confirmed.get(member) != view.as_ref())
         })
     }
 
     /// The payload that confirms the current view to a peer, if that peer is a member.
-    pub(super) fn confirmation(&self, peer: u32) -> Option<Vec<u8>> {
-        let view = self.shares_fate(peer).then(|| self.view())??;
+    pub fn confirmation(&self, peer: u32, peers: &Peers, members: &Membership) -> Option<Vec<u8>> {
+        let view = self.includes(peer).then(|| self.view(peers, members))??;
         Some([CONFIRMATION, &view.to_le_bytes()].concat())
     }
 
     /// Records the payload of a peer's heartbeat, if it is a confirmation.
-    pub(super) fn hear_confirmation(&mut self, peer: u32, payload: &[u8]) {
+    pub fn on_heartbeat(&mut self, peer: u32, payload: &[u8]) {
         if let Some(waiting) = &mut self.waiting
             && let Some(Ok(view)) = payload.strip_prefix(CONFIRMATION).map(<[u8; 8]>::try_from)
         {
@@ -97,26 +140,21 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Confirms a changed view, and passes the barrier if all members have confirmed it.
+    /// Confirms the view if it has changed. Returns whether all members have confirmed it.
     #[cold]
-    pub(super) fn advance_barrier(&mut self, now: Duration) {
-        let view = self.view();
-        let Some(waiting) = self.waiting.as_mut().filter(|_| self.stopping.is_none()) else { return };
-        if std::mem::replace(&mut waiting.announced, view) != view {
-            for member in self.other_members().collect::<Vec<_>>() {
-                if let Some(payload) = self.confirmation(member) {
-                    self.tell_node(member as usize, Kind::Beat, &payload);
+    pub fn confirm<S: Sock>(&mut self, net: &mut Network<S>, members: &Membership) -> bool {
+        let view = self.view(&net.peers, members);
+        if self
+            .waiting
+            .as_mut()
+            .is_some_and(|waiting| std::mem::replace(&mut waiting.announced, view) != view)
+        {
+            for member in self.others() {
+                if let Some(payload) = self.confirmation(member, &net.peers, members) {
+                    net.notify(member, Kind::Beat, &payload);
                 }
             }
         }
-        if self.unconfirmed().next().is_some() {
-            return;
-        }
-        tracing::debug!(node = %self.name(), "all nodes that share its fate have confirmed this start");
-        for peer in self.waiting.take().into_iter().flat_map(|waiting| waiting.skipped) {
-            if let Some(link) = self.peers[peer as usize].link {
-                self.close(link, now);
-            }
-        }
+        self.unconfirmed(view).next().is_none()
     }
 }

@@ -14,7 +14,7 @@ mod take;
 mod window;
 
 use super::conn::{Conn, Sock};
-use super::take::ACK_BYTES;
+use super::receive::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;

@@ -1,5 +1,4 @@
-//! One non-blocking connection: what was read and not yet parsed, what must be written and is not a
-//! stream's.
+//! One non-blocking connection, with its buffers for unparsed input and for control frames.
 
 use crate::data::Bytes;
 use crate::session::frame::{self, Cause, FrameError, Header};
@@ -14,40 +13,40 @@ use std::time::Duration;
 const FIRST_BUFFER: usize = 16 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
 const LEAST_ROOM: usize = 4 << 10;
-/// Frames of these lengths are read into memory of their own, which a node can keep without a copy.
+/// Frames of these lengths are read into their own allocation, which a node can keep without a copy.
 const LONG_FRAMES: Range<usize> = 64 << 10..2 << 20;
-/// Pieces that one system call is given.
+/// The buffers that one vectored write takes.
 const SLICES: usize = 8;
 
 /// A non-blocking socket.
 pub trait Sock {
-    /// Reads what has arrived: 0 bytes at the end, `WouldBlock` if there is nothing yet.
+    /// Reads available bytes. Returns 0 at the end of the stream, and `WouldBlock` if there are none yet.
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize>;
-    /// Reads into the room that a buffer has behind its bytes. Only a socket that need not clear it first has to say how.
+    /// Reads into a buffer's spare capacity. Override it if the socket can do so without zeroing the memory first.
     fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
         append_by(to, |into| self.read(into))
     }
-    /// Writes as much as it takes now.
+    /// Writes as much as the socket accepts now.
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize>;
-    /// Whether a connect that was begun has succeeded.
+    /// Whether a non-blocking connect has succeeded.
     fn connected(&mut self) -> io::Result<bool>;
-    /// Writes what the socket itself holds, as one that encrypts does; whether nothing is left.
+    /// Writes what the socket itself buffers, as TLS does. Returns whether nothing is left.
     fn flush(&mut self) -> io::Result<bool> {
         Ok(true)
     }
-    /// Whether the other side may greet as this.
+    /// Checks that the other side may have this identity in its handshake.
     fn permits(&self, _who: Who) -> Result<(), Refusal> {
         Ok(())
     }
-    /// Where the other side is, for the log.
+    /// The address of the other side, for log output.
     fn other_end(&self) -> Option<std::net::SocketAddr> {
         None
     }
 }
 
-/// [`Sock::append`] by a [`Sock::read`].
+/// Implements [`Sock::append`] with a [`Sock::read`].
 pub fn append_by(to: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> io::Result<Fill> {
-    // Not all of the room: on a slow link it would be cleared again for each packet.
+    // Not the whole capacity, which a slow link would have zeroed again for each packet.
     let (length, room) = (to.len(), (to.capacity() - to.len()).min(2 * FIRST_BUFFER));
     to.resize(length + room, 0);
     let read = read(&mut to[length..]);
@@ -55,19 +54,19 @@ pub fn append_by(to: &mut Vec<u8>, read: impl FnOnce(&mut [u8]) -> io::Result<us
     Ok(Fill::of(read?, room))
 }
 
-/// What a read found.
+/// The outcome of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fill {
-    /// All that had arrived.
+    /// The socket has no more input for now.
     Drained,
-    /// The limit; there may be more.
+    /// The read reached its limit, and there may be more input.
     More,
-    /// The end: the other side closed.
+    /// The other side has closed the connection.
     Closed,
 }
 
 impl Fill {
-    /// By how many bytes it gave, and for how many there was room. A short read has emptied the socket; asking again would cost a system call.
+    /// Classifies a read of `read` bytes into `room`. A short read has drained the socket, which saves a system call.
     pub fn of(read: usize, room: usize) -> Fill {
         match read {
             0 => Fill::Closed,
@@ -83,16 +82,16 @@ pub(super) struct Conn<S> {
     input: Vec<u8>,
     start: usize,
     end: usize,
-    /// The next frame, if it is one of the [`LONG_FRAMES`]: while it arrives, and once it is whole. `input` has what comes behind it.
+    /// The next frame, if it is one of the [`LONG_FRAMES`]: incomplete, and then complete. `input` has what follows.
     arriving: Vec<u8>,
     arrived: Option<Bytes>,
-    /// Whether the last frame was that long. Then the next may be, and little is read before its length is known.
+    /// Whether the last frame was long. The next one may be too, so little is read before its length is known.
     was_long: bool,
-    /// Frames that belong to no stream.
+    /// Control frames, which belong to no stream.
     side: Vec<u8>,
-    /// The stream's bytes were last written up to the middle of a frame.
+    /// The last write ended inside a frame of the stream.
     within: bool,
-    /// The socket took less than it was given; an event says when it takes more.
+    /// The last write was short. A readiness event reports when the socket accepts more.
     pub blocked: bool,
     pub last_heard: Duration,
     pub last_wrote: Duration,
@@ -120,8 +119,8 @@ impl<S: Sock> Conn<S> {
         }
     }
 
-    /// Reads what has arrived, up to about `limit` bytes; nothing while as much waits to be taken, or whoever sends faster than
-    /// the node works would fill its memory.
+    /// Reads up to about `limit` bytes, and nothing while that much is buffered. Otherwise a fast sender would fill the
+    /// node's memory.
     pub fn fill(&mut self, limit: usize, now: Duration) -> io::Result<Fill> {
         let waiting = self.end - self.start;
         if self.arrived.is_some() || waiting >= limit && matches!(self.frame(waiting), Ok(Some(_))) {
@@ -129,7 +128,7 @@ impl<S: Sock> Conn<S> {
             return Ok(Fill::More);
         }
         let fill = self.read(limit, now)?;
-        // A handshake answers what it reads.
+        // A TLS handshake responds to what it reads.
         self.blocked |= !self.sock.flush()?;
         Ok(fill)
     }
@@ -184,7 +183,7 @@ impl<S: Sock> Conn<S> {
         Ok(Fill::of(n, room))
     }
 
-    /// Reads on in a frame of this length.
+    /// Continues to read a long frame.
     #[cold]
     fn read_long(&mut self, length: usize) -> io::Result<Fill> {
         if self.arriving.is_empty() {
@@ -205,7 +204,7 @@ impl<S: Sock> Conn<S> {
         Ok(fill)
     }
 
-    /// What was read of the next frame, and perhaps more.
+    /// The buffered bytes, from the start of the next frame.
     fn next(&self) -> &[u8] {
         match &self.arrived {
             Some(arrived) => arrived,
@@ -214,7 +213,7 @@ impl<S: Sock> Conn<S> {
         }
     }
 
-    /// The next frame, if it has memory of its own.
+    /// The next frame, if it has its own allocation.
     pub fn own_frame(&self) -> Option<&Bytes> {
         self.arrived.as_ref()
     }
@@ -224,13 +223,13 @@ impl<S: Sock> Conn<S> {
         frame::parse(self.next(), limit)
     }
 
-    /// What that frame came of.
+    /// The cause of the next frame, if it is traced.
     pub fn cause(&self) -> Option<Cause> {
         Cause::of(self.next())
     }
 
-    /// On which log records that frame rests: its sender's last one, and those of others.
-    pub fn rests(&self) -> Result<(u64, Points), WireError> {
+    /// The WAL records that the next frame depends on: its sender's, and those of other nodes.
+    pub fn dependencies(&self) -> Result<(u64, Points), WireError> {
         points::of(self.next())
     }
 
@@ -240,19 +239,19 @@ impl<S: Sock> Conn<S> {
             return;
         }
         self.start += n;
-        // A large frame's buffer is given back.
+        // Free the buffer of a large frame.
         if self.start == self.end && self.input.len() > 2 * BUSY_BUFFER {
             self.input = Vec::new();
             (self.start, self.end) = (0, 0);
         }
     }
 
-    /// Queues a frame that belongs to no stream.
+    /// Queues a control frame.
     pub fn push(&mut self, header: Header, payload: &[u8]) {
         frame::push(&mut self.side, header, payload);
     }
 
-    /// Bytes of such frames that the socket has not taken.
+    /// The bytes of control frames that are not written yet.
     pub fn unsent(&self) -> usize {
         self.side.len()
     }
@@ -265,7 +264,7 @@ impl<S: Sock> Conn<S> {
                 self.blocked = !self.sock.flush()?;
                 return Ok(());
             }
-            // A frame under way is finished first: with its stream's other bytes, to keep it simple.
+            // A partly written frame is finished first, and for simplicity the rest of its stream too.
             let side = Some(&self.side[..]).filter(|side| !side.is_empty());
             let (before, behind) = if self.within { (None, side) } else { (side, None) };
             let (mut slices, mut count, mut offered) = ([IoSlice::new(&[]); SLICES], 0, 0);
@@ -341,7 +340,7 @@ mod tests {
         }
     }
 
-    /// A socket that has so many of its bytes.
+    /// A socket with its remaining input, and the number of bytes that have arrived.
     struct Dripping<'a>(&'a [u8], usize);
 
     impl Sock for Dripping<'_> {
@@ -387,7 +386,7 @@ mod tests {
         }
     }
 
-    /// Frames of a stream and others never cut each other, wherever the socket stops.
+    /// Stream frames and control frames never interleave, wherever a write stops.
     #[test]
     fn frames_stay_whole() {
         for at_once in 1..100 {

@@ -1,31 +1,31 @@
-//! Clients that wait no longer: the event `request.gone`.
+//! The event `request.gone`: a client no longer waits for its response.
 //!
-//! A request whose `gone` a rule reads is *watched* from the moment it is taken, until its client says that it has an answer ([`HEARD`]), from whichever node.
-//! If the client says that it has given up ([`LEFT`]), or its connection ends, the node gets the event, in a later macro-step than the request. The client
-//! stops waiting when the connection ends, too, so the event is never wrong for long.
+//! If a rule reads a request's `gone`, the request is *watched* from its delivery until the client reports a response
+//! from any node ([`HEARD`]). If the client reports that it has given up ([`LEFT`]), or its connection ends, the node
+//! gets the event, in a later macro-step than the request. The client also stops waiting when the connection ends, so
+//! the event is never wrong for long.
 //!
-//! Under speculation the event rests on what its request did, and a client says [`HEARD`] only of answers that are certain.
+//! Under speculation the event has its request's dependencies, and a client reports only responses that are certain.
 
-use super::{Host, Onlooker, Outside};
 use crate::id::Req;
 use crate::session::points::Points;
 use std::collections::BTreeMap;
 
-/// In place of a request's tag: the client has an answer to the request of this number.
+/// In place of a request's tag: the client has a response to the request with this number.
 pub const HEARD: u16 = u16::MAX - 1;
-/// The same: it waits no longer for this node.
+/// In place of a request's tag: the client no longer waits for this node to respond to it.
 pub const LEFT: u16 = u16::MAX;
-/// What a watched request counts for besides its message.
+/// The bytes that a watched request is charged besides its message.
 const OVERHEAD: usize = 64;
 
-/// The message that says that a request's client has gone, and what the request rests on.
+/// The message for the event `gone`, and the request's dependencies.
 type Gone = (Vec<u8>, Points);
 
 /// The requests that a node watches.
 #[derive(Default)]
 pub(super) struct Watched {
     sessions: BTreeMap<u64, Session>,
-    /// Those of which the node is to hear.
+    /// The events that are yet to be delivered.
     gone: BTreeMap<Req, Gone>,
 }
 
@@ -36,9 +36,9 @@ struct Session {
 }
 
 impl Watched {
-    /// A request is taken. A client that never says what became of its requests has `most` bytes of them watched, the latest.
-    pub fn taken(&mut self, req: Req, (message, on): Gone, most: usize) {
-        // A repeat may be void where the first one stands.
+    /// Watches a request. Of a client that never reports back, only the latest `most` bytes of requests are watched.
+    pub fn watch(&mut self, req: Req, (message, on): Gone, most: usize) {
+        // A retry may be rolled back while the first attempt is not.
         let on = self.gone.remove(&req).or(self.end(req)).map_or(on, |(_, first)| first);
         let session = self.sessions.entry(req.session).or_default();
         session.bytes += message.len() + OVERHEAD;
@@ -50,9 +50,9 @@ impl Watched {
         }
     }
 
-    /// Its client says [`HEARD`] or [`LEFT`].
-    pub fn told(&mut self, req: Req, word: u16) {
-        if let Some(message) = self.end(req).filter(|_| word == LEFT) {
+    /// Handles the notice [`HEARD`] or [`LEFT`].
+    pub fn on_notice(&mut self, req: Req, notice: u16) {
+        if let Some(message) = self.end(req).filter(|_| notice == LEFT) {
             self.gone.insert(req, message);
         }
     }
@@ -63,9 +63,13 @@ impl Watched {
         self.gone.extend(waiting.into_iter().map(|(number, message)| (Req { session, number }, message)));
     }
 
-    /// Whether the node is to hear of any.
+    #[inline]
     pub fn any_gone(&self) -> bool {
         !self.gone.is_empty()
+    }
+
+    pub fn take_gone(&mut self) -> impl Iterator<Item = Gone> + use<> {
+        std::mem::take(&mut self.gone).into_values()
     }
 
     fn end(&mut self, req: Req) -> Option<Gone> {
@@ -73,21 +77,5 @@ impl Watched {
         let (message, on) = session.waiting.remove(&req.number)?;
         session.bytes -= message.len() + OVERHEAD;
         Some((message, on))
-    }
-}
-
-impl<O: Outside> Host<O> {
-    /// Puts into the node's inbox who has gone. The node has worked on all that it took before.
-    #[cold]
-    pub(super) fn tell_gone<L: Onlooker>(&mut self, look: &mut L) {
-        for (message, on) in std::mem::take(&mut self.watched.gone).into_values() {
-            let on = match &self.speculation {
-                Some(speculation) => speculation.rests(self.config.me, 0, (0, on)),
-                None => Some(on),
-            };
-            let Some(on) = on else { continue };
-            look.gone(&message);
-            self.hand_on(&message, on).expect("it holds what the node has read as a request");
-        }
     }
 }

@@ -1,86 +1,113 @@
-//! Traces: what single requests lead to, from node to node.
+//! Tracing of single requests from node to node.
 //!
-//! Inputs may come one after the other, so a traced one gets a macro-step of its own, and what that sends is a consequence of it
-//! and of nothing else. The frames say so, and whoever takes them does the same. Everything else goes on as always: what
+//! **Invariant.** A traced input gets a macro-step of its own, which the language permits. Everything that this step
+//! sends therefore results from that input alone. Its frames carry the cause, and their receivers do the same. What
 //! timers send later belongs to no trace.
 
-use super::{Exit, Host, Onlooker, Outside};
 use crate::data::StableHasher;
 use crate::session::frame::Cause;
 use std::time::Duration;
 
-/// Between two requests that clients have traced: each costs a round.
+/// The least interval between two traced requests of clients, since each costs a round.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The macro-step on a traced input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The trace, and the macro-step's number in it.
+    /// The trace, and the macro-step's id in it.
     pub cause: Cause,
-    /// The macro-step that sent the input; 0 if a client did.
+    /// The macro-step that sent the input, or 0 if a client did.
     pub parent: u64,
     /// The input.
     pub input: Input,
-    /// Rules that gave something, by number.
+    /// The numbers of the rules that derived something.
     pub rules: Vec<u32>,
-    /// How many requests it answered.
+    /// The number of responses.
     pub answers: u64,
-    /// When it began, and when it had been worked on, by [`Outside::clock`]. What it gives may have to wait for the disk then.
+    /// When the macro-step began, by [`Outside::clock`](super::Outside::clock).
     pub began: Duration,
-    /// See `began`.
+    /// When the macro-step ended. Its outputs may then still wait for the WAL.
     pub worked: Duration,
 }
 
-/// What came in a frame by itself.
+/// The content of a traced frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// Requests of a client: the first one's tag, and how many they are.
+    /// Requests of a client: the first one's tag, and their number.
     Requests(u16, u64),
-    /// Messages of a node: the same.
+    /// Messages of a node: the first one's tag, and their number.
     Messages(u16, u64),
 }
 
-impl<O: Outside> Host<O> {
-    /// What the frame that a client or a node sent came of, if anybody wants to know.
-    pub(super) fn traced_frame(&self, cause: Option<Cause>, client: bool, now: Duration) -> Option<Cause> {
-        // A node that stands still would never get to a frame that waits for an empty inbox, nor to what comes behind it.
-        cause.filter(|_| !self.stands_still() && self.outside.traces() && (!client || now >= self.trace_at))
+#[derive(Default)]
+pub(super) struct Tracer {
+    /// A traced input, which is all that the next macro-step takes.
+    pending: Option<(Cause, Input)>,
+    /// A connection whose traced frame had to wait for an empty inbox.
+    deferred: Option<usize>,
+    /// When the next request of a client may be traced.
+    next_request_at: Duration,
+    /// The cause of the running macro-step's outputs.
+    cause: Option<Cause>,
+    /// The spans of this round.
+    spans: Vec<Span>,
+}
+
+impl Tracer {
+    /// Whether enough time has passed to trace another request of a client.
+    pub fn takes_request(&self, now: Duration) -> bool {
+        now >= self.next_request_at
     }
 
-    /// A traced frame was taken, by itself.
+    /// Records that the inbox holds a traced input, and nothing else.
     #[cold]
-    pub(super) fn trace(&mut self, cause: Cause, input: Input, now: Duration) {
-        self.traced = Some((cause, input));
+    pub fn received(&mut self, cause: Cause, input: Input, now: Duration) {
+        self.pending = Some((cause, input));
         if let Input::Requests(..) = input {
-            self.trace_at = now + PAUSE;
+            self.next_request_at = now + PAUSE;
         }
     }
 
-    /// Works on a traced input.
-    #[cold]
-    pub(super) fn traced_step<L: Onlooker>(
-        &mut self,
-        (from, input): (Cause, Input),
-        now_ms: u64,
-        look: &mut L,
-    ) -> Result<(), Exit<O::Error>> {
-        let mut id = StableHasher::new(self.config.boot);
-        id.word(self.counters.steps);
-        let cause = Cause { trace: from.trace, span: id.finish().max(1) };
-        self.node.fired();
-        let (began, answered) = (self.outside.clock(), self.counters.replies_out);
-        self.cause = Some(cause);
-        let result = self.steps(now_ms, look);
+    #[inline]
+    pub fn has_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    #[inline]
+    pub fn take_pending(&mut self) -> Option<(Cause, Input)> {
+        self.pending.take()
+    }
+
+    /// Asks for this connection to be read first in the next round, or a busy one could starve it.
+    pub fn defer(&mut self, link: usize) {
+        self.deferred = Some(link);
+    }
+
+    #[inline]
+    pub fn take_deferred(&mut self) -> Option<usize> {
+        self.deferred.take()
+    }
+
+    #[inline]
+    pub fn cause(&self) -> Option<Cause> {
+        self.cause
+    }
+
+    /// Begins the span that follows `parent`, in the macro-step after `steps` earlier ones of the incarnation `boot`.
+    pub fn begin(&mut self, parent: Cause, boot: u64, steps: u64) -> Cause {
+        let mut id = StableHasher::new(boot);
+        id.word(steps);
+        *self.cause.insert(Cause { trace: parent.trace, span: id.finish().max(1) })
+    }
+
+    pub fn end(&mut self, span: Span) {
         self.cause = None;
-        self.spans.push(Span {
-            cause,
-            parent: from.span,
-            input,
-            rules: self.node.fired(),
-            answers: self.counters.replies_out - answered,
-            began,
-            worked: self.outside.clock(),
-        });
-        result
+        self.spans.push(span);
+    }
+
+    /// The round's spans. They are reported when the round's outputs are released.
+    #[inline]
+    pub fn take_spans(&mut self) -> Vec<Span> {
+        std::mem::take(&mut self.spans)
     }
 }

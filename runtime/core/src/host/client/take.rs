@@ -120,7 +120,7 @@ impl<S: Sock> Client<S> {
                     }
                     match remote.stream.accept(header.seq, used) {
                         Accept::New => {
-                            let rests = conn.rests().map_err(|e| e.to_string())?;
+                            let rests = conn.dependencies().map_err(|e| e.to_string())?;
                             if let Some(payload) = remote.stream.whole(&header, payload) {
                                 let payload = payload.into_owned();
                                 self.rests_on(node, rests);

@@ -1,27 +1,27 @@
-//! Which syncs begin before anybody asks for them.
+//! Predicts which fsyncs to start before a peer asks for them.
 //!
-//! The vote of two-phase commit is always waited for: a round trip later its receiver asks for the record behind it, and the disk could have
-//! worked meanwhile. The acknowledgement never is, and a sync for it would only be in the way of the next one. Rules do not say which is which, so a
-//! node learns it, for each kind of message. A wrong guess costs time, and nothing else.
+//! A vote of two-phase commit is always waited for: a round trip later its receiver asks for the record behind it, and
+//! the disk could have worked meanwhile. An acknowledgement never is, and an fsync for it would delay the next one. The
+//! rules do not say which is which, so a node learns it for each kind of message. A wrong guess costs only time.
 
 use crate::wire::Reader;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// After so many guesses in a row that would have been right, a kind is trusted.
+/// The consecutive right guesses after which a kind of message is predicted.
 const SURE: u8 = 3;
-/// Records that are remembered until somebody asks.
+/// The number of records that are remembered until a peer asks.
 const KEPT: usize = 64;
 
 #[derive(Default)]
-pub(super) struct Ahead {
+pub(in crate::host) struct Ahead {
     /// The tag of a message that this round sends.
     sends: Option<u64>,
-    /// The log's last record before this round.
+    /// The WAL's last record before this round.
     last: u64,
-    /// Records of rounds that sent something, with that tag.
+    /// The records of rounds that sent a message, each with the message's tag.
     sent: VecDeque<(u64, u64)>,
-    /// By tag: how often in a row just such a record was asked for, and no later one instead.
+    /// By tag: how often in a row a peer asked for exactly such a record, and not for a later one.
     right: FxHashMap<u64, u8>,
 }
 
@@ -31,7 +31,7 @@ impl Ahead {
         self.sends = Reader::new(messages).varint().ok();
     }
 
-    /// Ends a round, after which this is the log's last record. Whether that will be asked for.
+    /// Ends a round, after which `record` is the WAL's last. Returns whether a peer is expected to ask for it.
     pub fn round(&mut self, record: u64) -> bool {
         let wrote = std::mem::replace(&mut self.last, record) < record;
         let Some(tag) = self.sends.take().filter(|_| wrote) else { return false };

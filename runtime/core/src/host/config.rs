@@ -1,0 +1,172 @@
+//! The settings of a host.
+
+use super::{Speculates, clock};
+use crate::node::{Layout, NodeIndex, Protocol, Seat, fate_of, votes};
+use crate::session::directory::Directory;
+use crate::session::extent::{Extent, Life};
+use crate::session::hello::{self, Who};
+use crate::session::version::Version;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bounds on what a node receives, queues and logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The bytes that are read from one connection for one tick.
+    pub batch_bytes: usize,
+    /// A longer frame from a client closes its connection. Nodes split their output into as many frames as it needs.
+    pub frame_bytes: usize,
+    /// Backpressure: while more is queued for any receiver, no node takes requests.
+    pub pressure_bytes: usize,
+    /// A receiver is evicted, and must restart, if more is queued for it and it does not catch up.
+    pub queue_bytes: usize,
+    /// The WAL bytes after which a snapshot is taken.
+    pub snapshot_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            batch_bytes: 256 << 10,
+            frame_bytes: 16 << 20,
+            pressure_bytes: 4 << 20,
+            queue_bytes: 256 << 20,
+            snapshot_bytes: 16 << 20,
+        }
+    }
+}
+
+/// The intervals of housekeeping and heartbeats, for a host or a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// The interval of housekeeping.
+    pub look: Duration,
+    /// A connection that is idle for this long gets a heartbeat. It must be well below the timeout of five seconds.
+    pub beat: Duration,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace { look: Duration::from_millis(100), beat: Duration::from_millis(400) }
+    }
+}
+
+/// What a host knows at its start about itself and the other nodes.
+pub struct Config {
+    /// The names of all nodes, by number.
+    pub names: Arc<[String]>,
+    /// The role of each node.
+    pub roles: Vec<u16>,
+    /// By role: whether it [votes], and so makes progress without a minority.
+    pub votes: Vec<bool>,
+    /// This node's number.
+    pub me: u32,
+    /// The deployment's id, or 0 if it has none.
+    pub deployment: u64,
+    /// The program's version, and the versions that it is compatible with.
+    pub version: Version,
+    /// The hash of the layout, which all nodes share.
+    pub layout: u64,
+    /// The hash of the durability settings: whether nodes have WALs, which of them speculate, and whether there is an
+    /// arbiter. Nodes that differ in it refuse each other. It is 0 under group commit.
+    pub durability: u64,
+    /// This node's address in its deployment file. Peers refuse the node if they know that it has moved from there.
+    pub address: Option<std::net::SocketAddr>,
+    /// The number of this incarnation.
+    pub incarnation: u64,
+    /// Whether the node starts without its state, and the protocol is notified of that.
+    pub replaced: bool,
+    /// The nodes that share fate with this one, including itself.
+    pub fate: Vec<NodeIndex>,
+    /// The boot id: a number that no other incarnation of any node has.
+    pub boot: u64,
+    /// By tag: whether the request may be retried.
+    pub resend: Vec<bool>,
+    /// By tag: whether the response is sent before the changes behind it are durable.
+    pub early_answers: Vec<bool>,
+    /// By tag of a request: the tag of its event `gone`, if a rule reads that.
+    pub gone: BTreeMap<u16, u16>,
+    /// Whether the numbers of requests are used as timestamps, so that none may come from the future.
+    pub numbers_tell_time: bool,
+    /// The tags of calls that start before the changes behind them are durable.
+    pub early: Vec<u16>,
+    /// Bounds on memory and frames.
+    pub limits: Limits,
+    /// The greatest number of connected clients.
+    pub guests: usize,
+    /// The number of ticks after which a macro-step counts as endless.
+    pub endless: u32,
+    /// The intervals of housekeeping and heartbeats.
+    pub pace: Pace,
+    /// The settings of speculative durability, if this node uses it.
+    pub speculates: Option<Speculates>,
+    /// The empty member slots and the addresses of moved nodes, as far as they are known.
+    pub directory: Directory,
+    /// The position of the WAL at the start.
+    pub extent: Extent,
+    /// The role has nothing durable. Its WAL holds only notes, so its outputs depend neither on that WAL nor on the
+    /// inputs of earlier incarnations.
+    pub stateless: bool,
+    /// By peer: the last incarnation that this node met before it restarted ([`Outside::met`](super::Outside::met)).
+    pub met: BTreeMap<u32, Life>,
+}
+
+impl Config {
+    pub(super) fn name(&self) -> &str {
+        self.name_of(self.me)
+    }
+
+    pub(super) fn name_of(&self, node: u32) -> &str {
+        self.names.get(node as usize).map_or("?", String::as_str)
+    }
+
+    /// The default settings for the node in the member slot `seat`.
+    pub fn new(
+        protocol: &dyn Protocol,
+        layout: &Layout,
+        seat: Seat,
+        names: Arc<[String]>,
+        incarnation: u64,
+        boot: u64,
+    ) -> Config {
+        let requests = protocol.requests();
+        let mut resend = vec![false; requests.iter().map(|r| usize::from(r.tag) + 1).max().unwrap_or(0)];
+        let mut early_answers = resend.clone();
+        for request in &requests {
+            let tag = usize::from(request.tag);
+            (resend[tag], early_answers[tag]) = (request.resend, request.early);
+        }
+        let early = |name: &str| protocol.functions().is_some_and(|functions| functions.bounds(name).early);
+        let me = layout.index(seat).0;
+        Config {
+            names,
+            roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
+            votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
+            me,
+            deployment: 0,
+            version: Version::new(protocol, Who::Node(me)),
+            layout: hello::layout_hash(layout),
+            durability: 0,
+            address: None,
+            incarnation,
+            replaced: false,
+            fate: fate_of(&protocol.role_infos(), layout, NodeIndex(me)),
+            boot,
+            resend,
+            early_answers,
+            gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
+            numbers_tell_time: clock::numbers_tell_time(protocol),
+            early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
+            limits: Limits::default(),
+            guests: usize::MAX,
+            endless: 1_000_000,
+            pace: Pace::default(),
+            speculates: None,
+            directory: Directory::default(),
+            extent: Extent::default(),
+            stateless: false,
+            met: BTreeMap::new(),
+        }
+    }
+}

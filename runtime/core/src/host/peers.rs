@@ -1,0 +1,145 @@
+//! The sessions with other nodes, and what this node knows of their incarnations.
+//!
+//! **Invariant.** A session belongs to one incarnation of the peer, and outlives connections. Every peer whose stream
+//! or connection has new output is in the dirty list until the round's write.
+
+use super::PATIENCE;
+use crate::session::Fate;
+use crate::session::directory::Directory;
+use crate::session::extent::Life;
+use crate::session::stream::Stream;
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut, Range};
+use std::time::Duration;
+
+/// The longest interval between two saves of the peers' WAL positions. A new or lost connection causes one, too.
+const SAVE_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Peer {
+    pub stream: Stream,
+    /// The boot id from the peer's last accepted handshake.
+    pub boot: Option<u64>,
+    /// The [number](crate::session::frame::Header::greeting) of that handshake.
+    pub handshake: u64,
+    /// The last known incarnation. This node may have met it before its own restart.
+    pub life: Life,
+    /// Whether the peer was evicted.
+    pub fate: Fate,
+    /// When something last arrived over a connection that has since closed, or when the peer took its member slot.
+    pub heard_at: Duration,
+    /// The reason for the last refused handshake since the last accepted one.
+    pub refusal: Option<String>,
+}
+
+impl Peer {
+    /// Whether more than `bytes` are queued for the peer and not yet in flight.
+    #[inline]
+    pub fn backlog_exceeds(&self, bytes: usize) -> bool {
+        let queued = self.stream.queued();
+        queued > bytes && queued - self.stream.under_way() > bytes
+    }
+
+    pub fn is_evicted(&self) -> bool {
+        self.fate.is_given_up(self.boot)
+    }
+}
+
+pub(super) struct Peers {
+    /// By node number. The entry of this node itself stays unused.
+    peers: Vec<Peer>,
+    dirty: Vec<u32>,
+    /// The incarnations that were last saved, and when the next save is due.
+    saved: BTreeMap<u32, Life>,
+    save_at: Duration,
+}
+
+impl Peers {
+    pub fn new(nodes: u32, saved: BTreeMap<u32, Life>, now: Duration) -> Peers {
+        let peer = |peer| Peer { life: saved.get(&peer).copied().unwrap_or_default(), ..Peer::default() };
+        Peers { peers: (0..nodes).map(peer).collect(), dirty: Vec::new(), saved, save_at: now }
+    }
+
+    #[inline]
+    pub fn numbers(&self) -> Range<u32> {
+        0..self.peers.len() as u32
+    }
+
+    pub fn get_mut(&mut self, peer: u32) -> Option<&mut Peer> {
+        self.peers.get_mut(peer as usize)
+    }
+
+    #[inline]
+    pub fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter()
+    }
+
+    /// The last known incarnation of a peer, unless it may have run at an address that the peer had already left.
+    pub fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<Life> {
+        let life = self[peer].life;
+        let counts = life.seat >= directory.version(peer) || life.incarnation < directory.since(peer);
+        (life.incarnation > 0 && counts).then_some(life)
+    }
+
+    #[inline]
+    pub fn mark_dirty(&mut self, peer: u32) {
+        self.dirty.push(peer);
+    }
+
+    /// The peers with new output. A peer may occur more than once.
+    #[inline]
+    pub fn dirty(&self) -> &[u32] {
+        &self.dirty
+    }
+
+    #[inline]
+    pub fn each_dirty(&mut self, mut visit: impl FnMut(u32, &mut Stream)) {
+        for &peer in &self.dirty {
+            visit(peer, &mut self.peers[peer as usize].stream);
+        }
+    }
+
+    pub fn sort_dirty(&mut self) {
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
+    }
+
+    /// Ends the round's write.
+    #[inline]
+    pub fn clear_dirty(&mut self) {
+        self.dirty.clear();
+    }
+
+    pub fn save_soon(&mut self, now: Duration) {
+        self.save_at = now;
+    }
+
+    pub fn is_save_due(&self, now: Duration) -> bool {
+        now >= self.save_at
+    }
+
+    /// Schedules the next save, and returns the incarnations if they have changed since the last one.
+    pub fn unsaved(&mut self, now: Duration, resumed_at: Duration) -> Option<&BTreeMap<u32, Life>> {
+        // Saves are frequent at first: only its first records distinguish a young WAL from an empty one.
+        self.save_at = now + now.saturating_sub(resumed_at).clamp(PATIENCE, SAVE_EVERY);
+        let known = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
+        let known = known.filter(|(_, life)| life.incarnation > 0).collect();
+        (std::mem::replace(&mut self.saved, known) != self.saved).then_some(&self.saved)
+    }
+}
+
+impl Index<u32> for Peers {
+    type Output = Peer;
+
+    #[inline]
+    fn index(&self, peer: u32) -> &Peer {
+        &self.peers[peer as usize]
+    }
+}
+
+impl IndexMut<u32> for Peers {
+    #[inline]
+    fn index_mut(&mut self, peer: u32) -> &mut Peer {
+        &mut self.peers[peer as usize]
+    }
+}
