@@ -1,4 +1,4 @@
-//! A role as a struct that implements the runtime's `Node`.
+//! Generates the struct of a role, and its implementation of the runtime's `Node` trait.
 
 use super::context::{Cx, blamed, ident, name_of};
 use super::heads::Mode;
@@ -12,13 +12,13 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
 
-/// The struct of a role.
+/// The name of a role's generated struct.
 pub fn struct_name(role: usize) -> Ident {
     format_ident!("__Role{role}")
 }
 
 impl Cx<'_> {
-    /// The whole module part of the role.
+    /// Generates all code for the role: its struct, its methods and its `Node` implementation.
     pub fn node(&self) -> TokenStream {
         let name = struct_name(self.plan.role.index());
         let mut methods = quote!();
@@ -238,7 +238,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Locals that the user's expressions in some code refer to: `me`, parameters, roles.
+    /// Declares the locals that the user's expressions in `body` refer to: `me`, `partition`, parameters and roles.
     pub fn locals(&self, body: &TokenStream) -> TokenStream {
         let mut used = BTreeSet::new();
         idents(body, &mut used);
@@ -284,7 +284,7 @@ impl Cx<'_> {
                     matches!(p.prefix[..], [c] if self.ty(&self.rel(rel).columns[c]).to_string() == "u64");
                 match kind {
                     Kind::One => quote!(__core::store::One<#rest>),
-                    // Not what is durable: a snapshot shares the rows of a `Map`.
+                    // Durable tables use a `Map`, because a snapshot can share its rows.
                     Kind::Map if numbered && self.is_table(rel) && !self.rel(rel).durable => {
                         quote!(__core::store::Ring<#rest>)
                     }
@@ -295,7 +295,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Names and types of all fields that begin empty.
+    /// Names and types of all fields that are initialised with `Default`.
     fn all_fields(&self) -> Vec<(Ident, TokenStream)> {
         let mut out: Vec<(Ident, TokenStream)> = Vec::new();
         for rel in self.all() {
@@ -437,7 +437,7 @@ impl Cx<'_> {
         out
     }
 
-    /// The type of what `index` orders by.
+    /// The type of the sort key of the `index` aggregate.
     fn enumerated_ty(&self, rel: RelIx) -> TokenStream {
         let spec = self.aggregate(rel);
         let contribution = self.uses.pipelines.iter().find_map(|p| {
@@ -460,15 +460,15 @@ impl Cx<'_> {
         }))
     }
 
-    /// The heads that write a relation in steps.
+    /// The rule heads that write `rel` in the plan's steps.
     fn emits(&self, rel: RelIx) -> impl Iterator<Item = &Emit> {
         self.uses.heads(rel).iter().map(|&(p, tail)| &p.tails[tail].emit)
     }
-    /// Whether `<+` writes it.
+    /// Whether a `<+` rule writes `rel`.
     pub fn scheduled(&self, rel: RelIx) -> bool {
         self.emits(rel).any(|e| matches!(e, Emit::Next { .. }))
     }
-    /// How rows of a table are deleted: by which index, with values for which columns.
+    /// The deletion patterns of a table: for each, the index used and the columns whose values are given.
     pub fn deleted(&self, rel: RelIx) -> BTreeSet<(u32, Vec<usize>)> {
         self.emits(rel)
             .filter_map(|e| match e {
@@ -477,14 +477,14 @@ impl Cx<'_> {
             })
             .collect()
     }
-    /// The list of what is to be deleted in that way.
+    /// The field that collects the pending deletions for one pattern of `deleted`.
     pub fn delete_list(&self, rel: RelIx, index: u32, given: &[usize]) -> proc_macro2::Ident {
         let columns = &self.rel(rel).indexes[index as usize].columns;
         let more: String = given.iter().filter(|c| !columns.contains(c)).map(|c| format!("_{c}")).collect();
         format_ident!("__d{}_{index}{more}", rel.0)
     }
 
-    /// `__construct`: the empty node, before anything is restored.
+    /// Generates `__construct`, which initialises the empty node before any state is restored.
     fn construct(&self) -> TokenStream {
         let init = self.plan.init.iter().map(|p| self.pipeline(p, Mode::Step));
         let init = quote!(#(#init)*);
@@ -507,7 +507,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Gives a variable its first value.
+    /// Generates the code that gives a variable its initial value.
     fn add_first(&self, rel: RelIx) -> Option<TokenStream> {
         let relation = self.rel(rel);
         let Class::Var(first) = &relation.class else { return None };
@@ -522,10 +522,10 @@ impl Cx<'_> {
         Some(quote!(let __row: #row_ty = #row; self.#add(&__row);))
     }
 
-    /// `__begin`: what was restored becomes visible and counts as carried over.
+    /// Generates `__begin`, which makes restored rows visible and treats them as carried over.
     fn begin(&self) -> TokenStream {
         let resume = self.resume_machines();
-        // A variable may have been a table in an earlier version, whose row the log deletes.
+        // After an upgrade that turns a table into a variable, replaying the WAL may delete the variable's row.
         let firsts = self.durable().into_iter().filter_map(|rel| {
             let (add, look) = (self.add_first(rel)?, self.scan_row(rel, |_| quote!(__empty = false;))?);
             Some(quote!(let mut __empty = true; #look if __empty { #add }))
@@ -551,7 +551,8 @@ impl Cx<'_> {
         }
     }
 
-    /// Ends a tick at once in which no rule has anything to start from. Every change is followed by a tick, and most of those are such.
+    /// Generates an early return for a tick in which no rule has any input. Every change is followed by a tick, and
+    /// most of those ticks are idle.
     fn idle(&self, check_keys: &TokenStream) -> TokenStream {
         let is_driven = |p: &&Pipeline| {
             self.has_rows(p).is_some() || matches!(p.start, Start::Rows { source: Source::Change, .. })
@@ -578,7 +579,7 @@ impl Cx<'_> {
         }
     }
 
-    /// `__clear`: forgets the last tick's events.
+    /// Generates `__clear`, which discards the previous tick's events.
     fn clears(&self) -> TokenStream {
         let mut out = quote!();
         for rel in self.all() {
@@ -615,7 +616,8 @@ impl Cx<'_> {
         quote!(#[inline] fn __clear(&mut self) { #out })
     }
 
-    /// `__open`: inputs and events of the last tick's `<+` become this tick's events.
+    /// Generates `__open`, which turns inputs and the events that the previous tick scheduled with `<+` into this
+    /// tick's events.
     fn open(&self) -> TokenStream {
         let mut out = quote!();
         for rel in self.all() {
@@ -653,7 +655,7 @@ impl Cx<'_> {
         quote!(#[inline] fn __open(&mut self, __args: &__core::node::TickArgs) { let _ = __args; #out })
     }
 
-    /// `__after`: phases A and B.
+    /// Generates `__after`, which applies scheduled deletions (phase A) and insertions (phase B).
     fn after(&self) -> TokenStream {
         let release = self.release_all();
         let news: Vec<_> = self.all().filter(|&r| self.rel(r).track.new).map(|r| field("n", r)).collect();
@@ -729,7 +731,7 @@ impl Cx<'_> {
                     let list = event_field(l.event);
                     pending.extend(quote!(|| !self.#list.is_empty()));
                 }
-                // Whole rows and whole groups: nothing to look for.
+                // Whole rows and whole groups can be deleted directly, without a search.
                 let del = format_ident!("__del{}", rel.0);
                 let at_once = match () {
                     () if scheduled => None,
@@ -777,7 +779,7 @@ impl Cx<'_> {
                 };
                 let again = if scheduled { self.scheduled_rows(rel) } else { quote!() };
                 let looped = rows.open(rows.filtered(&known, keep));
-                // Each row of a group may have asked for the group's deletion: it is gone through once.
+                // Every row of a group may have requested the group's deletion. Deduplicate, to scan it once.
                 let one_row =
                     (0..relation.key.unwrap_or(relation.columns.len())).all(|c| columns.contains(&c));
                 let distinct = (!one_row).then(|| quote!(self.#list.sort_unstable(); self.#list.dedup();));
@@ -840,7 +842,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether a timer's rows may be due in another order than that in which they come.
+    /// Whether a timer's rows may become due in a different order than they were inserted in.
     fn jitters(&self, timer: RelIx) -> bool {
         let source = self.rel(timer).source.expect("timers are declared");
         match &self.protocol.relation(source).kind {
@@ -868,7 +870,8 @@ impl Cx<'_> {
             })
             .collect()
     }
-    /// A duration of all rows, by a function of the runtime's; 0 if each row carries its own.
+    /// A duration that all rows share, converted to milliseconds by the runtime function `by`. It is 0 if each row has
+    /// its own duration.
     fn delay(&self, delay: &Delay, by: &str) -> TokenStream {
         match delay {
             Delay::Millis(n) => quote!(#n),
@@ -879,7 +882,7 @@ impl Cx<'_> {
             Delay::Column(_) => quote!(0),
         }
     }
-    /// A function from a row to the durations that it carries, if it does.
+    /// Generates a closure that reads a row's own durations. Returns `None` if no duration comes from a column.
     fn own(&self, timer: RelIx, durations: [(&str, Option<&Delay>); 3]) -> Option<TokenStream> {
         let source = self.protocol.relation(self.rel(timer).source?);
         let own = durations.into_iter().filter_map(|(name, duration)| {
@@ -896,7 +899,7 @@ impl Cx<'_> {
         })
     }
 
-    /// `__end`: timers.
+    /// Generates `__end`, which updates the timers at the end of a tick.
     fn timers_end(&self) -> TokenStream {
         let timers = self.timer_rels().into_iter().map(|(rel, _, timer, _)| {
             let queue = field("timer", rel);
@@ -917,7 +920,7 @@ impl Cx<'_> {
         }
     }
 
-    /// The timer part of the trait.
+    /// Generates the timer methods of `Node`.
     fn timers(&self) -> TokenStream {
         let mut due = quote!();
         let mut fire = quote!();
@@ -997,7 +1000,7 @@ impl Cx<'_> {
         }
     }
 
-    /// A row from an erased tuple, as an `Option`.
+    /// Generates an expression that converts a type-erased tuple to an `Option` of a row.
     fn row_of_value(&self, rel: RelIx) -> TokenStream {
         let n = self.rel(rel).columns.len();
         let columns = self.rel(rel).columns.iter().enumerate().map(|(i, c)| {
@@ -1013,7 +1016,7 @@ impl Cx<'_> {
         })())
     }
 
-    /// `deliver` and `request`.
+    /// Generates `Node::deliver` and `Node::request`.
     fn input(&self) -> TokenStream {
         let mut marks = quote!();
         let mut undo = quote!();
@@ -1114,7 +1117,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Statements that put a relation's rows on `__page`.
+    /// Generates statements that write a relation's rows to `__page`.
     fn fill_page(&self, rel: RelIx) -> Option<TokenStream> {
         if !self.store(rel).enumerable {
             let traced = field("sh", rel);
@@ -1123,7 +1126,8 @@ impl Cx<'_> {
         self.scan_columns(rel, |columns| quote!(if !__page.offer(&[#(#columns),*]) { return true; }))
     }
 
-    /// `__scan`: rows of named relations, of which the state comes first; `__collect`: facts of the fixpoint.
+    /// Generates `__scan`, which lists the rows of a named relation (state relations are numbered first), and
+    /// `__collect`, which records the facts at the fixpoint.
     fn collect_facts(&self) -> TokenStream {
         let is_named = |rel: &RelIx| {
             self.rel(*rel).source.is_some() && !matches!(self.store(*rel).shape, Shape::Instances(_))
@@ -1160,13 +1164,13 @@ fn most_of(schedule: &Schedule) -> Option<&Delay> {
     }
 }
 
-/// A row as an erased tuple.
+/// Converts a row to a type-erased tuple.
 fn row_value(columns: usize, row: &TokenStream) -> TokenStream {
     let columns = erased_columns(columns, row);
     quote!(__core::store::erased::row(#columns))
 }
 
-/// A row's columns, as `store::erased` takes them.
+/// A row's columns, in the form that `store::erased` takes.
 pub(super) fn erased_columns(columns: usize, row: &TokenStream) -> TokenStream {
     let numbers = (0..columns).map(syn::Index::from);
     quote!(&[#(&#row.#numbers),*])
