@@ -1,6 +1,6 @@
-//! What generated code calls, besides the containers of [`store`](crate::store).
+//! Support functions for generated code, other than the containers in [`store`](crate::store).
 //!
-//! Public because generated code lives in users' crates; not meant to be called by hand.
+//! They are public because generated code lives in users' crates. Do not call them by hand.
 
 use crate::data::Bytes;
 use crate::data::{Address, Data, StableHasher};
@@ -19,7 +19,7 @@ use std::fmt::Debug;
 use std::hash::{BuildHasher, Hash};
 use std::marker::PhantomData;
 
-/// A role as a value: `participant.len()`.
+/// The value of a role's name in an expression, as in `participant.len()`.
 #[derive(Clone, Copy, Debug)]
 pub struct Instances<A> {
     count: u32,
@@ -28,11 +28,12 @@ pub struct Instances<A> {
 }
 
 impl<A: Address> Instances<A> {
-    /// A role of so many instances.
+    /// A role with `count` instances of one partition each.
     pub fn new(count: u32) -> Instances<A> {
         Instances { count, partitions: 1, address: PhantomData }
     }
-    /// A role in a layout, by number: a part has the address type of its whole.
+    /// The role with index `role` in `layout`. The type `A` cannot identify it, because a part shares the address type
+    /// of the role that it was split from.
     pub fn of_layout(layout: &Layout, role: u16) -> Instances<A> {
         let size = layout.roles[usize::from(role)];
         Instances { count: size.instances, partitions: size.partitions, address: PhantomData }
@@ -47,31 +48,31 @@ impl<A: Address> Instances<A> {
     pub fn len(self) -> u64 {
         u64::from(self.count)
     }
-    /// Whether there are none.
+    /// Whether the role has no instances.
     pub fn is_empty(self) -> bool {
         self.count == 0
     }
-    /// The least number of instances that is more than half of them.
+    /// The smallest number of instances that is more than half of them.
     #[inline]
     pub fn majority(self) -> u64 {
         u64::from(self.count) / 2 + 1
     }
-    /// The instance with a number, counted round.
+    /// The instance at `index`, modulo the number of instances.
     #[inline]
     pub fn at(self, index: u64) -> A {
         A::from_index((index % u64::from(self.count.max(1))) as u32)
     }
-    /// The instance that a key belongs to: the one that clients choose too.
+    /// The instance that owns `key`. Clients route the key to the same instance.
     #[inline]
     pub fn of<K: Data>(self, key: K) -> A {
         A::from_index(instance_of(key.route(), self.count))
     }
-    /// The partition of an instance that takes what is routed by a key.
+    /// The partition of an instance that receives messages routed by `key`.
     #[inline]
     pub fn partition_of<K: Data>(self, key: K) -> u64 {
         partition_of(key.route().into(), self.partitions).into()
     }
-    /// The next instance, counted round.
+    /// The instance after `address`, wrapping around.
     #[inline]
     pub fn after(self, address: A) -> A {
         self.at(u64::from(address.to_index()) + 1)
@@ -81,14 +82,15 @@ impl<A: Address> Instances<A> {
     pub fn iter(self) -> impl Iterator<Item = A> + use<A> {
         (0..self.count).map(A::from_index)
     }
-    /// Whether there is such an instance.
+    /// Whether `address` is an instance of this role.
     #[inline]
     pub fn contains(self, address: A) -> bool {
         address.to_index() < self.count
     }
 }
 
-/// The computed key of a request to a sharded protocol. Its inherent method applies to options, and [`AnyKey`] to all else.
+/// The computed key of a request to a sharded protocol. The inherent `is_missing` applies to `Option`s, and [`AnyKey`]
+/// to all other types.
 pub struct Key<'a, T>(pub &'a T);
 
 impl<T> Key<'_, Option<T>> {
@@ -100,14 +102,14 @@ impl<T> Key<'_, Option<T>> {
 
 /// See [`Key`].
 pub trait AnyKey {
-    /// A value that is no option is a key.
+    /// Always false: only an `Option` can be missing.
     fn is_missing(&self) -> bool {
         false
     }
 }
 impl<T> AnyKey for Key<'_, T> {}
 
-/// Each role of a sharded protocol has one partition for each shard.
+/// Checks that all roles of a sharded protocol have the same number of partitions, one for each shard.
 pub fn check_shards(roles: &[&str], layout: &Layout, problems: &mut Vec<String>) {
     let mut sizes = roles.iter().zip(layout.roles.iter().map(|role| role.partitions));
     let Some((first, shards)) = sizes.next() else { return };
@@ -119,7 +121,7 @@ pub fn check_shards(roles: &[&str], layout: &Layout, problems: &mut Vec<String>)
     }));
 }
 
-/// Where messages to a role go.
+/// Maps the instances and partitions of a role to node indices.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     first: u32,
@@ -128,7 +130,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// The nodes of a role.
+    /// The route to `role` in `layout`.
     pub fn new(layout: &Layout, role: u16) -> Route {
         let size = layout.roles[usize::from(role)];
         Route { first: layout.first(role), instances: size.instances, partitions: size.partitions }
@@ -137,12 +139,12 @@ impl Route {
     pub fn partitions(self) -> u32 {
         self.partitions
     }
-    /// The node of an instance; `None` if there is no such instance.
+    /// The first node of `instance`, or `None` if there is no such instance.
     #[inline]
     pub fn node(self, instance: u32) -> Option<NodeIndex> {
         (instance < self.instances).then(|| NodeIndex(self.first + instance * self.partitions))
     }
-    /// The node of an instance that takes what routes by a value ([`Data::route`] or a partition's number).
+    /// The node of `instance` that owns the routing value `by` (a [`Data::route`] or a partition number).
     #[inline]
     pub fn partition(self, instance: u32, by: u64) -> Option<NodeIndex> {
         self.node(instance).map(|first| NodeIndex(first.0 + partition_of(by, self.partitions)))
@@ -181,7 +183,7 @@ fn open_anyway(out: &mut Outbox, to: NodeIndex) -> &mut Batch {
     batch
 }
 
-/// Sends one message; an instance that does not exist loses it.
+/// Sends one message. Drops it if the instance does not exist.
 #[inline]
 pub fn send(out: &mut Outbox, route: Route, instance: u32, encode: impl FnOnce(&mut Vec<u8>)) {
     let Some(to) = route.node(instance) else { return };
@@ -190,7 +192,7 @@ pub fn send(out: &mut Outbox, route: Route, instance: u32, encode: impl FnOnce(&
     batch.ends.push(batch.bytes.len() as u32);
 }
 
-/// Sends one message to the partition of an instance that a value chooses.
+/// Sends one message to the partition of `instance` that owns the routing value `by`.
 #[inline]
 pub fn send_routed(
     out: &mut Outbox,
@@ -220,7 +222,7 @@ pub fn broadcast(out: &mut Outbox, route: Route, encode: impl FnOnce(&mut Vec<u8
     copy(out, Nodes { first: route.first, count: route.instances, step: route.partitions }, encode);
 }
 
-/// The same to the partition of each instance that a value chooses.
+/// Like [`broadcast`], but to the partition of each instance that owns the routing value `by`.
 #[inline]
 pub fn broadcast_routed(out: &mut Outbox, route: Route, by: u64, encode: impl FnOnce(&mut Vec<u8>)) {
     if let Some(first) = route.partition(0, by) {
@@ -228,13 +230,13 @@ pub fn broadcast_routed(out: &mut Outbox, route: Route, by: u64, encode: impl Fn
     }
 }
 
-/// The same to all partitions of all instances.
+/// Like [`broadcast`], but to all partitions of all instances.
 #[inline]
 pub fn broadcast_every(out: &mut Outbox, route: Route, encode: impl FnOnce(&mut Vec<u8>)) {
     copy(out, Nodes { first: route.first, count: route.instances * route.partitions, step: 1 }, encode);
 }
 
-/// Nodes with numbers at equal distances.
+/// A set of evenly spaced node indices.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Nodes {
     first: u32,
@@ -248,25 +250,25 @@ impl Nodes {
     }
 }
 
-/// Messages to several nodes that stand in the first one's batch only, as yet: the last ones there. Those of a whole
-/// run are copied at once.
+/// A run of consecutive multicast messages whose copying is deferred. They are only at the end of the first receiver's
+/// batch, until [`finish`] copies the whole run at once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Late {
     to: Nodes,
-    /// Where they begin in the batch.
+    /// The offset of the run in the batch.
     bytes: usize,
     ends: usize,
 }
 
 impl Late {
-    /// Whether a node's batch is one of those.
+    /// Whether `node` is within the index range of the receivers.
     #[inline]
     fn touches(&self, node: u32) -> bool {
         self.to.count > 0 && node.wrapping_sub(self.to.first) < self.to.count * self.to.step
     }
 }
 
-/// Sends one message to nodes; it is encoded once.
+/// Sends one message to all nodes in `to`, and encodes it once.
 #[inline]
 fn copy(out: &mut Outbox, to: Nodes, encode: impl FnOnce(&mut Vec<u8>)) {
     if to.count == 0 {
@@ -289,7 +291,7 @@ pub fn begin(out: &mut Outbox) {
     out.late = Late::default();
 }
 
-/// Ends a tick's output: copies what is still to be copied.
+/// Ends a tick's output: copies deferred multicast messages to their other receivers.
 pub fn finish(out: &mut Outbox) {
     let Late { to, bytes, ends } = std::mem::take(&mut out.late);
     if to.count > 1
@@ -303,20 +305,20 @@ pub fn finish(out: &mut Outbox) {
         let (low, high) = out.batches.split_at_mut(node as usize);
         let (from, batch) = (&low[to.first as usize], &mut high[0]);
         let start = batch.bytes.len();
-        // Batches of one size lie a few bytes off a multiple of the page size from each other. There the instruction that `memcpy` takes
-        // for longer pieces is several times slower on AMD's processors.
+        // Batches of equal size start a few bytes off a multiple of the page size from each other. At such distances,
+        // the instruction that `memcpy` uses for long copies is several times slower on AMD processors.
         from.bytes[bytes..].chunks(2048).for_each(|piece| batch.bytes.extend_from_slice(piece));
         batch.ends.extend(from.ends[ends..].iter().map(|end| (*end as usize - bytes + start) as u32));
     }
 }
 
-/// Takes a run out of the first node's batch.
+/// Moves a run from the first receiver's batch to a buffer that all receivers share.
 #[cold]
 fn share(out: &mut Outbox, Late { to, bytes, ends }: Late) {
     let batch = &mut out.batches[to.first as usize];
     let (length, room) = (batch.bytes.len() - bytes, batch.bytes.capacity());
     let run = Batch {
-        // Queues are bounded by lengths, so a run must not keep much more memory than that.
+        // Queue limits count lengths, so a run's capacity must not be much larger than its length.
         bytes: match bytes == 0 && room <= 3 * length {
             true => std::mem::replace(&mut batch.bytes, Vec::with_capacity(room)),
             false => batch.bytes.split_off(bytes),
@@ -329,40 +331,40 @@ fn share(out: &mut Outbox, Late { to, bytes, ends }: Late) {
     out.shared.get_or_insert_default().push((to, run));
 }
 
-/// Answers of a tick. Those that are long are encoded one behind the other, so that a tick allocates once for all
-/// of them.
+/// Encodes the responses of a tick. Long responses share one buffer, so that a tick allocates once for all of them.
 ///
-/// A few bytes of requests can ask for any amount of answers. So once a tick has [`Answers::ROOM`] of them, whoever asks for another long
-/// one gets no more at all ([`Outbox::flooded`]).
+/// Small requests can cause arbitrarily large responses. Once the buffer exceeds [`Answers::ROOM`] bytes, a session
+/// that is due another long response gets no further responses ([`Outbox::flooded`]).
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     bytes: Vec<u8>,
-    /// Of an answer without its bytes: its place among the tick's output, and where they begin and end.
+    /// For each response whose bytes are still in the buffer: its index in `Outbox::replies`, its start and its end.
     open: Vec<(usize, usize, usize)>,
 }
 
 impl Answers {
     const ROOM: usize = 1 << 30;
-    /// An answer of so many bytes is given all the same.
+    /// Responses up to this length are sent even if the buffer exceeds `ROOM`.
     const SHORT: usize = 4 << 10;
-    /// A longer buffer is not kept for the next tick.
+    /// The longest buffer that is reused for the next tick.
     const KEPT: usize = 1 << 20;
 
-    /// Gives a reply.
+    /// Responds to `req` with a reply.
     #[inline]
     pub fn reply(&mut self, out: &mut Outbox, req: Req, request: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         if let Some(bytes) = self.encode(out, req, encode) {
             out.replies.push(Reply { req, request, answer: Answer::Reply(bytes) });
         }
     }
-    /// Refuses.
+    /// Responds to `req` with a refusal.
     #[inline]
     pub fn refuse(&mut self, out: &mut Outbox, req: Req, request: u16, encode: impl FnOnce(&mut Vec<u8>)) {
         if let Some(bytes) = self.encode(out, req, encode) {
             out.replies.push(Reply { req, request, answer: Answer::Refuse(bytes) });
         }
     }
-    /// The bytes of the next answer, if they are there at once. `None`: there is no room for it.
+    /// Encodes a response. Returns its bytes if they fit inline, or else an empty placeholder that `finish` replaces.
+    /// Returns `None` if there is no room.
     #[inline]
     fn encode(&mut self, out: &mut Outbox, req: Req, encode: impl FnOnce(&mut Vec<u8>)) -> Option<Bytes> {
         let start = self.bytes.len();
@@ -384,7 +386,7 @@ impl Answers {
         self.open.push((out.replies.len(), start, self.bytes.len()));
         Some(Bytes::new())
     }
-    /// Gives all answers their bytes.
+    /// Fills in the bytes of the tick's long responses.
     #[inline]
     pub fn finish(&mut self, out: &mut Outbox) {
         if !self.open.is_empty() {
@@ -399,20 +401,20 @@ impl Answers {
         for (at, start, end) in self.open.drain(..) {
             match &mut out.replies[at].answer {
                 Answer::Reply(bytes) | Answer::Refuse(bytes) => *bytes = whole.slice_ref(&whole[start..end]),
-                Answer::Redirect(_) => unreachable!("it has no bytes"),
+                Answer::Redirect(_) => unreachable!("a redirect has no bytes"),
             }
         }
         self.bytes.clear();
     }
 }
 
-/// Points a client to another instance.
+/// Redirects a client to another instance.
 #[inline]
 pub fn redirect(out: &mut Outbox, req: Req, request: u16, instance: u32) {
     out.replies.push(Reply { req, request, answer: Answer::Redirect(instance) });
 }
 
-/// Gives a snapshot the rows that have come together, if they are enough for a piece.
+/// Passes the buffered `rows` to a snapshot's `put`, once they fill a chunk.
 #[inline]
 pub fn pass_on(rows: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
     if rows.len() >= crate::machine::PIECE {
@@ -421,16 +423,17 @@ pub fn pass_on(rows: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
     }
 }
 
-/// Logs that a machine has jumped to an image.
+/// Appends a WAL entry which records that a state machine has installed the snapshot `image`.
 pub fn log_image(record: &mut Vec<u8>, tag: u64, next: u64, image: &Bytes) {
-    // With room for what joins it on its way to the disk, so that it is not copied again. What is not written to takes no memory.
+    // Leave room for what is appended before the record is written, to avoid another copy. Untouched capacity uses no
+    // physical memory.
     record.reserve(image.len() + image.len() / 2);
     log(record, tag, PUT);
     next.encode(record);
     image.encode(record);
 }
 
-/// Each row once, in their order.
+/// The distinct rows, in ascending order.
 pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
     let mut all: Vec<&R> = rows.iter().collect();
     all.sort_unstable();
@@ -438,7 +441,7 @@ pub fn different<R: Ord>(rows: &[R]) -> Vec<&R> {
     all
 }
 
-/// For each key, how many different ones are less. Fastest where they ascend.
+/// The dense rank of each key: the number of distinct smaller keys. Fastest if the keys are sorted.
 pub fn ranks<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<u64> {
     let mut order: Vec<(K, usize)> = keys.zip(0..).collect();
     order.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -449,7 +452,7 @@ pub fn ranks<K: Ord>(keys: impl Iterator<Item = K> + Clone) -> Vec<u64> {
     ranks
 }
 
-/// Two rows for one key.
+/// The error for two different rows with the same key.
 #[cold]
 pub fn conflict(relation: &str, key: &dyn Debug, rules: &[&str]) -> Broken {
     let message = match rules {
@@ -459,7 +462,8 @@ pub fn conflict(relation: &str, key: &dyn Debug, rules: &[&str]) -> Broken {
     Broken { message }
 }
 
-/// A rule gives another row for a key that has one. `values` are the other columns of the row that is there, and of the new one.
+/// The error for a rule that derives a different row for an existing key. `values` holds the non-key columns of the
+/// existing row and of the new row.
 #[cold]
 pub fn conflict_at(
     relation: &str,
@@ -479,14 +483,14 @@ pub fn conflict_at(
     Broken { message }
 }
 
-/// Two rows of a tick have one key, and these other columns.
+/// The error for two rows of one tick with the same key. `values` holds their non-key columns.
 #[cold]
 pub fn conflict_of(relation: &str, key: &dyn Debug, values: [&[&dyn Debug]; 2], rules: &[&str]) -> Broken {
     let [one, other] = values.map(shown);
     Broken { message: format!("{}: {one} and {other}", conflict(relation, key, rules).message) }
 }
 
-/// Columns for a message. One may hold megabytes.
+/// Formats columns for an error message. Truncates each, since a column may hold megabytes.
 fn shown(columns: &[&dyn Debug]) -> String {
     let one = |column: &&dyn Debug| {
         let text = format!("{column:?}");
@@ -495,7 +499,7 @@ fn shown(columns: &[&dyn Debug]) -> String {
     format!("({})", columns.iter().map(one).collect::<Vec<_>>().join(", "))
 }
 
-/// A machine has not taken a command.
+/// The error for a command that a state machine could not accept.
 #[cold]
 pub fn unfed(why: Unfed, machine: &str, slot: u64, rules: &[&str]) -> Broken {
     match why {
@@ -508,7 +512,7 @@ pub fn unfed(why: Unfed, machine: &str, slot: u64, rules: &[&str]) -> Broken {
     }
 }
 
-/// The positions of two different rows with one key.
+/// The indices of two different rows with the same key, if there are any.
 pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(
     rows: &'a [R],
     key: impl Fn(&'a R) -> K,
@@ -529,7 +533,7 @@ pub fn find_conflict<'a, R: Eq, K: Hash + Eq>(
     None
 }
 
-/// The numbers of rules that have fired; from now on none has.
+/// Returns the indices of the rules that have fired, and clears their flags.
 pub fn fired(rules: &mut [bool]) -> Vec<u32> {
     let all = (0..).zip(rules);
     all.filter_map(|(number, fired)| std::mem::take(fired).then_some(number)).collect()
@@ -540,12 +544,12 @@ pub fn delay(param: &Value) -> Option<u64> {
     std::time::Duration::from_value(param).map(|duration| millis(&duration))
 }
 
-/// How long a timer's row waits: a millisecond at least, or one that repeats would leave time for nothing else.
+/// A timer's delay in milliseconds. It is at least 1, so that a repeating timer cannot starve other work.
 pub fn wait(duration: &std::time::Duration) -> u64 {
     millis(duration).max(1)
 }
 
-/// A duration in a timer.
+/// A duration in milliseconds, saturating at `u64::MAX`.
 pub fn millis(duration: &std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -559,7 +563,7 @@ pub fn items(row: &Value, n: usize) -> Option<&[Value]> {
     }
 }
 
-/// Hash over the canonical text and the shapes of all types in it.
+/// Hashes the protocol's canonical text and the schemas of all its types.
 pub fn fingerprint(protocol: &dyn Protocol) -> u64 {
     let mut hasher = StableHasher::new(1);
     let mut feed = |text: &str| hasher.bytes(text.as_bytes());
@@ -586,7 +590,7 @@ pub fn check_names(params: &BTreeMap<String, Value>, names: &[&str], problems: &
     }
 }
 
-/// Draws ids.
+/// Generates the ids of `unique()`.
 #[derive(Clone, Debug)]
 pub struct Minter {
     node: u32,
@@ -597,12 +601,13 @@ pub struct Minter {
     ids: Ids,
     /// The tick's seed.
     seed: u64,
-    /// The counts of this tick's ids by a stable hash of place and binding, where a binding may come up again. Where ids are hashes: how often each was drawn.
+    /// The counter value of each id of this tick whose binding may recur, by a stable hash of call site and binding. If
+    /// ids are hashes, it holds how often each hash was generated.
     drawn: BTreeMap<u64, u64>,
 }
 
 impl Minter {
-    /// For a node.
+    /// The generator for the node that `setup` describes.
     pub fn new(setup: &Setup) -> Minter {
         let name = if let Ids::Counted { name } = setup.ids { name } else { 0 };
         let node = u32::from(name) << 16 | setup.layout.index(setup.seat).0;
@@ -616,7 +621,8 @@ impl Minter {
             drawn: BTreeMap::new(),
         }
     }
-    /// `unique()` at a hole of an expression for one binding, which comes up once in the tick; `route` is that of the driving event.
+    /// Evaluates the `unique()` call `hole` of the expression `leaf`, for a binding that occurs once in the tick.
+    /// `route` is the routing value of the driving event.
     #[inline]
     pub fn unique(
         &mut self,
@@ -630,7 +636,8 @@ impl Minter {
                 self.counter += 1;
                 return self.counted(route, self.counter);
             }
-            // If a plan draws twice for a binding after all, a counter gives two ids. So must a hash, or no simulation would show it.
+            // If a faulty plan evaluates one binding twice, a counter gives two ids. A hash must do the same, or
+            // simulation would hide the bug.
             Ids::Hashed | Ids::Seeded => {
                 let hash = self.hash(leaf, hole, binding);
                 let times = self.drawn.entry(hash).or_default();
@@ -640,7 +647,8 @@ impl Minter {
         Id { route, node: self.node, serial }
     }
 
-    /// A busy node uses up the serial's 40 bits within weeks. What is beyond them changes the hash of its name.
+    /// A busy node exhausts the serial's 40 counter bits within weeks. Higher bits are XORed into the name hash in
+    /// `node`.
     #[inline]
     fn counted(&self, route: u32, count: u64) -> Id {
         let node = self.node ^ (((count >> 40) as u32) << 16);
@@ -648,9 +656,9 @@ impl Minter {
     }
 
     fn hash(&self, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableHasher)) -> u64 {
-        let (life, tick) =
+        let (epoch, tick) =
             if self.ids == Ids::Seeded { (self.seed, 0) } else { (self.incarnation, self.tick) };
-        let mut hasher = StableHasher::new(life);
+        let mut hasher = StableHasher::new(epoch);
         hasher.word(tick);
         hasher.word(u64::from(leaf));
         hasher.word(hole);
@@ -658,7 +666,7 @@ impl Minter {
         hasher.finish()
     }
 
-    /// The same where the binding may have come up in this tick already.
+    /// Like [`Minter::unique`], but returns the same id if the binding has already occurred in this tick.
     pub fn unique_again(
         &mut self,
         leaf: u32,
@@ -677,11 +685,11 @@ impl Minter {
         self.drawn.insert(key, self.counter);
         id
     }
-    /// How far it has counted: ids, or ticks where their numbers decide.
+    /// The high-water mark: the number of ids generated, or of ticks if ids depend on the tick number.
     pub fn drawn(&self) -> u64 {
         self.counter.max(self.tick)
     }
-    /// Goes on after this count.
+    /// Advances the counters to at least `upto`, a value of [`Minter::drawn`].
     pub fn skip(&mut self, upto: u64) {
         (self.counter, self.tick) = (self.counter.max(upto), self.tick.max(upto));
     }
@@ -700,7 +708,7 @@ impl Minter {
     }
 }
 
-/// `random()` at a hole of an expression for one binding.
+/// Evaluates the `random()` call `hole` of the expression `leaf` for one binding.
 pub fn random(seed: u64, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableHasher)) -> u64 {
     let mut hasher = StableHasher::new(seed);
     hasher.word(u64::from(leaf));
@@ -709,28 +717,28 @@ pub fn random(seed: u64, leaf: u32, hole: u64, binding: impl FnOnce(&mut StableH
     hasher.finish()
 }
 
-/// Whether a `forget` rule that is lazy ([`crate::node::Node::lazy`]) sees what gives this row's key, or never does.
-/// One in two; the same for everybody who evaluates the tick.
+/// Whether a lazy `forget` rule ([`crate::node::Node::lazy`]) sees the fact that gives this row's key; otherwise it
+/// never does. True for half of the keys, and the same for every evaluator of the tick.
 pub fn forgets(seed: u64, relation: u32, key: impl FnOnce(&mut StableHasher)) -> bool {
     random(seed, u32::MAX, u64::from(relation), key) & 1 == 1
 }
 
-/// The stable hash of something fed.
+/// The stable hash of the data that `feed` writes.
 pub fn hash(seed: u64, feed: impl FnOnce(&mut StableHasher)) -> u64 {
     let mut hasher = StableHasher::new(seed);
     feed(&mut hasher);
     hasher.finish()
 }
 
-/// Some number up to `most`, for the jitter of a timer's row: by a hash that is the same in every process.
+/// The jitter of a timer's row, in `0..=most`. It comes from a hash that is the same in every process.
 pub fn jitter(seed: u64, most: u64, row: &impl Hash) -> u64 {
     let mut hasher = StableHasher::new(seed);
     hasher.word(FxBuildHasher.hash_one(row));
     hasher.finish() % most.saturating_add(1).max(1)
 }
 
-/// A parameter: as deployed, or its default. [`Node`](crate::node::Node)s are made after `check`, so that a
-/// missing or misfitting one is our fault.
+/// A parameter's deployed value, or its default. Panics if the parameter is missing or has the wrong type:
+/// [`Node`](crate::node::Node)s are created only after `check`, so that is an internal bug.
 pub fn param<T: Data>(
     params: &BTreeMap<String, Value>,
     name: &str,
@@ -765,7 +773,8 @@ pub fn check_param<T: Data>(
     None
 }
 
-/// Notes if the first value of a variable, the expression `leaf`, has no value at some node of a role.
+/// Reports a problem if a variable's initial value, the expression `leaf`, has an arithmetic error at any node of
+/// `role`.
 pub fn check_first(
     leaves: &dyn crate::node::Leaves,
     leaf: u32,
@@ -789,12 +798,12 @@ pub fn check_first(
     }
 }
 
-/// Names a type in a closure that is never called; gives a value of that type from an erased one.
+/// Converts an erased value to `T`, which is inferred from a closure that is never called.
 pub fn pin<T: Data>(_witness: impl FnOnce() -> Option<T>, value: Option<&Value>) -> Option<T> {
     typed(value)
 }
 
-/// The same for a type that can be written.
+/// Like [`pin`], for a type that generated code can name.
 #[inline(never)]
 pub fn typed<T: Data>(value: Option<&Value>) -> Option<T> {
     T::from_value(value?)
@@ -808,37 +817,37 @@ where
     Value::List(items.into_iter().map(|item| item.to_value()).collect())
 }
 
-/// The first item, to name its type.
+/// The first item. Generated code uses it to infer the item type.
 pub fn item<I: IntoIterator>(items: I) -> Option<I::Item> {
     items.into_iter().next()
 }
 
-/// Moves all items of a batch to the end of another.
+/// Moves all messages of `from` to the end of `to`.
 pub fn append(from: &mut Batch, to: &mut Batch) {
     let start = to.bytes.len() as u32;
     to.bytes.append(&mut from.bytes);
     to.ends.extend(from.ends.drain(..).map(|end| start + end));
 }
 
-/// Marks an inserted row in a log record.
+/// Marks an inserted row in a WAL record.
 pub const PUT: u8 = 1;
-/// Marks a deleted row in a log record.
+/// Marks a deleted row in a WAL record.
 pub const DELETE: u8 = 0;
 
-/// Begins an entry of a log record.
+/// Begins an entry of a WAL record.
 #[inline]
 pub fn log(out: &mut Vec<u8>, table: u64, operation: u8) {
     put_varint(table << 1 | u64::from(operation), out);
 }
 
-/// Reads what [`log`] wrote.
+/// Reads the table and the operation that [`log`] wrote.
 #[inline]
 pub fn read_log(input: &mut Reader<'_>) -> Result<(u64, u8), WireError> {
     let word = input.varint()?;
     Ok((word >> 1, (word & 1) as u8))
 }
 
-/// The address type of a role.
+/// Defines the address type of a role.
 #[macro_export]
 macro_rules! address {
     ($(#[$doc:meta])* $name:ident, $text:literal, $role:literal) => {
@@ -846,7 +855,7 @@ macro_rules! address {
         #[allow(non_camel_case_types)]
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name {
-            /// The instance.
+            /// The instance number.
             pub index: u32,
         }
         impl $name {
@@ -854,7 +863,7 @@ macro_rules! address {
             pub const fn new(index: u32) -> $name {
                 $name { index }
             }
-            /// The instance as a number to calculate with.
+            /// The instance number as a `u64`, for arithmetic.
             pub const fn index(self) -> u64 {
                 self.index as u64
             }
@@ -877,7 +886,7 @@ macro_rules! address {
     };
 }
 
-/// A set of rows. Kept for programs of release 9982fdd5.
+/// A set of rows. Code generated by release 9982fdd5 calls this.
 #[doc(hidden)]
 pub fn table<R: Hash + Eq + Clone>(rows: impl Iterator<Item = R>) -> crate::store::map::Table<R> {
     let mut table = crate::store::map::Table::default();
@@ -887,7 +896,7 @@ pub fn table<R: Hash + Eq + Clone>(rows: impl Iterator<Item = R>) -> crate::stor
     table
 }
 
-/// Type-erased rows in ascending order. Kept for programs of release 9982fdd5.
+/// Type-erased rows in ascending order. Code generated by release 9982fdd5 calls this.
 #[doc(hidden)]
 pub fn sorted(rows: impl Iterator<Item = Value>) -> Vec<Value> {
     let mut rows: Vec<Value> = rows.collect();
@@ -899,7 +908,7 @@ pub fn sorted(rows: impl Iterator<Item = Value>) -> Vec<Value> {
 mod tests {
     use super::*;
 
-    /// What a batch holds, message by message.
+    /// Splits a batch into its messages.
     fn messages(batch: &Batch) -> Vec<Vec<u8>> {
         let starts = [0].into_iter().chain(batch.ends.iter().copied());
         starts
@@ -909,19 +918,19 @@ mod tests {
     }
 
     #[test]
-    fn everyone_gets_what_was_sent_in_order() {
+    fn each_node_receives_its_messages_in_order() {
         let mut layout = Layout::of(&[1, 3, 2]);
         layout.roles[2].partitions = 2;
         let routes = [Route::new(&layout, 0), Route::new(&layout, 1), Route::new(&layout, 2)];
         let mut out = Outbox::default();
         let mut expected = vec![Vec::<Vec<u8>>::new(); layout.nodes() as usize];
-        let mut dice = crate::store::tests::Dice::new(5);
+        let mut rng = crate::store::tests::Dice::new(5);
         for round in 0..200u32 {
             begin(&mut out);
-            for n in 0..dice.below(30) as u32 {
+            for n in 0..rng.below(30) as u32 {
                 let text = vec![round as u8; (n as usize * 7) % 40 + 1];
                 let encode = |b: &mut Vec<u8>| b.extend_from_slice(&text);
-                let to: Vec<u32> = match dice.below(12) {
+                let to: Vec<u32> = match rng.below(12) {
                     0..5 => {
                         broadcast(&mut out, routes[1], encode);
                         vec![1, 2, 3]
@@ -958,7 +967,7 @@ mod tests {
                 to.iter().for_each(|to| expected[*to as usize].push(text.clone()));
             }
             finish(&mut out);
-            if dice.below(3) == 0 {
+            if rng.below(3) == 0 {
                 let named = out.dirty.len();
                 let dirty: std::collections::BTreeSet<u32> = out.dirty.drain(..).map(|n| n.0).collect();
                 assert_eq!(named, dirty.len(), "each once");
