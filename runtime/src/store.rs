@@ -1,18 +1,18 @@
-//! The driver's view of a node's folder: whose it is, recovery, records of rounds, snapshots.
+//! The driver's view of a node's data directory: ownership checks, recovery, WAL records and snapshots.
 //!
-//! The data folder of a deployment has a file `nodes` with the names of all nodes that ever began there. A node that stands in
-//! it and finds its own folder empty has lost its state: what it had promised others, it would break. So it does
-//! not start, unless it has nothing to lose ([`may_lose`]), or somebody has decided so ([`crate::replace`]).
+//! A deployment's `data_dir` has a file `nodes`, the *node list*, which records:
+//! - Every node that has started there. A listed node with an empty data directory has lost its state, and would break
+//!   its promises to its peers. It starts only if it has nothing to lose ([`may_lose`]), or after [`crate::replace`].
+//! - Each role's numbers of instances and partitions. With other numbers, rows would be looked up on the wrong nodes
+//!   and two majorities might not intersect, so a role with durable state must keep them ([`crate::rescale`] moves its
+//!   rows).
+//! - The *origin* of each start: a random number that is also written to the data directory. It detects a directory
+//!   that was last used in another deployment with the same name, or in a copy of this one.
 //!
-//! The file also says how many instances and partitions each role had. With other numbers rows would lie where nobody looks for them,
-//! and two majorities might have no node in common: so a role with anything durable keeps them ([`crate::rescale`] moves its rows).
-//!
-//! And it has the number that each start has drawn and left in the node's folder (`origin`). So a folder is refused that last ran elsewhere: in
-//! another deployment with the same name, or in a copy of this one.
-//!
-//! If that list is lost as well, and its launcher has not seen it run, the node begins as if for the first time, and other nodes that remember another life (`met`, in their folders) refuse
-//! it ([`Extent`]). The folder notes that (`superseded`), so that it is not tried on those who remember nothing. The same happens to one that
-//! was restored from an old copy, or in part.
+//! If the node list is lost too, and the supervisor has not seen the node run, the node starts as if for the first
+//! time. Peers that remember another incarnation (in their file `met`) then reject it ([`Extent`]). They also reject a
+//! node that was restored from an old or partial copy. The rejected directory gets the file `superseded`, so that the
+//! node cannot go on to join peers that remember nothing.
 
 use crate::deploy::{Deployment, Durability, RoleDeployment};
 use crate::storage::{self, End, Identity, LogError, OpenError, Recovered, Wal, WalOptions};
@@ -30,75 +30,77 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Why a node's log cannot be read or written.
+/// Why a node's durable state cannot be read or written.
 #[derive(Debug)]
 pub enum StoreError {
-    /// It cannot be opened.
+    /// The WAL cannot be opened.
     Open(Box<OpenError>),
-    /// It cannot be written: what was not stable will never leave.
+    /// The WAL cannot be written. Outputs that were not yet durable are never sent.
     Log(LogError),
-    /// It was read, but this program cannot go on from it.
+    /// The WAL was read, but this program cannot rebuild the node's state from it.
     Rebuild(RebuildError),
-    /// The node ran before, and its folder is empty.
+    /// The node has run before, but its data directory is empty.
     Gone {
-        /// Its name.
+        /// The node's name.
         node: String,
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
     },
-    /// The node has run here, and this folder last ran elsewhere.
+    /// The node has run here, but this data directory was last used elsewhere.
     Foreign {
-        /// Its name.
+        /// The node's name.
         node: String,
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
     },
-    /// The file is damaged that says which lives of other nodes it has met.
+    /// The file `met`, which records the last known incarnations of the node's peers, is damaged.
     Met(PathBuf),
-    /// The deployment keeps folders in logs, and this one holds state that is in none.
+    /// The deployment keeps state in the log service (`storage`), but this directory has state that exists only
+    /// locally.
     Original(PathBuf),
-    /// The deployment keeps folders on disks, and this one is a copy of what is in a log.
+    /// The deployment keeps state on local disks, but this directory is only a copy of state in the log service.
     Copy(PathBuf),
-    /// Its folder is in a log, and `anabranch member` has put the node at this other address.
+    /// The node's state is in the log service, and `anabranch member` has moved the node to this other address.
     Elsewhere(SocketAddr),
-    /// Its logs have folders of another protocol under this name of a deployment.
+    /// In the log service, this deployment name belongs to another protocol.
     NameTaken(String),
-    /// It last ran under this arbiter, which may have cut it off, and is to run without.
+    /// The node's arbiter was removed or changed, but this previous arbiter may have fenced the node's last
+    /// incarnation.
     Unsettled(String),
-    /// It is to run under this arbiter, which has left.
+    /// The node is configured to use this arbiter, which has left the deployment.
     NoArbiter(String),
-    /// Rows of a role were on their way from folder to folder.
+    /// `anabranch rescale` is running, or was interrupted, in this `data_dir`.
     Rescaling(PathBuf),
     /// The role ran with another number of instances or partitions.
     Resized {
-        /// Its name.
+        /// The role's name.
         role: String,
-        /// As it ran.
+        /// The numbers that the role ran with.
         before: String,
-        /// What the deployment says.
+        /// The numbers in the deployment file.
         now: String,
-        /// Where that is noted.
+        /// The file that records the previous numbers.
         list: PathBuf,
     },
-    /// Another version of the program has put rows into this partition that this one looks for in others.
+    /// Another version of the program stored rows in this partition that this version routes to other partitions.
     Rerouted {
-        /// Their table.
+        /// The table that has the rows.
         table: &'static str,
-        /// Its role.
+        /// The table's role.
         role: &'static str,
-        /// How many partitions that has.
+        /// The role's number of partitions.
         partitions: u32,
     },
-    /// Another node knows a life of this one that its folder does not.
+    /// A peer knows an incarnation of this node that the data directory does not contain.
     Superseded {
-        /// Its name.
+        /// This node's name.
         node: String,
-        /// Which one that is.
+        /// The peer's name.
         by: String,
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
     },
-    /// The deployment's data folder cannot be used.
+    /// The deployment's `data_dir` cannot be used.
     Data(PathBuf, io::Error),
 }
 
@@ -256,41 +258,42 @@ impl From<DiskError> for StoreError {
     }
 }
 
-/// In the data folder while rows move from folder to folder.
+/// Marker in `data_dir` while `rescale` moves rows between data directories.
 pub(crate) const RESCALING: &str = "rescaling";
 
-/// In a node's folder: who knows a life of the node that is not in it.
+/// File in a data directory: names the peer that knows an incarnation which the directory lacks.
 pub(crate) const SUPERSEDED: &str = "superseded";
 
-/// In a node's folder: the arbiter of its last life, if that had one.
+/// File in a data directory: the arbiter of the last incarnation, if it had one.
 const ARBITER: &str = "arbiter";
 
-/// In a node's folder: the last life of each other node that it has met.
+/// File in a data directory: the last known incarnation of each peer.
 const MET: &str = "met";
 
-/// In a node's folder: a number that its last start has drawn.
+/// File in a data directory: the origins, random numbers generated by its most recent starts.
 const ORIGIN: &str = "origin";
-/// How many of them a folder remembers.
+/// The number of origins that a data directory keeps.
 const ORIGINS: usize = 100;
 
-/// In the folder of a partition: the fingerprint of the program that last ran there.
+/// File in a partition's data directory: the fingerprint of the program that last ran there.
 const VERSION: &str = "version";
 
-/// In the folder of a node that speculates: the names of all nodes, in the order in which its records number them.
+/// File in a speculating node's data directory: all node names, in the order in which its records number them.
 const NUMBERS: &str = "numbers";
 
-/// In a node's folder, during a start with other [`NUMBERS`]: the last life that served was settled. One that fails to start is not.
+/// Marker in a data directory during a start that changes [`NUMBERS`]. It records that the last incarnation that served
+/// was settled, because an incarnation that fails to start is not.
 const RENUMBERING: &str = "renumbering";
 
-/// In the list of nodes: an origin with which a node was refused by others.
+/// Tag in the node list for an origin with which a node was rejected by its peers.
 const REFUSED: &str = "refused";
 
-/// What a file [`MET`] says of nodes with these names; `None` if it is damaged.
+/// Parses a [`MET`] file, and keeps the entries of the nodes in `names`. Returns `None` if the file is damaged.
 fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
     let life = |line: &str| {
         let (name, numbers) = line.split_once(' ')?;
         let node = names.iter().position(|known| known == name)?;
-        // Earlier versions wrote fewer.
+        // Older files have fewer numbers per line.
         let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
         let [incarnation, boot, seat, epoch, record] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
         Some((node as u32, Life { incarnation, boot, seat, stable: Extent { epoch, record } }))
@@ -298,7 +301,7 @@ fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
     Some(unsummed(file)?.lines().filter_map(life).collect())
 }
 
-/// Has a node forget the lives of a role's nodes.
+/// Removes the incarnations of `role`'s nodes from a node's [`MET`] file.
 pub(crate) fn forget_lives(mut disk: Box<dyn Disk>, role: &str) -> Result<(), DiskError> {
     let file = read_note(&mut disk, MET)?;
     let Some(text) = file.as_deref().and_then(unsummed) else { return Ok(()) };
@@ -306,7 +309,8 @@ pub(crate) fn forget_lives(mut disk: Box<dyn Disk>, role: &str) -> Result<(), Di
     write_note(&mut disk, MET, &summed(&others.collect::<String>()))
 }
 
-/// Judges a folder as the other nodes of its data folder would: for who passes its rows on without meeting them.
+/// Checks a node's durable position against the [`MET`] files in the same `data_dir`, as its peers would in a
+/// handshake. For tools that move the node's rows offline.
 pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Result<(), StoreError> {
     let (names, me) = (deployment.node_names(), deployment.layout().index(seat).0);
     let knows_more = |name: &&String| {
@@ -317,8 +321,10 @@ pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Resu
     Err(StoreError::Superseded { node: deployment.seat_name(seat), by, folder: deployment.node_dir(seat) })
 }
 
-/// An arbiter's decision takes all that a node has written since, which is right only if nobody was told anything without that arbiter. So a
-/// node leaves one only when there is nothing left to decide.
+/// Records the node's arbiter, or fails if the arbiter changes before the last incarnation is settled.
+///
+/// Fencing discards everything that the node wrote after the arbiter's decision, which is safe only if no output was
+/// released without that arbiter. So a node may leave an arbiter only when nothing is left to decide.
 pub(crate) fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) -> Result<(), StoreError> {
     match (read_note(disk, ARBITER)?, arbiter) {
         (before, now) if before == now => Ok(()),
@@ -328,17 +334,17 @@ pub(crate) fn follow_arbiter(disk: &mut Box<dyn Disk>, arbiter: Option<String>) 
     }
 }
 
-/// Gives a folder a new origin, which only this data folder knows.
+/// Generates a new origin for a data directory, and records it in the node list of `data`.
 pub(crate) fn draw_origin(disk: &mut Box<dyn Disk>, data: &Path, node: &str) -> Result<(), StoreError> {
     let begun = Nodes::of(data).map_err(|error| StoreError::Data(data.to_owned(), error))?;
     let origin = crate::transport::fresh_boot();
-    // In this order, or a crash between the two would make it foreign.
+    // List the origin first. Otherwise a crash between the two writes would make the directory look foreign.
     begun.list(node, ORIGIN, origin)?;
     let all = [origin].into_iter().chain(origins(disk)?).take(ORIGINS);
     Ok(write_note(disk, ORIGIN, &all.map(|origin| origin.to_string()).collect::<Vec<_>>().join(" "))?)
 }
 
-/// Refuses a folder that is not among those with which the node has served here, if there are any.
+/// Rejects a data directory whose origin is not among those with which the node has served here, if there are any.
 fn check_origin(
     disk: &mut Box<dyn Disk>,
     begun: &Nodes,
@@ -350,7 +356,7 @@ fn check_origin(
     let unused = !disk.list()?.iter().any(|name| name.ends_with(".log"));
     let (node, folder) = (node.to_owned(), folder.to_owned());
     match known.contains(&origin) {
-        // `replace` made it, and then the node ran with another one: on a volume that was mounted over it, say.
+        // `replace` created this directory, but the node then ran with another one, such as a volume mounted over it.
         true if unused && known.last() != Some(&origin) => Err(StoreError::Gone { node, folder }),
         false if known.iter().any(|origin| !refused.contains(origin)) => {
             Err(StoreError::Foreign { node, folder })
@@ -359,7 +365,7 @@ fn check_origin(
     }
 }
 
-/// Those of a folder's last starts, the latest first.
+/// The origins of a data directory's most recent starts, latest first.
 fn origins(disk: &mut Box<dyn Disk>) -> Result<Vec<u64>, DiskError> {
     Ok(read_note(disk, ORIGIN)?
         .unwrap_or_default()
@@ -368,12 +374,13 @@ fn origins(disk: &mut Box<dyn Disk>) -> Result<Vec<u64>, DiskError> {
         .collect())
 }
 
-/// Beside a folder that is a copy of what is in a log, and is made anew at each start.
+/// The marker file next to a data directory that is only a copy of state in the log service. Each start recreates such
+/// a copy.
 fn copy_mark(folder: &Path) -> PathBuf {
     folder.with_added_extension("copy")
 }
 
-/// A folder is the original or a copy from its beginning.
+/// Fails if `storage` was added or removed: a data directory is either the original or a copy for its whole lifetime.
 fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreError> {
     match (deployment.storage.is_some(), copy_mark(folder).exists()) {
         (false, true) => Err(StoreError::Copy(folder.to_owned())),
@@ -388,11 +395,15 @@ fn check_storage(deployment: &Deployment, folder: &Path) -> Result<(), StoreErro
     }
 }
 
-/// In the [`signpost`] of a node: where it listens, and in a further line the change of its seat, if no node could be told of that.
+/// File in a node's [`signpost`]: the node's address, then the change to its member slot if no node could be notified
+/// of it.
 const ADDRESS: &str = "address";
 
-/// Works on the small folder, beside a node's own in the logs, that says where the node has moved. Whoever opens a folder in a log takes it from
-/// its owner: so this cannot stand in the node's own, and other nodes would tell of it too late.
+/// Runs `work` on the node's signpost: a small, separate directory in the log service that records where the node has
+/// moved.
+///
+/// The address cannot be in the node's own directory, because opening a directory in the log service fences its current
+/// owner. Peers would report the move too late.
 fn signpost<T: Default>(
     deployment: &Deployment,
     seat: Seat,
@@ -403,12 +414,12 @@ fn signpost<T: Default>(
     let copy = deployment.data_dir.join(format!("{name}-{}", std::process::id()));
     let disk = storage::open_in_log(logs, &format!("{}/{name}", deployment.name), &copy);
     let done = disk.and_then(|mut disk| work(&mut disk));
-    // Nothing reads it again.
+    // The local copy is never read again.
     let _ = fs::remove_dir_all(copy);
     Ok(done?)
 }
 
-/// From now on a node's folder in a log is opened at this address only.
+/// Records that the node's state in the log service may be opened only at `address`.
 pub(crate) fn place(
     deployment: &Deployment,
     seat: Seat,
@@ -417,7 +428,8 @@ pub(crate) fn place(
 ) -> Result<(), StoreError> {
     let text = format!("{address}\n{untold}");
     let write = |disk: &mut _| Ok(write_note(disk, ADDRESS, &text).err());
-    // A start that looks at it meanwhile makes the write fail, and a service manager tries one after the other.
+    // A concurrent start that reads the signpost makes the write fail, and a service manager restarts the node
+    // repeatedly.
     let mut tries = 0;
     while let Some(error) = signpost(deployment, seat, write)? {
         tries += 1;
@@ -428,7 +440,8 @@ pub(crate) fn place(
     Ok(())
 }
 
-/// Fails if a node was [`place`]d elsewhere. Gives what it has to tell the others itself.
+/// Fails if the node was [`place`]d at another address. Returns the membership change that the node must announce
+/// itself.
 pub(crate) fn check_place(
     deployment: &Deployment,
     seat: Seat,
@@ -443,7 +456,7 @@ pub(crate) fn check_place(
     }
 }
 
-/// Whose a node's folder is.
+/// The owner of a node's data directory.
 pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Identity {
     Identity {
         deployment: deployment.name.clone(),
@@ -453,14 +466,16 @@ pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: S
     }
 }
 
-/// Whether others count on what is in a node's folder: durable rows, or an arbiter's decisions.
+/// Whether the node has state that others depend on: durable rows, or an arbiter's decisions.
 pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> bool {
     !Catalog::of(protocol, seat.role).is_empty()
         || deployment.arbiter(protocol) == Some(deployment.layout().index(seat))
 }
 
-/// Fails if a node that is known to have run has no folder any more. Makes nothing: that would be in the way of the folder that is brought back.
-/// Whoever starts a node again `has_seen` it run, and knows that when the list of nodes is gone, too.
+/// Fails if a node that is known to have run has lost its data directory. Creates nothing, since a new directory would
+/// obstruct a restore.
+///
+/// A supervisor that restarts the node sets `has_seen`, so that the check works even if the node list is lost too.
 pub(crate) fn check_present(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -480,7 +495,7 @@ pub(crate) fn check_present(
         false => has_seen && is_empty(&deployment.data_dir),
         true => is_empty(&folder) && (has_seen || is_listed()),
     };
-    // Then the deployment file is wrong, and the node says so.
+    // If the role was resized, the deployment file is wrong, and the node reports that error instead.
     let role = &deployment.roles[usize::from(seat.role)];
     let is_resized = || {
         Nodes::of(&deployment.data_dir)
@@ -489,7 +504,8 @@ pub(crate) fn check_present(
     if gone && !is_resized() { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
 }
 
-/// A node's folder, and the least incarnation that may begin there. Fails if the node has lost its state.
+/// Opens a node's data directory, and returns it with the lowest incarnation that may start there. Fails if the node
+/// has lost its state.
 pub(crate) fn folder(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -521,27 +537,27 @@ pub(crate) fn folder(
     })?;
     let (begun_before, new) = (begun.has(&node), is_new(&mut disk)?);
     if !begun_before {
-        // In this order: who stands among the nodes has a folder.
+        // Claim the directory first, so that every listed node has one.
         if new {
             claim(&mut disk, &identity, 0, false)?;
         }
         begun.add(&node, 0).map_err(data)?;
     }
-    // Also without anything durable: by what it has met elsewhere, it would have healthy nodes end.
+    // Check nodes without durable state too: a foreign `met` file would make healthy peers exit.
     if deployment.storage.is_none() && !(begun_before && new) {
         check_origin(&mut disk, &begun, &node, &folder)?;
     }
     match read_note(&mut disk, SUPERSEDED)? {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
         Some(by) if !forgets => {
-            // A full disk takes the file, but not its text.
+            // On a full disk, the file may exist without its text.
             let by = if by.is_empty() { "another node".into() } else { by };
             Err(StoreError::Superseded { node, by, folder })
         }
-        // Without anything to lose it only has to be later than before.
+        // A node with nothing to lose only needs a higher incarnation than before.
         Some(_) => Ok((disk, begun.later(&node))),
         None if begun_before && new => {
-            // Its role may have had durable rows once: others keep what they took from those lives.
+            // The role may once have had durable rows, and peers keep what they received from those incarnations.
             let incarnation = begun.later(&node);
             begun.add(&node, incarnation).map_err(data)?;
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
@@ -551,23 +567,24 @@ pub(crate) fn folder(
     }
 }
 
-/// An incarnation that is later than those of a lost folder: minutes since 2025. No node starts that often, and the 24 bits
-/// that ids have for it last until 2056.
+/// An incarnation higher than any in a lost data directory: the minutes since the start of 2025. No node starts that
+/// often, and the 24 bits that ids reserve for the incarnation last until 2056.
 pub(crate) fn fresh_incarnation() -> u64 {
     let begin = SystemTime::UNIX_EPOCH + Duration::from_secs(1_735_689_600);
     SystemTime::now().duration_since(begin).unwrap_or_default().as_secs() / 60
 }
 
-/// What the least incarnation grows by each time that a node begins anew: more than the node starts in between.
+/// How much the lowest incarnation grows at each restart with empty state. Must exceed the number of starts in between.
 const STARTS: u64 = 1000;
 
-/// How often a role is there, as the list of nodes has it.
+/// A role's size, in the format of the node list.
 fn size(role: &RoleDeployment) -> String {
     format!("{} instances with {} partitions each", role.instances, role.partitions)
 }
 
-/// The names of the nodes that have begun in a data folder, one a line. Who began anew has a further line, with the least incarnation
-/// that it had then: minutes alone are too few for one that loses its folder again soon.
+/// The node list: the nodes that have started in a `data_dir`, one per line. Each restart with empty state adds a line
+/// with the node's lowest incarnation, because the clock alone is too coarse if the node soon loses its data directory
+/// again.
 pub(crate) struct Nodes {
     path: PathBuf,
     names: String,
@@ -578,19 +595,19 @@ impl Nodes {
         let path = data.join("nodes");
         let names = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            // All nodes of a machine share it: damage must not keep those from starting whose folders are whole.
+            // All nodes of a machine share this file, so damage to it must not stop nodes whose directories are intact.
             read => String::from_utf8_lossy(&read?).into_owned(),
         };
         Ok(Nodes { path, names })
     }
 
-    /// Whether a node has begun here. If the list is damaged, any may have.
+    /// Whether `node` has started here. If the list is damaged, any node may have.
     pub fn has(&self, node: &str) -> bool {
         let written = |c: char| c.is_alphanumeric() || "_.: \n".contains(c);
         self.lines(node).next().is_some() || !self.names.chars().all(written)
     }
 
-    /// An incarnation that is later than those of a node whose folder is lost, once more perhaps.
+    /// An incarnation higher than any that `node` has had, even if it has lost its data directory repeatedly.
     pub fn later(&self, node: &str) -> u64 {
         let before = self.lines(node).filter_map(|least| least.parse::<u64>().ok()).max();
         before.map_or(0, |least| least + STARTS).max(fresh_incarnation())
@@ -601,7 +618,7 @@ impl Nodes {
         self.names.lines().filter(named).map(|line| line.split_once(' ').map_or("", |(_, least)| least))
     }
 
-    /// The origins of some kind that are listed for a node, in order.
+    /// The origins that are listed for `node` under the tag `kind`, oldest first.
     fn listed(&self, node: &str, kind: &str) -> Vec<u64> {
         self.lines(&format!("{node}.{kind}")).filter_map(|origin| origin.parse().ok()).collect()
     }
@@ -615,19 +632,19 @@ impl Nodes {
         self.names.lines().rev().find_map(|line| line.strip_prefix(role)?.strip_prefix(": "))
     }
 
-    /// How many partitions each instance of a role had.
+    /// The recorded number of partitions per instance of `role`.
     pub fn partitions(&self, role: &str) -> Option<u32> {
         self.size(role)?.split(' ').nth(3)?.parse().ok()
     }
 
-    /// Notes how often a role is there.
+    /// Records a role's numbers of instances and partitions.
     pub fn set_size(&self, role: &RoleDeployment) -> io::Result<()> {
         self.add(&format!("{}: {}", role.name, size(role)), 0)
     }
 
-    /// Durable when this returns. Nodes of one machine do so side by side: a line is one write.
+    /// Appends a line and fsyncs it. The nodes of a machine append concurrently, so each line is a single write.
     pub fn add(&self, node: &str, least: u64) -> io::Result<()> {
-        let data = self.path.parent().expect("a file in a folder");
+        let data = self.path.parent().expect("the node list has a parent directory");
         fs::create_dir_all(data)?;
         let mut file = OpenOptions::new().create(true).append(true).open(&self.path)?;
         let least = if least > 0 { format!(" {least}") } else { String::new() };
@@ -639,7 +656,7 @@ impl Nodes {
     }
 }
 
-/// Rows are short if image and log have fewer bytes than this for each.
+/// Rows count as short if the snapshot and the WAL together have fewer than this many bytes per row.
 const SHORT_ROW: u64 = 256;
 
 pub(crate) struct Store {
@@ -649,25 +666,25 @@ pub(crate) struct Store {
     replaced: bool,
     rounds: u64,
     node: String,
-    /// The folder that it has opened, for a last note: another one may be in its place by then.
+    /// An open handle to the data directory, for writing [`SUPERSEDED`]: by then the path may name another directory.
     folder: Box<dyn Disk>,
     data_dir: PathBuf,
     contested: bool,
-    /// Whether an arbiter may yet take records from its last life.
+    /// Whether an arbiter may still discard records of the last incarnation.
     unsettled: bool,
-    /// Whether nodes had other numbers when it last speculated.
+    /// Whether nodes were numbered differently when this node last speculated.
     renumbered: bool,
-    /// Of all nodes, by number. Numbers are others when the deployment has grown.
+    /// All node names, by node number. The numbers change when the deployment grows.
     names: Vec<String>,
-    /// What the file [`MET`] said at the start.
+    /// The contents of [`MET`] at startup.
     met: BTreeMap<u32, Life>,
-    /// The small files beside the log that stay.
+    /// The small files next to the WAL that must be preserved.
     notes: BTreeMap<&'static str, String>,
     extent: Extent,
 }
 
 impl Store {
-    /// Opens a node's folder; `wake` is called from another thread when records have become stable.
+    /// Opens a node's data directory. `wake` is called from another thread when records become durable.
     pub fn open(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -680,7 +697,7 @@ impl Store {
         let (mut disk, incarnation) = folder(protocol, deployment, seat)?;
         let (contested, names) = (deployment.storage.is_some(), deployment.node_names());
         let (before, arbiter) = (read_note(&mut disk, ARBITER)?, deployment.arbiter_of(protocol, seat));
-        // One that follows it already has to run, so that the arbiter can join.
+        // A node that already uses this arbiter must be able to run, so that the arbiter can rejoin.
         if let Some(arbiter) = arbiter.as_ref().filter(|_| arbiter != before)
             && !deployment.present_nodes().iter().any(|node| names[node.0 as usize] == *arbiter)
         {
@@ -701,8 +718,8 @@ impl Store {
         let met = met.ok_or_else(|| StoreError::Met(deployment.node_dir(seat).join(MET)))?;
         let (mut log, mut snapshot_bytes) = (LogOptions::default(), deployment.limits.snapshot_bytes);
         if contested {
-            // A log's stores have each record in memory until its segment goes, with much around it. And what is written ahead, or again to
-            // an old file, would cost them the same once more.
+            // The log service keeps each record in memory, with much overhead, until its segment is deleted.
+            // Preallocating or reusing a file would cost it that memory again.
             snapshot_bytes = snapshot_bytes.min(2 << 20);
             log = LogOptions { segment_bytes: 2 * snapshot_bytes, reserve_bytes: 0 };
         }
@@ -710,7 +727,7 @@ impl Store {
         let identity = identity(protocol, deployment, seat);
         let mut folder = disk.beside()?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
-        // All nodes of a machine share the list, so a full disk under it stops none.
+        // All nodes of a machine share the node list, so a full disk under it must not stop them.
         if !contested && let Err(error) = draw_origin(&mut folder, &deployment.data_dir, &identity.node) {
             tracing::warn!(node = %identity.node, "this start could not be recorded in the file `nodes`: {error}");
         }
@@ -738,12 +755,12 @@ impl Store {
         })
     }
 
-    /// The lives of other nodes that earlier ones of this node have met.
+    /// The peers' incarnations that earlier incarnations of this node have seen.
     pub fn met(&self) -> BTreeMap<u32, Life> {
         self.met.clone()
     }
 
-    /// Keeps them for later ones.
+    /// Persists the peers' incarnations for later incarnations of this node.
     pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
         let line = |(node, life): (&u32, &Life)| {
             let Life { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
@@ -757,7 +774,8 @@ impl Store {
         self.wal.note(name, text);
     }
 
-    /// Refuses rows that an earlier version has routed in another way. Those of this version lie where its rules look, whatever it declares.
+    /// Fails if another version of the program routed the stored rows differently. Rows that this version wrote are
+    /// always where its rules look for them, whatever routing it declares.
     pub fn check_routing(
         &mut self,
         protocol: &dyn Protocol,
@@ -787,38 +805,41 @@ impl Store {
         self.incarnation
     }
 
-    /// Whether the node may run elsewhere by now, with the same state: what this one says counts if its log took a record since.
+    /// Whether the node may have been started elsewhere on the same state. If so, an output is valid only once the WAL
+    /// has accepted a later record.
     pub fn contested(&self) -> bool {
         self.contested
     }
 
-    /// Whether the node lost its state and was let begin without.
+    /// Whether the node lost its state and was allowed to restart with empty state.
     pub fn replaced(&self) -> bool {
         self.replaced
     }
 
-    /// Another node knows a life of this one that is not in this folder. One in a log is not marked: that life has it now, as a rule.
+    /// Marks the data directory as out of date, because the peer `by` knows an incarnation that it lacks. State in the
+    /// log service is not marked, since that incarnation usually owns it now.
     pub fn supersede(&mut self, by: &str) {
         if self.contested {
             return;
         }
-        // Under its name at once: a full disk may take no more than that.
+        // Create the file under its final name: a full disk may accept only the directory entry.
         let folder = &mut self.folder;
         let marked = folder.create(SUPERSEDED).and_then(|()| folder.sync_dir());
         let noted = marked.and_then(|()| folder.write(SUPERSEDED, 0, by.as_bytes()));
         if let Err(error) = noted.and_then(|()| folder.sync(SUPERSEDED)) {
             tracing::error!(node = %self.node, "marking the data directory as out of date may have failed: {error}");
         }
-        // Or the right folder would be taken for another deployment's, and its message says what to do then.
+        // Mark these origins as rejected. Otherwise the correct directory would look foreign, with a misleading error
+        // message.
         if let (Ok(origins), Ok(begun)) = (origins(folder), Nodes::of(&self.data_dir)) {
-            // One that had met nobody may have had several starts.
+            // A directory that has met no peer may have had several starts.
             let mut all = origins.into_iter().take(if self.met.is_empty() { ORIGINS } else { 1 });
             let _ = all.try_for_each(|origin| begun.list(&self.node, REFUSED, origin));
         }
     }
 
-    /// Brings a fresh node to the state of the log.
-    /// If it speculates, gives what it needs for that.
+    /// Rebuilds a new node's state from the WAL. If the node speculates, returns the history that it needs for
+    /// rollbacks.
     pub fn recover(
         &mut self,
         protocol: &dyn Protocol,
@@ -827,7 +848,7 @@ impl Store {
         speculates: bool,
     ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
-        // A cut may take the records that have made earlier ones certain.
+        // Fencing may discard the records that committed earlier ones.
         let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.names_others();
         if speculates && self.renumbered && uncertain() {
             return Err(StoreError::Rebuild(RebuildError::Uncertain));
@@ -842,17 +863,19 @@ impl Store {
             for what in dropped {
                 tracing::warn!("another version of the program wrote this data directory: {what}");
             }
-            // It replaces what the other version wrote.
+            // The snapshot replaces what the other version wrote.
             self.wal.want_snapshot();
         }
         Ok(past.map(|past| (past, ends)))
     }
 
-    /// Notes the numbers that nodes have from now on. This is a start's last step, so that one which is refused leaves the way back open.
+    /// Records the current node numbering. This is the last step of a start, so that the change can be reverted after a
+    /// rejected start.
     pub fn keep_numbers(&mut self, speculates: bool) -> Result<(), StoreError> {
         let names = self.names.join("\n");
         if speculates && self.notes.get(NUMBERS) != Some(&names) {
-            // The log's thread only warns if it cannot write a note, and without this one the next start may be refused.
+            // The WAL thread only warns if it cannot write a file, and without this file the next start may be
+            // rejected.
             if !self.contested {
                 write_note(&mut self.folder, NUMBERS, &names)?;
             }
@@ -864,18 +887,18 @@ impl Store {
         Ok(())
     }
 
-    /// Appends a round's record, and gives its number.
+    /// Appends a round's record, and returns its number.
     pub fn append(&mut self, record: &mut Vec<u8>) -> u64 {
         self.rounds += 1;
         self.wal.append(self.rounds, record)
     }
 
-    /// Begins to write what was appended.
+    /// Starts writing the appended records.
     pub fn sync(&mut self) {
         self.wal.sync();
     }
 
-    /// The last record that is stable.
+    /// The number of the last durable record.
     pub fn stable(&mut self) -> Result<u64, StoreError> {
         Ok(self.wal.poll()?)
     }
@@ -884,31 +907,33 @@ impl Store {
         self.wal.unstable_bytes()
     }
 
-    /// How long the write that is under way has taken.
+    /// How long the write in flight has taken so far.
     pub fn busy_for(&self) -> Duration {
         self.wal.busy_for()
     }
 
-    /// What there is to say if the last snapshot failed.
+    /// A warning if the last snapshot failed.
     pub fn warning(&self) -> Option<String> {
         self.wal.no_snapshot().map(|error| format!("the snapshot failed, so its WAL keeps growing: {error}"))
     }
 
-    /// The file that is told its durable events.
+    /// Sets the file that receives the node's durable events. It is fsynced before a snapshot replaces their records.
     pub fn sync_before_snapshots(&mut self, told: std::sync::Arc<File>) {
         self.wal.sync_before_snapshots(told);
     }
 
-    /// Whether the log has grown enough for a snapshot, and none is under way.
+    /// Whether the WAL has grown enough for a snapshot, and none is in progress.
     pub fn wants_snapshot(&self, coming: u64) -> bool {
         self.wal.wants_snapshot(coming)
     }
 
-    /// Replaces the records up to this one by an image of the node. Short rows are written down at once, which takes less time and memory
-    /// than copying them. A fork shares long values, so their image is made of one, on a thread of its own.
+    /// Replaces the records up to `record` with a snapshot of the node.
+    ///
+    /// Short rows are encoded immediately, which takes less time and memory than copying them. Otherwise the node is
+    /// forked, which shares long values, and the fork is encoded on another thread.
     pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
         if self.contested {
-            // A replicated log is kept from the beginning of its oldest file on.
+            // The replicated log is kept only from the start of the oldest file, so rewrite the small files.
             self.notes.iter().for_each(|(name, text)| self.wal.note(name, text.clone()));
         }
         let round = self.rounds - (self.wal.last() - record);
@@ -927,12 +952,12 @@ impl Store {
         (stats.groups, stats.groups + stats.snapshots)
     }
 
-    /// An end after which all records are gone that come after this one.
+    /// Closes the WAL, and discards all records after `record`.
     pub fn end_at(self, record: u64) -> Result<(), StoreError> {
         Ok(self.wal.end(End::At(record))?)
     }
 
-    /// An orderly end; `settled` is [`Host::settled`](anabranch_core::host::Host::settled).
+    /// Closes the WAL gracefully. `settled` is [`Host::settled`](anabranch_core::host::Host::settled).
     pub fn close(mut self, settled: Option<u64>) -> Result<(), StoreError> {
         self.wal.flush()?;
         Ok(self.wal.end(settled.map_or(End::Orderly, End::Settled))?)
@@ -943,9 +968,9 @@ impl Store {
 mod tests {
     use super::*;
 
-    /// A node that loses its folder twice within a minute, and started often in between, is later than before all the same.
+    /// The incarnation grows even if a node loses its data directory twice in a minute, with many starts in between.
     #[test]
-    fn each_beginning_is_later() {
+    fn incarnation_grows_after_each_loss() {
         let data = std::env::temp_dir().join(format!("anabranch-nodes-{}", std::process::id()));
         let nodes = || Nodes::of(&data).expect("readable");
         nodes().add("store.1", 0).expect("written");
