@@ -1,4 +1,4 @@
-//! The command line.
+//! The subcommands and options of the command line. The doc comments on these types are the text of `--help`.
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -22,17 +22,17 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(version, after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
 pub struct Arguments {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// The verbs.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a crate with a small protocol, a test and a main.rs
     New(New),
-    /// What a node runs without.
+    /// A development tool, which nodes do not need.
     #[command(flatten)]
     Tool(Tool),
     /// Run one node of a deployment, for example under a service manager
@@ -96,7 +96,7 @@ pub enum Command {
     ReadAtomic(ReadAtomic),
 }
 
-/// The verbs for those who write protocols: built in with the feature `tools`.
+/// The subcommands for protocol authors. They need the feature `tools`.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
     /// Report errors and warnings in protocols
@@ -127,7 +127,7 @@ pub enum Tool {
     Bench(Bench),
 }
 
-/// Output for people or programs.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Human-readable text.
@@ -169,7 +169,7 @@ pub struct Fmt {
     pub check: bool,
 }
 
-/// Kinds of pictures.
+/// The output format of `anabranch graph`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Picture {
     /// A standalone SVG image.
@@ -250,7 +250,7 @@ pub struct Rewrite {
     pub seed: u64,
 }
 
-/// How much a rewrite's result is compared with its base.
+/// How thoroughly a scaled protocol is compared with the original.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Effort {
     /// Skip the comparison.
@@ -262,7 +262,7 @@ pub enum Effort {
     Long,
 }
 
-/// A host may have an address for each version of IP: the older one is taken, as most programs look there.
+/// Resolves `HOST:PORT`. Prefers IPv4 if the host also has an IPv6 address, because most programs connect over IPv4.
 fn address(text: &str) -> Result<SocketAddr, String> {
     let found: Vec<SocketAddr> =
         text.to_socket_addrs().map_err(|e| format!("expected HOST:PORT ({e})"))?.collect();
@@ -290,7 +290,7 @@ pub struct Node {
     pub launched: bool,
 }
 
-/// Where else the nodes of a deployment may run.
+/// The targets of `anabranch deploy --target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Target {
     /// Start and supervise the nodes on the hosts in `addresses`.
@@ -391,7 +391,7 @@ pub struct Kv {
     pub id: Option<u32>,
 }
 
-/// The verbs of `anabranch kv`
+/// The subcommands of `anabranch kv`
 #[cfg(feature = "protocols")]
 #[derive(Clone, Debug, Subcommand)]
 pub enum KvVerb {
@@ -406,7 +406,7 @@ pub enum KvVerb {
     },
     /// Write all keys to a backup file while the store keeps serving
     Backup {
-        /// Where to, and of which store
+        /// The backup file and the store to back up
         #[command(flatten)]
         of: KvFile,
         /// Overwrite the file if it exists
@@ -417,7 +417,7 @@ pub enum KvVerb {
     Restore(KvFile),
 }
 
-/// A backup, and the store that it is of
+/// A backup file, and how to connect to its store
 #[cfg(feature = "protocols")]
 #[derive(Clone, Debug, Args)]
 pub struct KvFile {
@@ -501,12 +501,12 @@ pub(crate) struct Migrate {
 /// `anabranch member`
 #[derive(Debug, Args)]
 pub struct Member {
-    /// What becomes of it.
+    /// The membership change to make.
     #[command(subcommand)]
     pub verb: MemberVerb,
 }
 
-/// Which node.
+/// Identifies a node of a running deployment.
 #[derive(Debug, Args)]
 pub struct MemberName {
     /// The deployment file of a running deployment
@@ -520,12 +520,12 @@ pub struct MemberName {
     pub format: Format,
 }
 
-/// What can become of a node.
+/// The subcommands of `anabranch member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberVerb {
     /// Add a node, together with the other parts and partitions of its instance
     Add {
-        /// Which node.
+        /// The node to add.
         #[command(flatten)]
         who: MemberName,
         /// The node's address; taken from the deployment file by default
@@ -534,13 +534,13 @@ pub enum MemberVerb {
     },
     /// Remove a node, together with the other parts and partitions of its instance; their processes exit
     Remove {
-        /// Which node.
+        /// The node to remove.
         #[command(flatten)]
         who: MemberName,
     },
     /// Give a stopped node a new address
     Move {
-        /// Which node.
+        /// The node to move.
         #[command(flatten)]
         who: MemberName,
         /// The new address
@@ -603,12 +603,12 @@ pub struct Inspect {
 /// `anabranch workflows`
 #[derive(Debug, Args)]
 pub struct Workflows {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub verb: WorkflowsVerb,
 }
 
-/// Which run.
+/// Identifies a workflow run.
 #[derive(Debug, Args)]
 pub struct RunName {
     /// The deployment file, or the data directory of a running program
@@ -619,7 +619,7 @@ pub struct RunName {
     pub run: String,
 }
 
-/// What can be done with runs.
+/// The subcommands of `anabranch workflows`.
 #[derive(Debug, Subcommand)]
 pub enum WorkflowsVerb {
     /// List all runs, with what each waits for or why it fails
@@ -639,7 +639,7 @@ pub enum WorkflowsVerb {
     },
     /// Start a run of a function, unless a run with this key exists; `show` prints the result
     Start {
-        /// Which run.
+        /// The run to start.
         #[command(flatten)]
         name: RunName,
         /// The function's name
@@ -651,13 +651,13 @@ pub enum WorkflowsVerb {
     },
     /// Print a run's arguments, its steps so far, and its result
     Show {
-        /// Which run.
+        /// The run to show.
         #[command(flatten)]
         name: RunName,
     },
     /// Cancel a run and its child runs; the run's function can compensate for completed steps
     Cancel {
-        /// Which run.
+        /// The run to cancel.
         #[command(flatten)]
         name: RunName,
         /// End the run without compensation and release its row locks; for a function that always fails
@@ -666,13 +666,13 @@ pub enum WorkflowsVerb {
     },
     /// Retry a failed function immediately
     Retry {
-        /// Which run.
+        /// The run to retry.
         #[command(flatten)]
         name: RunName,
     },
     /// Send a signal to a run, which may wait for it now or later; the first value wins
     Signal {
-        /// Which run.
+        /// The run that receives the signal.
         #[command(flatten)]
         name: RunName,
         /// The signal's name
@@ -703,12 +703,12 @@ pub enum WorkflowsVerb {
 #[cfg(feature = "protocols")]
 #[derive(Debug, Args)]
 pub struct Log {
-    /// What to do with it.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub verb: LogVerb,
 }
 
-/// Which log.
+/// Identifies a replicated log.
 #[cfg(feature = "protocols")]
 #[derive(Debug, Args)]
 pub struct LogName {
@@ -720,13 +720,13 @@ pub struct LogName {
     pub log: String,
 }
 
-/// What can be done with a log.
+/// The subcommands of `anabranch log`.
 #[cfg(feature = "protocols")]
 #[derive(Debug, Subcommand)]
 pub enum LogVerb {
     /// Append a batch of records and print its offset; without records, append the lines of standard input
     Append {
-        /// Which log.
+        /// The log to append to.
         #[command(flatten)]
         name: LogName,
         /// The records; put `--` first if one starts with a hyphen
@@ -738,7 +738,7 @@ pub enum LogVerb {
     },
     /// Print the log's records
     Read {
-        /// Which log.
+        /// The log to read.
         #[command(flatten)]
         name: LogName,
         /// Start at this offset
@@ -750,7 +750,7 @@ pub enum LogVerb {
     },
     /// Print the log's records and follow new ones until Ctrl-C
     Tail {
-        /// Which log.
+        /// The log to follow.
         #[command(flatten)]
         name: LogName,
         /// Start at this offset
@@ -762,7 +762,7 @@ pub enum LogVerb {
     },
     /// Delete all records below an offset, and print the first remaining offset
     Trim {
-        /// Which log.
+        /// The log to trim.
         #[command(flatten)]
         name: LogName,
         /// The first offset to keep
@@ -771,7 +771,7 @@ pub enum LogVerb {
     },
     /// Fence the log's current writers, and print the new epoch
     Seal {
-        /// Which log.
+        /// The log to seal.
         #[command(flatten)]
         name: LogName,
     },
@@ -1101,7 +1101,7 @@ pub struct Scale {
     pub check: Effort,
 }
 
-/// `scale` runs all nodes on one machine.
+/// Upper bound of `scale --nodes`, because `scale` runs all nodes on one machine.
 const MOST_NODES: i64 = 200;
 
 // Further options of `rewrite`.
@@ -1142,5 +1142,5 @@ pub(crate) struct MoreBench {
     pub running: bool,
 }
 
-/// The words of `--assume`.
+/// The values that `--assume` accepts.
 const ASSUMPTIONS: [&str; 6] = ["keys", "timers", "forget", "clocks", "crashes", "commute"];

@@ -28,11 +28,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Runs the command: until SIGINT or SIGTERM.
+/// Runs the subcommand. A store serves until SIGINT or SIGTERM.
 pub fn run(args: &Kv, more: &MoreKv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
-        // Whoever means `restore` would lose the backup when it is needed.
+        // A user who types `backup` instead of `restore` would otherwise overwrite the backup just when it is needed.
         Some(KvVerb::Backup { of, force: false }) if of.file.exists() => {
             return Err(CommandError::usage(format!(
                 "{} already exists\n  help: pass `--force` to overwrite it",
@@ -50,7 +50,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         node::launched(&protocols);
     }
     let protocol = anabranch_kv::protocol(args.scaled);
-    let mut edge = Edge {
+    let mut edge = Proxy {
         listener: listen(args.port)?,
         protocol,
         durable: args.dir.is_some(),
@@ -74,7 +74,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         if groups.iter().any(|group| group.protocol != edge.protocol.name()) {
             return Err(CommandError::usage("all shards must use the same protocol"));
         }
-        are_all_in_order(&args.deployment, &groups)?;
+        check_shard_order(&args.deployment, &groups)?;
         edge.open(groups)?;
         until_stopped(|| std::thread::sleep(Duration::from_millis(100)))?;
         return Ok(Exit::Ok);
@@ -83,7 +83,8 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         if args.spare > 0 {
             return Err(CommandError::usage("`--spare` needs `--dir`: nodes can join only a durable store"));
         }
-        // A node that came back without its memory would have forgotten what it promised: here all live and end together.
+        // A node that restarted without its state would forget its promises, so all nodes run in this process and exit
+        // together.
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
         let clusters: std::result::Result<Vec<LocalCluster>, _> =
             deployments(args).into_iter().map(start).collect();
@@ -98,15 +99,15 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     let _held = hold(dir)?;
     let args = &claim(dir, args)?;
     let mut groups = deployments(args);
-    // New ports are held until all are chosen, so that none is chosen twice.
+    // Keep the new ports bound until all are chosen, so that no port is chosen twice.
     let mut chosen = Vec::new();
     for group in &mut groups {
-        keep_file(protocol, group, &mut chosen)?;
+        write_deployment_file(protocol, group, &mut chosen)?;
     }
     drop(chosen);
     let _ports = groups.iter().map(hold_ports).collect::<Result<Vec<_>>>()?;
-    groups.iter().try_for_each(|group| runs_nowhere(protocol, group))?;
-    // Last: from now on a group without its folder is missed.
+    groups.iter().try_for_each(|group| check_not_running(protocol, group))?;
+    // Write the `CLUSTER` file last: once it exists, a shard without node directories counts as lost.
     let file = dir.join(CLUSTER);
     let id = args.id.map_or(String::new(), |id| format!(" --id {id}"));
     let mut new = groups.iter().map(|group| &group.data_dir).filter(|group| !has_nodes(group));
@@ -116,31 +117,32 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     .and_then(|()| keep(dir, &file, format!("{} --spare {}{id}\n", options(args), args.spare)))
     .map_err(|error| CommandError::failure(format!("{}: {error}", file.display())))?;
     let known = vec![None; groups.len()];
-    let (mut crew, mut nodes) = (Crew { args, groups, known, who: Vec::new() }, Vec::new());
-    crew.muster(&mut nodes)?;
-    let (mut edge, mut opened, mut mustered) = (Some(edge), Ok(()), Instant::now());
+    let (mut members, mut nodes) = (Members { args, groups, known, who: Vec::new() }, Vec::new());
+    members.reconcile(&mut nodes)?;
+    let (mut edge, mut opened, mut reconciled) = (Some(edge), Ok(()), Instant::now());
     let ended = keep_all(nodes, &mut |nodes, last| {
-        if last || mustered.elapsed() >= Duration::from_secs(1) {
-            // What cannot be read now is told by the nodes that keep it, and may be read later.
-            let _ = crew.muster(nodes);
-            mustered = Instant::now();
+        if last || reconciled.elapsed() >= Duration::from_secs(1) {
+            // The nodes that write the membership files report errors in them, and a later read may succeed.
+            let _ = members.reconcile(nodes);
+            reconciled = Instant::now();
         }
-        // A node that cannot start keeps no client waiting.
+        // Open the proxy once every node has been tried, so that a node that cannot start does not block clients.
         if nodes.iter().all(|(_, report)| report.untried.is_empty())
             && let Some(edge) = edge.take()
         {
-            opened = edge.open(crew.groups.clone());
+            opened = edge.open(members.groups.clone());
         }
     });
     opened.and(ended)
 }
 
-/// Keys are dealt out by the places of the groups. Their names say which these are; in a store without an id, its folder does.
-fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
+/// Checks that `groups` are all shards of one store, in order, because keys are assigned by shard position. The shard
+/// names give the expected order. For a store without an id, its data directory gives the order.
+fn check_shard_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
     let store =
         std::path::absolute(&files[0]).ok().and_then(|file| Some(file.parent()?.parent()?.to_owned()));
-    let store = store.and_then(|dir| begun_with(&dir).ok()?).map(|store| deployments(&store));
+    let store = store.and_then(|dir| stored_options(&dir).ok()?).map(|store| deployments(&store));
     let of_folder = || store.into_iter().flatten().map(|group| group.name).collect();
     let wanted: Vec<String> = names.iter().find_map(|name| all_groups(name)).unwrap_or_else(of_folder);
     let why = if wanted.iter().any(|name| names.contains(&name.as_str())) && wanted != names {
@@ -156,7 +158,7 @@ fn are_all_in_order(files: &[PathBuf], groups: &[Deployment]) -> Result<()> {
     )))
 }
 
-/// The names of all groups of a store, if this one is like `shop-0-of-3`.
+/// The names of all shards of a store, if `name` has the form `shop-0-of-3`.
 fn all_groups(name: &str) -> Option<Vec<String>> {
     let (first, all) = name.rsplit_once("-of-")?;
     let (store, place) = first.rsplit_once('-')?;
@@ -164,8 +166,11 @@ fn all_groups(name: &str) -> Option<Vec<String>> {
     (place < all).then(|| (0..all).map(|place| format!("{store}-{place}-of-{all}")).collect())
 }
 
-/// A copy of a folder has the name and the addresses of the original, whose nodes would serve its clients. Nodes come and go, so the
-/// launcher holds the ports of UDP with their numbers, as a lock. A few may belong to other programs.
+/// Binds the UDP ports that have the same numbers as the nodes' TCP ports, as a lock.
+///
+/// A copy of a data directory has the name and addresses of the original, whose nodes would then serve the copy's
+/// clients. The supervisor holds the lock, because nodes exit and restart. Fewer than half of the ports may belong to
+/// other programs.
 fn hold_ports(group: &Deployment) -> Result<Vec<UdpSocket>> {
     let tried = Vec::from_iter(group.addresses().into_iter().flatten().map(UdpSocket::bind));
     let taken = tried.iter().filter(|one| one.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse));
@@ -184,14 +189,14 @@ fn is_a_copy(why: &str, group: &Deployment) -> CommandError {
     ))
 }
 
-/// Nor may the nodes run without their launcher.
-fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
+/// Fails if nodes of `group` are already running, even without their supervisor.
+fn check_not_running(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
     let mut group = group.clone();
     group.follow(&group.directory().unwrap_or_default());
-    // Nodes of a launcher that was killed take a moment to end.
+    // The nodes of a killed supervisor take a moment to exit.
     let until = Instant::now() + Duration::from_secs(10);
     for (node, address) in (0..).map(NodeIndex).zip(group.addresses().unwrap_or_default()) {
-        // One that hangs serves nobody, and must not keep the others from starting.
+        // A node that hangs serves no clients, and must not prevent the other nodes from starting.
         while Control::connect_within(protocol, &group, node, Duration::from_secs(1)).is_ok() {
             if Instant::now() > until {
                 return Err(is_a_copy(
@@ -208,20 +213,21 @@ fn runs_nowhere(protocol: &dyn Protocol, group: &Deployment) -> Result<()> {
     Ok(())
 }
 
-/// The nodes that this process keeps running: each by itself, since they come and go.
-struct Crew<'a> {
+/// The nodes that this process supervises. Each is supervised separately, because members can join and leave.
+struct Members<'a> {
     args: &'a Kv,
     groups: Vec<Deployment>,
-    /// By group: all that its folder has said of who is there. If the folder goes, a node that has left must not begin a new one.
+    /// For each shard, all membership information read from its data directory so far. Kept in memory so that a removed
+    /// node does not restart and create a new data directory if the old one disappears.
     known: Vec<Option<Directory>>,
-    /// In the order of those that run: their group, and the first node of those that share fate.
+    /// For each supervised entry, in order: its shard, and the first of the nodes that share fate.
     who: Vec<(usize, NodeIndex)>,
 }
 
-impl Crew<'_> {
-    /// Starts nodes that are there and do not run, and ends those that have left or moved: `anabranch member` says so to the others, and they note it in
-    /// the folder.
-    fn muster(&mut self, all: &mut Vec<(Supervised, Report)>) -> Result<()> {
+impl Members<'_> {
+    /// Starts members that are not running, and stops nodes that have left or moved. `anabranch member` announces such
+    /// changes to the other nodes, which record them in the data directory.
+    fn reconcile(&mut self, all: &mut Vec<(Supervised, Report)>) -> Result<()> {
         let protocol = anabranch_kv::protocol(self.args.scaled);
         for (number, group) in self.groups.iter_mut().enumerate() {
             let (layout, infos) = (group.layout(), protocol.role_infos());
@@ -262,11 +268,12 @@ impl Crew<'_> {
     }
 }
 
-/// Each group of nodes.
+/// The deployment of each shard.
 fn deployments(args: &Kv) -> Vec<Deployment> {
     let protocol = anabranch_kv::protocol(args.scaled);
     let group = |shard: u32| {
-        // One alone has no number: neither its name, which its folders bear, nor its folder.
+        // A single shard has no number, either in its directory or in its name, which the nodes' data directories
+        // record.
         let (name, dir) = match args.shards {
             1 => ("kv".to_string(), args.dir.clone()),
             all => (
@@ -279,11 +286,11 @@ fn deployments(args: &Kv) -> Vec<Deployment> {
     (0..args.shards).map(group).collect()
 }
 
-/// The deployment file of a group of nodes, in its folder: for `anabranch member`, `status` and the like.
+/// The deployment file in each shard's directory, for `anabranch member`, `status` and similar subcommands.
 const DEPLOYMENT: &str = "kv.toml";
 
-/// Gives nodes the addresses that their file says, new ones others, and writes the file.
-fn keep_file(
+/// Writes the deployment file of `group`. Nodes keep the addresses in the existing file, and new nodes get free ports.
+fn write_deployment_file(
     protocol: &'static dyn Protocol,
     group: &mut Deployment,
     chosen: &mut Vec<TcpListener>,
@@ -322,14 +329,14 @@ fn keep_file(
         while role.addresses.len() < role.instances as usize {
             let listener = free_port().map_err(failed)?;
             let address = listener.local_addr().map_err(failed)?;
-            // Nodes that do not run yet have theirs, too.
+            // Skip ports that are assigned to nodes that are not running yet.
             if !known.iter().any(|role| role.addresses.contains(&address)) {
                 role.addresses.push(address);
                 chosen.push(listener);
             }
         }
     }
-    // In a copy of the folder, one that kept its port would answer the clients of the original.
+    // In a copy of the data directory, a moved node that kept its port would respond to the original's clients.
     if known.is_empty() {
         group.undo_moves().map_err(failed)?;
     }
@@ -363,7 +370,7 @@ fn keep_file(
     keep(&group.data_dir, &file, text).map_err(failed)
 }
 
-/// Writes a file of a folder, which is there then: all of it, or what was there before.
+/// Replaces `file` atomically, and first creates its directory `folder` if necessary.
 fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
     // A full disk must not keep the store from starting.
     if std::fs::read_to_string(file).is_ok_and(|old| old == text) {
@@ -374,7 +381,7 @@ fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
     anabranch::storage::write_whole(file, &text)
 }
 
-/// A port below those that the system gives to outgoing connections: a node that starts again finds it free.
+/// Binds a port below the ephemeral range, so that no outgoing connection takes it while its node restarts.
 fn free_port() -> io::Result<TcpListener> {
     let draw = RandomState::new().hash_one(0) % 10_000;
     let mut tries =
@@ -382,7 +389,7 @@ fn free_port() -> io::Result<TcpListener> {
     tries.find(|tried| tried.is_ok()).unwrap_or_else(|| Err(io::Error::other("there is no free port")))
 }
 
-/// Lets the node begin again that has this folder.
+/// Allows the node whose data directory is `folder` to restart with empty state.
 fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) -> Result {
     let deployment = folder.with_file_name(DEPLOYMENT);
     let node = folder.file_name().filter(|_| deployment.is_file());
@@ -400,7 +407,7 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
     )
 }
 
-/// A backup or what it is good for: says how much there was.
+/// Runs a backup or a restore, and prints the count that `run` returns, followed by `what`.
 fn copy(of: &KvFile, what: &str, run: fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
     let password = password(of.password_file.as_ref())?;
     let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
@@ -413,7 +420,7 @@ fn copy(of: &KvFile, what: &str, run: fn(&mut Store, &Path) -> io::Result<u64>) 
     Ok(Exit::Ok)
 }
 
-/// The first line of a file.
+/// Reads the password from the first line of `file`.
 fn password(file: Option<&PathBuf>) -> Result<Option<Vec<u8>>> {
     let Some(file) = file else { return Ok(None) };
     let text = std::fs::read_to_string(file)
@@ -438,13 +445,13 @@ fn listen(port: u16) -> Result<TcpListener> {
     })
 }
 
-/// Keeps others from the folder for as long as the file is open.
+/// Locks `dir` against other processes for as long as the returned file is open.
 fn hold(dir: &Path) -> Result<File> {
     let held = std::fs::create_dir_all(dir).and_then(|()| File::open(dir));
     let held = held.map_err(|error| CommandError::failure(format!("{}: {error}", dir.display())))?;
     match held.try_lock() {
         Err(TryLockError::WouldBlock) => {
-            let begun = begun_with(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
+            let begun = stored_options(dir)?.map(|args| Kv { dir: Some(dir.to_owned()), ..args });
             let files = begun.iter().flat_map(deployments).map(|group| group.data_dir.join(DEPLOYMENT));
             let files: Vec<String> = files.map(|file| format!("--deployment {}", file.display())).collect();
             Err(CommandError::failure(format!(
@@ -458,11 +465,11 @@ fn hold(dir: &Path) -> Result<File> {
     }
 }
 
-/// In a store's folder, the options that it was begun with.
+/// The file in a store's directory that holds the options with which the store was created.
 const CLUSTER: &str = "cluster";
 
-/// Those options, if there are any.
-fn begun_with(dir: &Path) -> Result<Option<Kv>> {
+/// Reads the options from the [`CLUSTER`] file. Returns `None` if `dir` holds no store yet.
+fn stored_options(dir: &Path) -> Result<Option<Kv>> {
     let file = dir.join(CLUSTER);
     let help = match dir.with_file_name(CLUSTER).is_file() {
         true => "this is the directory of one shard: pass its parent as `--dir`",
@@ -486,10 +493,10 @@ fn begun_with(dir: &Path) -> Result<Option<Kv>> {
     found.ok().filter(|_| !options.trim().is_empty()).map(Some).ok_or_else(|| failed("the file is damaged"))
 }
 
-/// A node that every group begins with.
+/// A node that every new shard has.
 const FIRST_NODE: &str = "proposer.0";
 
-/// The folders of nodes in that of a group, with their names.
+/// The names and paths of the nodes' data directories in the shard directory `group`.
 fn nodes(group: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let roles = [false, true].map(|scaled| anabranch_kv::protocol(scaled).roles()).concat();
     folders(group)
@@ -500,20 +507,21 @@ fn has_nodes(group: &Path) -> bool {
     nodes(group).next().is_some()
 }
 
-/// Whether a group has only empty folders, and not just the one that it begins with.
+/// Whether all data directories of a shard are empty. A new shard, which has only [`FIRST_NODE`], does not count.
 fn is_emptied(group: &Path) -> bool {
     let is_empty = |folder: PathBuf| folder.read_dir().is_ok_and(|mut files| files.next().is_none());
     nodes(group).all(|(_, folder)| is_empty(folder)) && nodes(group).any(|(name, _)| name != FIRST_NODE)
 }
 
-/// The folders in one, with their names.
+/// The names and paths of the subdirectories of `dir`.
 fn folders(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> {
     let entries =
         std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_dir());
     entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
 }
 
-/// The folder of a spare seat, if nothing says any more who has joined, and some first node has none.
+/// Detects lost membership files. Returns the data directory of a spare member slot if no membership change is recorded
+/// and one of the initial nodes has no data directory.
 fn forgotten(group: &Deployment) -> Option<PathBuf> {
     let layout = group.layout();
     let folders = |spare: bool| {
@@ -525,8 +533,8 @@ fn forgotten(group: &Deployment) -> Option<PathBuf> {
     folders(true).find(|folder| begins && folder.exists())
 }
 
-/// The folders that have nodes are those of the groups: all of them, and no others.
-fn are_there(dir: &Path, args: &Kv) -> Result<()> {
+/// Checks that the directories with node data are exactly those of the store's shards.
+fn check_shard_dirs(dir: &Path, args: &Kv) -> Result<()> {
     let groups: Vec<PathBuf> = deployments(args).into_iter().map(|group| group.data_dir).collect();
     let numbered = folders(dir).filter(|(name, _)| name.parse::<u32>().is_ok()).map(|(_, group)| group);
     let mut folders = [dir.to_owned()].into_iter().chain(numbered);
@@ -558,18 +566,20 @@ fn are_there(dir: &Path, args: &Kv) -> Result<()> {
     Err(CommandError::failure(why))
 }
 
-/// Those that must stay as they are.
+/// The options that cannot change after a store is created.
 fn options(args: &Kv) -> String {
     let scaled = if args.scaled { " --scaled" } else { "" };
     let shards = if args.shards == 1 { String::new() } else { format!(" --shards {}", args.shards) };
     format!("--nodes {}{scaled}{shards}", args.nodes)
 }
 
-/// A folder is of one cluster. With another number of nodes two majorities could have nobody in common. Nor do nodes start with
-/// other seats than they had, nor does a group begin anew by itself. Gives the options that count.
+/// Checks `args` against the store in `dir`, and returns the effective options.
+///
+/// With a different number of nodes, two majorities might not intersect. The member slots cannot change either, and a
+/// shard must not silently restart with empty state.
 fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
     let mut args = args.clone();
-    if let Some(known) = begun_with(dir)? {
+    if let Some(known) = stored_options(dir)? {
         if options(&known) != options(&args) {
             return Err(CommandError::usage(format!(
                 "{} was created by `anabranch kv {}`\n  help: start it with those options, or choose another --dir",
@@ -586,15 +596,15 @@ fn claim(dir: &Path, args: &Kv) -> Result<Kv> {
             )));
         }
         (args.spare, args.id) = (known.spare, known.id);
-        are_there(dir, &args)?;
+        check_shard_dirs(dir, &args)?;
     } else if args.shards > 1 {
         args.id = Some((RandomState::new().hash_one(0) % 1_000_000) as u32);
     }
     Ok(args)
 }
 
-/// Where clients come in.
-struct Edge {
+/// The RESP proxy, to which clients connect.
+struct Proxy {
     listener: TcpListener,
     protocol: &'static dyn Protocol,
     durable: bool,
@@ -603,8 +613,8 @@ struct Edge {
     format: Format,
 }
 
-impl Edge {
-    /// Serves on a thread of its own, as long as this process lives.
+impl Proxy {
+    /// Serves clients on a new thread until this process exits.
     fn open(self, deployments: Vec<Deployment>) -> Result<()> {
         let failed = |error: io::Error| CommandError::failure(format!("clients cannot be served: {error}"));
         let port = self.listener.local_addr().map_err(failed)?.port();
@@ -612,7 +622,7 @@ impl Edge {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let thread = std::thread::Builder::new().name("edge".into()).spawn(move || {
             if let Err(error) = runtime.block_on(self.serve(&deployments, port)) {
-                // Nodes that are processes stop with this one.
+                // Nodes that run as child processes exit with this process.
                 eprintln!("error: clients cannot be served: {error}");
                 std::process::exit(Exit::Failure.code().into());
             }
@@ -626,7 +636,7 @@ impl Edge {
         for deployment in deployments {
             shards.push(edge::connect(self.protocol, deployment).await?);
         }
-        // Behind what was said of the nodes. If nobody can be told, clients are served all the same.
+        // Queue this after the messages about the nodes. Clients are served even if it cannot be printed.
         match self.format {
             Format::Json => {
                 logs::print(Stream::Out, format!("{}\n", json!({ "event": "serving", "port": port })))

@@ -78,10 +78,10 @@ use exit::{CommandError, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Protocols as the command line knows them.
+/// The protocols that are compiled into a program, which subcommands look up by name.
 pub type Protocols = [&'static dyn Protocol];
 
-/// The main function of a program that runs protocols: `anabranch_cli::main!(a::protocol(), b::protocol());`.
+/// Defines `main` for a program that runs protocols: `anabranch_cli::main!(a::protocol(), b::protocol());`.
 #[macro_export]
 macro_rules! main {
     ($($protocol:expr),* $(,)?) => {
@@ -91,17 +91,17 @@ macro_rules! main {
     };
 }
 
-/// Carries out the command line of this process.
+/// Parses and runs the command line of this process.
 pub fn run(protocols: &Protocols) -> ExitCode {
     run_with(protocols, std::env::args_os())
 }
 
-/// Carries out a command line, whose first word is the program's name.
+/// Parses and runs the command line `line`, whose first item is the program's name.
 pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>) -> ExitCode {
-    end_with_the_reader();
+    exit_on_broken_pipe();
     #[cfg(feature = "log-storage")]
     anabranch_log::disk::provide();
-    let matches = verbs().get_matches_from(line);
+    let matches = parser().get_matches_from(line);
     let mut flags = &matches;
     while let Some((_, inner)) = flags.subcommand() {
         flags = inner;
@@ -122,8 +122,8 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
     }
 }
 
-/// The command line. Its help marks the verbs that are not built in.
-fn verbs() -> clap::Command {
+/// Builds the command-line parser. Its help marks the subcommands that are not built into this program.
+fn parser() -> clap::Command {
     // These are not part of `Arguments`: a new field or variant there would break users' struct literals and matches.
     let with = |command: clap::Command, name: &str, more: clap::Command| {
         command.mut_subcommand(name, |verb| verb.args(more.get_arguments()))
@@ -143,9 +143,10 @@ fn verbs() -> clap::Command {
     })
 }
 
-/// A reader that went away (`anabranch … | head`) ends the command, without a word. Printing panics then, in whatever
-/// verb; the signal that would end other programs must stay ignored, since nodes write to sockets and pipes.
-fn end_with_the_reader() {
+/// Makes the command exit silently if standard output is closed (`anabranch … | head`), which makes `println!` panic in
+/// any subcommand. Other programs exit on SIGPIPE, but here that signal must stay ignored, because nodes write to
+/// sockets and pipes.
+fn exit_on_broken_pipe() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let said = panic.payload_as_str().unwrap_or_default();
@@ -156,7 +157,7 @@ fn end_with_the_reader() {
     }));
 }
 
-/// `flags` are the arguments of the innermost subcommand, including those that [`verbs`] attaches.
+/// Runs `command`. `flags` are the arguments of the innermost subcommand, including those that [`parser`] attaches.
 fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Result {
     match command {
         Command::New(args) => new::run(&args),
@@ -186,7 +187,7 @@ fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Resu
     }
 }
 
-/// The options that [`verbs`] has attached to a subcommand.
+/// Parses the additional options that [`parser`] has attached to a subcommand.
 #[cfg(feature = "tools")]
 fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
     T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))

@@ -37,7 +37,7 @@ pub(crate) fn start_logs(format: Format) -> Result<()> {
         ))
     })?;
     // Logs tell of panics in their own way.
-    crate::end_with_the_reader();
+    crate::exit_on_broken_pipe();
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! `anabranch verify`: a protocol in a simulated world, over many seeds.
+//! `anabranch verify`: tests a protocol by deterministic simulation, by model checking, or against its original.
 
 use crate::Protocols;
 use crate::args::Verify;
@@ -33,7 +33,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-/// What is said of a campaign that takes long.
+/// The hint to print if a campaign takes long.
 fn slow(tester: &Tester) -> String {
     let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
         format!("\n  long timers (`{name}` starts at {time:?}) and long `within` bounds make runs longer: shorten them, with `--param NAME=VALUE` if they are params")
@@ -43,7 +43,7 @@ fn slow(tester: &Tester) -> String {
     )
 }
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if args.protocol.contains(['.', '/']) {
         return from_source(args);
@@ -67,7 +67,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     }
     if args.exhaustive {
         let params = params(args, &[protocol], BTreeMap::new())?;
-        return small(args, rules, |wanted| {
+        return model_check(args, rules, |wanted| {
             let mut told = Wanted { params, ..wanted }.explore(protocol)?;
             if !usual_checks(protocol).is_empty() {
                 let what = "the checks of client histories, which only simulation runs";
@@ -116,7 +116,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         seeds: args.seeds.unwrap_or(1000),
         first: args.first_seed,
         threads: args.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
-        // Also a short campaign has some runs of which is known what they used.
+        // Even a short campaign compares some runs with the interpreter, which measures rule coverage.
         compare: args.compare.min((args.seeds.unwrap_or(1000) / 3).max(1)),
         watch: 50_000,
         least_faults: args.least_faults,
@@ -145,13 +145,13 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         );
     }
     let (bar, first_saved, running) = (bar(args), OnceLock::new(), Mutex::new(None));
-    // What is found is told and saved at once: making it small takes time, and may be interrupted.
-    let tell_now = |progress: &Progress<'_>| {
+    // Report and save a failure immediately, because shrinking takes time and may be interrupted.
+    let on_progress = |progress: &Progress<'_>| {
         if let Progress::Found(failure) = progress
             && !args.json
         {
             let long = "still shrinking; the file always holds the smallest counterexample so far, so Ctrl-C is safe";
-            *running.lock().expect("nothing panics with it") =
+            *running.lock().expect("the lock is not poisoned") =
                 bar.is_hidden().then(|| after_a_while(long.into()));
             let saved = tester().ok().and_then(|tester| save(&args.out, &tester, failure).ok());
             let path = saved
@@ -172,10 +172,10 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         }
         show(&bar, progress);
     };
-    // Without a terminal there is no bar.
-    *running.lock().expect("nobody has it") =
+    // Without a terminal there is no progress bar, so print a hint instead.
+    *running.lock().expect("the lock is not poisoned") =
         (bar.is_hidden() && !args.json).then(|| after_a_while(slow(&first)));
-    let mut report = campaign(&tester, &workload, &options, &tell_now)
+    let mut report = campaign(&tester, &workload, &options, &on_progress)
         .map_err(|problems| CommandError::usage(problems.join("\n")))?;
     drop(running);
     bar.finish_and_clear();
@@ -230,7 +230,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
         let _ = std::fs::remove_file(first);
     }
     match args.json {
-        false => tell(&report, saved.as_deref()),
+        false => print_report(&report, saved.as_deref()),
         true => println!("{}", to_json(protocol, &report, saved.as_deref())),
     }
     Ok(match &report {
@@ -240,13 +240,13 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     })
 }
 
-/// The name of one of the library's protocols; empty for a user's, which may be called the same.
+/// The name of `protocol` if it belongs to the library. Empty for a user's protocol, which may have the same name.
 fn in_library(protocol: &dyn Protocol) -> &str {
     let home = protocol.module().strip_prefix("anabranch_").and_then(|path| path.split("::").next());
     if home.is_some_and(|home| protocol.name().starts_with(home)) { protocol.name() } else { "" }
 }
 
-/// Checks of what the library's protocols promise to their clients, beside their own properties.
+/// The checks of client histories that the library's protocols get in addition to their own properties.
 pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
     match in_library(protocol) {
         "two_pc" | "two_pc_scaled" | "two_pc_ender" => {
@@ -261,7 +261,7 @@ pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
     }
 }
 
-/// What clients of the library's protocols ask for: of any other, random values.
+/// The default workload: specific requests for the library's protocols, and random arguments for any other protocol.
 pub fn usual_workload(
     protocol: &dyn Protocol,
     layout: Arc<Layout>,
@@ -277,7 +277,7 @@ pub fn usual_workload(
     }
 }
 
-/// How many nodes, with which parameters, and [how](Shape::deployed) a deployment file has them speculate, if it does.
+/// The layout, the params, and the [speculation settings](Shape::deployed) of the deployment file, if it has any.
 type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>);
 
 fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Result<Setting> {
@@ -307,7 +307,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Resul
             layout.roles[role].partitions = given.copied().unwrap_or(2);
         }
     }
-    // A protocol may insist on one partition of some role.
+    // A protocol may require that a role has exactly one partition.
     let problems = |layout: &Layout| protocol.check(layout, &params).len();
     for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles()[*role])) {
         let mut one = layout.clone();
@@ -319,7 +319,7 @@ fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Resul
     Ok((layout, params, None))
 }
 
-/// These params, and those of the command line.
+/// Adds the values of `--param` to `all`. Fails if a param has neither a value nor a default.
 fn params(
     args: &Verify,
     protocols: &[&dyn Protocol],
@@ -339,7 +339,8 @@ fn params(
     }
 }
 
-/// How many nodes there are, unless said otherwise: three of each role that does not serve alone, and two of one that does but shares others.
+/// The default layout for roles that are not in `given`: three instances per role. A role that serves requests alone
+/// gets one instance, or two if messages to other roles name its instances.
 fn usual_layout(
     protocol: &dyn Protocol,
     given: &BTreeMap<String, u32>,
@@ -354,7 +355,7 @@ fn usual_layout(
     let permitted = permitted.unwrap_or_default();
     let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
     let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
-    // A `require` that calls functions can only be tried.
+    // A `require` that calls functions cannot be solved, so try candidate layouts.
     let with_one = |role: usize| {
         let mut layout = layout.clone();
         layout.roles[role].instances = 1;
@@ -365,13 +366,13 @@ fn usual_layout(
     [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
 }
 
-/// A name and a number, as in `role=3`.
+/// Parses `NAME=N`, as in `role=3`.
 fn number(given: &str) -> Option<(&str, u32)> {
     let (name, n) = given.split_once('=')?;
     Some((name.trim(), n.trim().parse().ok()?))
 }
 
-/// Numbers by role, as in `role=3`.
+/// Parses a list of `ROLE=N`, and checks that the roles exist.
 fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let mut all = BTreeMap::new();
     for given in given {
@@ -392,7 +393,7 @@ fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     Ok(all)
 }
 
-/// Those of `--nodes`.
+/// The instances per role from `--nodes`.
 fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let all = numbers(rules, &args.nodes)?;
     let mut named = rules.roles.iter().filter(|role| all.contains_key(&role.name));
@@ -404,7 +405,7 @@ fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     }
 }
 
-/// Those of `--partitions`.
+/// The partitions per role from `--partitions`.
 fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     let all = numbers(rules, &args.partitions)?;
     match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
@@ -416,7 +417,7 @@ fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
     }
 }
 
-/// The clients of a search, if they are given. Each needs a request.
+/// The number of clients for `--exhaustive` or `--against`, if given. Each client needs at least one request.
 fn clients(args: &Verify) -> Result<Option<usize>> {
     let requests = if args.ask.is_empty() { args.requests } else { Some(args.ask.len() as u32) };
     match args.clients.zip(requests).filter(|(clients, requests)| clients > requests) {
@@ -427,7 +428,7 @@ fn clients(args: &Verify) -> Result<Option<usize>> {
     }
 }
 
-/// How many rows of which timers may fire, as in `election=2`; `_` stands for all others.
+/// Parses `--firings`: the maximum number of rows that fire per timer, as in `election=2`. `_` means all other timers.
 fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     let wrong = |given: &String| {
         format!("`{given}` is not a valid number of firings: write TIMER=N, such as timer=2")
@@ -440,7 +441,7 @@ fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
     Ok(others.chain(named).collect())
 }
 
-/// What the rewriter knows of the order of deliveries.
+/// The keys that divide the protocol, from the rewriter. Deliveries with different keys commute.
 fn keys(protocol: &Rules) -> anabranch_verifier::explore::keys::Keys {
     anabranch_rewriter::analysis::apart::apart(protocol).unwrap_or_default()
 }
@@ -449,11 +450,11 @@ fn compiled_rules(protocol: &dyn Protocol) -> Result<Rules> {
     rules_of(protocol, &BTreeMap::new()).map_err(CommandError::usage)
 }
 
-/// Makes a `--param` the default of its param. Whether there is one of that name.
+/// Makes the value of a `--param` the default of that param. Returns whether `rules` has a param of that name.
 fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
     let (name, text) = given.split_once('=').map_or(("", ""), |(name, text)| (name.trim(), text.trim()));
     let Some(at) = rules.params.iter().position(|param| param.name == name) else { return Ok(false) };
-    // A text needs no quotes.
+    // A string value needs no quotes.
     let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
     let value = values.find_map(|value| source::constant(rules, param, &value));
     let wrong = || CommandError::usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
@@ -461,7 +462,7 @@ fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// A search or a comparison of files, without compiling anything.
+/// Model-checks or compares protocols from source files, without compiling them.
 fn from_source(args: &Verify) -> Result {
     let (mut unknown, mut items) = (Vec::from_iter(&args.param), Items::default());
     let mut read = |given: &str| {
@@ -503,7 +504,9 @@ fn from_source(args: &Verify) -> Result {
             let compare = |wanted: &_| check::of_files(&base, &rules, &items, wanted);
             against(args, &rules, &base, &items.requests(&base), compare)
         }
-        None if args.exhaustive => small(args, &rules, |wanted| wanted.explore_source(&rules, &items, &file)),
+        None if args.exhaustive => {
+            model_check(args, &rules, |wanted| wanted.explore_source(&rules, &items, &file))
+        }
         None => Err(CommandError::usage(format!(
             "simulation needs a compiled protocol\n  help: `verify {} --exhaustive` model-checks the source file; in a crate made by `anabranch new`, `cargo anabranch verify {}` compiles and simulates it",
             args.protocol, rules.name
@@ -511,8 +514,8 @@ fn from_source(args: &Verify) -> Result {
     }
 }
 
-/// All orders of a small scope.
-fn small(
+/// Model-checks all event orders in a small scope.
+fn model_check(
     args: &Verify,
     rules: &Rules,
     explore: impl FnOnce(Wanted) -> std::result::Result<Told, String>,
@@ -555,7 +558,7 @@ fn small(
     })
 }
 
-/// A comparison with the protocol that this one was made from.
+/// Compares a scaled protocol with its original, `base`.
 fn against(
     args: &Verify,
     rules: &Rules,
@@ -605,13 +608,13 @@ pub(crate) fn with_progress<T>(help: &str, compare: impl FnOnce() -> T) -> T {
     anabranch_verifier::equivalence::progress::watch(report, compare)
 }
 
-/// Says something after ten seconds, unless the result is dropped before.
+/// Prints `text` after ten seconds, unless the returned sender is dropped first.
 pub(crate) fn after_a_while(text: String) -> std::sync::mpsc::Sender<()> {
     let mut text = Some(text);
     now_and_then(move || text.take())
 }
 
-/// Says something every ten seconds, until the result is dropped or there is no more to say.
+/// Prints `text()` every ten seconds, until the returned sender is dropped or `text` returns `None`.
 fn now_and_then(mut text: impl FnMut() -> Option<String> + Send + 'static) -> std::sync::mpsc::Sender<()> {
     let (working, ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
@@ -656,7 +659,7 @@ fn save(dir: &Path, tester: &Tester, failure: &Failure) -> Result<PathBuf> {
     })
 }
 
-fn tell(report: &Report, saved: Option<&Path>) {
+fn print_report(report: &Report, saved: Option<&Path>) {
     println!("{report}");
     for name in report.held.intersection(&report.sometimes) {
         println!("held in some run: {name}");
@@ -685,7 +688,7 @@ fn tell(report: &Report, saved: Option<&Path>) {
     }
     if let (Some(failure), Some(path)) = (&report.failure, saved) {
         println!("\nviolated: {failure}");
-        // In a crate of one's own, the installed command does not know the protocol.
+        // The installed command does not contain the protocols of a user's crate.
         let command = if cfg!(feature = "protocols") { "anabranch" } else { "cargo anabranch" };
         println!("\ncounterexample saved; replay it with\n  {command} replay {}", path.display());
     } else if report.pass() {
