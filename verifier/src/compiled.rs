@@ -1,5 +1,5 @@
-//! Compiled nodes as an [`Engine`]: values are encoded into messages and requests, outcomes decoded from the
-//! outbox. So codec, routing, log records and recovery are compared along the way.
+//! Adapts a compiled node to [`Engine`]. Inputs are encoded as messages and requests, and outcomes are decoded from the
+//! outbox, so a comparison also covers the codec, routing, WAL records and recovery.
 
 use crate::engine::Fired;
 use crate::engine::{Answer, Answered, Engine, Facts, Input, Outcome, Row, Sent, Waiting};
@@ -18,25 +18,25 @@ pub struct Compiled {
     descriptor: &'static dyn node::Protocol,
     setup: Setup,
     node: Box<dyn Node>,
-    /// Log records of this and earlier incarnations.
+    /// The WAL records of this and earlier incarnations.
     log: Vec<Vec<u8>>,
     shapes: RoleShapes,
     fired: Option<Fired>,
     insists: bool,
 }
 
-/// How the relations of a role look: for telling what a compiled node did in the interpreter's terms.
+/// The schemas of a role's relations, used to translate a compiled node's output into the interpreter's values.
 #[derive(Clone)]
 pub struct RoleShapes {
-    /// Relations of the role (and those of all) by name.
+    /// The role's own relations and those that belong to no role, by name.
     names: BTreeMap<String, RelId>,
-    /// Shapes by relation: of its columns (messages, and requests without their `Req`), and of answers.
+    /// The column schemas of messages and requests (without the `Req`). `replies` has those of responses and errors.
     pub(crate) columns: BTreeMap<RelId, Vec<Schema>>,
     replies: BTreeMap<RelId, (Vec<Schema>, Option<Schema>)>,
 }
 
 impl RoleShapes {
-    /// Those of one role.
+    /// Collects the schemas for one role.
     pub fn new(protocol: &Protocol, descriptor: &dyn node::Protocol, role: u16) -> RoleShapes {
         let own = |r: &anabranch_lang::ir::Relation| r.role.is_none_or(|own| own.0 == u32::from(role));
         let ids = || (0..).map(RelId).zip(&protocol.relations);
@@ -59,7 +59,7 @@ impl RoleShapes {
         schemas.iter().map(|s| s.decode(input).expect("nodes send what can be decoded")).collect()
     }
 
-    /// Messages, as facts by relation.
+    /// Decodes a batch of messages into rows, each with its relation.
     pub fn messages(&self, bytes: &[u8]) -> Vec<(RelId, Row)> {
         let mut input = Reader::new(bytes);
         let mut all = Vec::new();
@@ -70,12 +70,12 @@ impl RoleShapes {
         all
     }
 
-    /// A request's arguments.
+    /// Decodes a request's arguments.
     pub fn args(&self, tag: u16, bytes: &[u8]) -> Row {
         Self::decode(&self.columns[&RelId(u32::from(tag))], &mut Reader::new(bytes))
     }
 
-    /// What a tick of a node that keeps its facts did.
+    /// Builds the outcome of the node's last tick. The node must have tracing enabled, so that it keeps its facts.
     pub fn outcome(
         &self,
         protocol: &Protocol,
@@ -88,7 +88,7 @@ impl RoleShapes {
         for (name, rows) in node.facts() {
             outcome.facts.insert(self.names[name], rows.into_iter().map(items).collect());
         }
-        // A message that every partition takes is sent to each of them.
+        // A message routed to all partitions appears once for each partition.
         let mut taken: BTreeMap<Sent, Vec<u32>> = BTreeMap::new();
         for to in &out.dirty {
             let seat = layout.seat(NodeIndex(to.0)).expect("only nodes are sent to");
@@ -148,17 +148,17 @@ impl RoleShapes {
 }
 
 impl Compiled {
-    /// A fresh node; `protocol` is what the descriptor was compiled from.
+    /// Creates a node with empty state. `protocol` must be the source that `descriptor` was compiled from.
     pub fn new(protocol: Arc<Protocol>, descriptor: &'static dyn node::Protocol, setup: &Setup) -> Compiled {
         let shapes = RoleShapes::new(&protocol, descriptor, setup.seat.role);
         let setup = setup.clone();
         let mut node = fresh(descriptor, &setup);
-        // Views have no rows before.
+        // Views have no rows until `begin` is called.
         node.begin();
         Compiled { protocol, descriptor, setup, node, log: Vec::new(), shapes, fired: None, insists: false }
     }
 
-    /// The same, which notes the rules that give something.
+    /// Makes the engine record in `fired` which rules have fired.
     pub fn note(self, fired: Fired) -> Compiled {
         Compiled { fired: Some(fired), ..self }
     }
@@ -261,7 +261,7 @@ impl Engine for Compiled {
     fn crash(&mut self) {
         self.setup.incarnation += 1;
         let mut node = fresh(self.descriptor, &self.setup);
-        // Half from a snapshot, half from the log: both ways of recovery are used.
+        // Recover half of the records through a snapshot and half from the WAL, to exercise both paths.
         let half = self.log.len() / 2;
         let mut first = self.descriptor.node(self.setup.clone());
         for record in &self.log[..half] {

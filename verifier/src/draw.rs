@@ -1,7 +1,7 @@
-//! What a tick draws: `unique()`, `random()`, and the order behind `choose` and `index()`.
+//! The values that a tick generates: `unique()`, `random()`, and the order used by `choose` and `index()`.
 //!
-//! These are definitions rather than algorithms, so interpreter and executor share them; generated code must
-//! arrive at the same numbers.
+//! These functions define the values, so the interpreter and the executor share them. Generated code must compute the
+//! same numbers.
 
 use anabranch_core::data::StableHasher;
 use anabranch_core::id::Id;
@@ -9,14 +9,14 @@ use anabranch_core::node::Ids;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::LeafId;
 
-/// The stable hash of some values, from a seed.
+/// The stable hash of `values` under `seed`.
 pub fn hash(values: &[Value], seed: u64) -> u64 {
     let mut hasher = StableHasher::new(seed);
     values.iter().for_each(|v| v.stable_hash(&mut hasher));
     hasher.finish()
 }
 
-/// `random()` at a hole of an expression, for one binding of the rule's named variables.
+/// The value of the `random()` call numbered `hole` in an expression, for one binding of the rule's named variables.
 pub fn random(seed: u64, leaf: LeafId, hole: usize, binding: &[Value]) -> u64 {
     let mut hasher = StableHasher::new(seed);
     hasher.word(u64::from(leaf.0));
@@ -25,19 +25,19 @@ pub fn random(seed: u64, leaf: LeafId, hole: usize, binding: &[Value]) -> u64 {
     hasher.finish()
 }
 
-/// Who draws an id, and when.
+/// Identifies the node and the tick that generate an id.
 #[derive(Clone, Copy, Debug)]
 pub struct Minter {
-    /// Dense number of the node.
+    /// The node's dense index.
     pub node: u32,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: u64,
     /// The tick's number within the incarnation, from 0.
     pub tick: u64,
 }
 
 impl Minter {
-    /// Under `Ids::Seeded` the tick's seed stands for all that came before.
+    /// Creates a minter. Under `Ids::Seeded`, the tick's seed replaces the incarnation and the tick number.
     pub fn new(ids: Ids, node: u32, incarnation: u64, tick: u64, seed: u64) -> Minter {
         match ids {
             Ids::Seeded => Minter { node, incarnation: seed, tick: 0 },
@@ -46,8 +46,8 @@ impl Minter {
     }
 }
 
-/// `unique()` under `Ids::Hashed`: `key` is the first column of the driving event. If that is an id, the new one goes
-/// where it went.
+/// The value of `unique()` under `Ids::Hashed`. `key` is the first column of the driving event. The new id inherits the
+/// route of `key`, so it is routed to the same partition.
 pub fn unique(minter: Minter, leaf: LeafId, hole: usize, binding: &[Value], key: Option<&Value>) -> Id {
     let mut hasher = StableHasher::new(minter.incarnation);
     hasher.word(minter.tick);
@@ -58,10 +58,11 @@ pub fn unique(minter: Minter, leaf: LeafId, hole: usize, binding: &[Value], key:
     Id { route, node: minter.node, serial: hasher.finish() }
 }
 
-/// At most so many numbers are drawn where a search tries several.
+/// The number of distinct values of `random()` that a search tries.
 pub(crate) const DRAWS: u32 = 2;
 
-/// What `random()` gives in a search from sources: by the end of the seed, so that two protocols can draw the same.
+/// The value of `random()` in a search from source. It depends only on the seed modulo [`DRAWS`], so two protocols can
+/// generate the same value.
 pub(crate) fn drawn(seed: u64) -> Value {
     Value::Int(4 + i128::from(seed % u64::from(DRAWS)))
 }

@@ -7,29 +7,29 @@ use anabranch_lang::ir::{
 use std::collections::BTreeMap;
 use syn::{BinOp, Expr, ExprBinary, ExprGroup, ExprLit, ExprParen, Lit, LitInt};
 
-/// Assumed for a duration that cannot be estimated. With zero, all faults of a run would come at its start.
+/// The value assumed for a duration that cannot be estimated. Zero would put all faults at the start of a run.
 pub(crate) const UNKNOWN_MS: u64 = 500;
 
-/// How long a timer takes until it first fires, as far as text and parameters tell it.
+/// Estimates the delay before a timer first fires.
 pub(crate) fn first_ms(protocol: &Protocol, params: &BTreeMap<String, Value>, timer: &Timer) -> u64 {
     Estimate::of(protocol, params, timer).delay(timer.schedule.delays()[0]).unwrap_or(UNKNOWN_MS)
 }
 
-/// The unit of `Duration::from_secs` and its like.
+/// The unit, in milliseconds, of a constructor such as `Duration::from_secs`.
 pub(crate) fn unit_ms(function: &str) -> Option<u64> {
     let units = [("from_millis", 1), ("from_secs", 1000), ("from_mins", 60_000), ("from_hours", 3_600_000)];
     units.into_iter().find(|(name, _)| *name == function).map(|(_, unit)| unit)
 }
 
-/// Tells the durations that rules compute from params and literals, in milliseconds. A factor that only the rows tell counts as 1, as
-/// that of a backoff does at first.
+/// Estimates, in milliseconds, the durations that rules compute from parameters and literals. A factor that comes from
+/// a row counts as 1, which is the initial factor of a backoff.
 #[derive(Clone, Copy)]
 pub(crate) struct Estimate<'p> {
     protocol: &'p Protocol,
     params: &'p BTreeMap<String, Value>,
-    /// What binds the variables.
+    /// The literals that bind the variables.
     body: &'p [Literal],
-    /// How many more variables are followed: rules may be recursive.
+    /// How many more variables may be resolved. The limit is needed because rules may be recursive.
     depth: u32,
 }
 
@@ -45,7 +45,7 @@ impl<'p> Estimate<'p> {
         }
     }
 
-    /// A param, or a variable.
+    /// Estimates the value of a parameter or a variable.
     pub fn named(self, name: &str) -> Option<u64> {
         let next = Estimate { depth: self.depth.checked_sub(1)?, ..self };
         if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {
@@ -67,12 +67,12 @@ impl<'p> Estimate<'p> {
         })
     }
 
-    /// A variable's first value, or the least that rules write into a column.
+    /// The initial value of a `var`, or else the smallest value that rules write to column `at`.
     fn column(self, of: RelId, at: usize) -> Option<u64> {
         if let RelationKind::Var(Some(first)) = &self.protocol.relation(of).kind {
             return Estimate { body: &[], ..self }.tokens(&first.tokens).filter(|ms| *ms > 0);
         }
-        // Those that read it make it grow.
+        // Skip rules that read the relation, because they increase the duration.
         let begins =
             |rule: &&Rule| query::atoms(&rule.body).iter().all(|(atom, _)| atom.rel != of || atom.negated);
         let written = self.protocol.rules.iter().filter(begins).filter_map(|rule| match &rule.head {

@@ -1,11 +1,11 @@
-//! One interface over everything that can run a role: reference interpreter, plan executor, and (through an
-//! adapter) compiled nodes. Whoever compares them hands the same [`Input`]s to each and compares [`Outcome`]s.
+//! The common interface of the reference interpreter, the plan executor and (through an adapter) compiled nodes. To
+//! compare engines, give each the same [`Input`]s and compare their [`Outcome`]s.
 //!
-//! All parts are sets in a fixed order, so outcomes are compared with `==`. What the language leaves open is
-//! left out or made comparable: `unique()` draws by hash ([`core::node::Ids::Hashed`]), jitter is taken out
-//! of [`Waiting::due_ms`] by the comparison (see [`Outcome::without_jitter`]).
+//! Outcomes consist of ordered sets, so they can be compared with `==`. Behaviour that the language leaves unspecified
+//! is omitted or normalized: `unique()` generates ids by hashing ([`core::node::Ids::Hashed`]), and
+//! [`Outcome::without_jitter`] removes jitter from [`Waiting::due_ms`].
 //!
-//! Omitted: log records, wire bytes, partitions. They belong to the runtime's tests.
+//! WAL records, wire bytes and partitions are not part of the interface. The runtime's tests cover them.
 //!
 //! [`core::node::Ids::Hashed`]: anabranch_core::node::Ids::Hashed
 
@@ -22,64 +22,64 @@ pub type Row = Vec<Value>;
 /// Rows by relation. A relation without rows may be absent or have an empty set; see [`tidy`].
 pub type Facts = BTreeMap<RelId, BTreeSet<Row>>;
 
-/// What one tick is given.
+/// The input of one tick.
 #[derive(Clone, Debug)]
 pub struct Input {
-    /// Time and seed.
+    /// The tick's time and seed.
     pub args: TickArgs,
-    /// Messages and requests (the `Req` is the first column). As facts are sets, equal ones are one.
+    /// Messages and requests. A request's first column is its `Req`. Facts are sets, so duplicates are merged.
     pub arrived: Facts,
-    /// Timer rows that fire. Those that do not wait are dropped silently.
+    /// The timer rows that fire. Rows that are not pending are ignored.
     pub fired: Facts,
 }
 
 impl Input {
-    /// A tick of nothing but time, as a deferred tick is.
+    /// An input with no events, as for a deferred tick.
     pub fn empty(args: TickArgs) -> Input {
         Input { args, arrived: Facts::new(), fired: Facts::new() }
     }
 }
 
-/// What a tick did.
+/// The result of one tick.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outcome {
-    /// The fixpoint (*now*): rows of every named relation of the role, events and state. Relations without
-    /// rows are absent; instances of roles (`RelationKind::Instances`) are left out.
+    /// The fixpoint (*now*): the rows of all named relations of the role, both events and state. Empty relations and
+    /// `RelationKind::Instances` are omitted.
     pub facts: Facts,
-    /// Messages. The interpreter says in how many ways each is given (up to [`MANY`]), hence how often it may
-    /// arrive; others, how often they send it.
+    /// The messages sent, each with a count. The interpreter reports the number of derivations (up to [`MANY`]), which
+    /// bounds the number of copies that may arrive. Other engines report the number of copies that they sent.
     pub sent: BTreeMap<Sent, u32>,
-    /// Answers to requests.
+    /// Responses to requests.
     pub answered: BTreeSet<Answered>,
-    /// Whether a tick of exactly what this one scheduled must follow at once (an [`Input::empty`]).
+    /// Whether a deferred tick, with an [`Input::empty`], must follow immediately.
     pub deferred: bool,
-    /// Timer rows that wait after this tick.
+    /// The timer rows that are pending after this tick.
     pub waiting: BTreeSet<Waiting>,
 }
 
 /// A message with its receiver.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Sent {
-    /// The message.
+    /// The message's relation.
     pub rel: RelId,
-    /// The instance of the message's role.
+    /// The receiving instance of the message's role.
     pub to: u32,
     /// The columns.
     pub row: Row,
 }
 
-/// An answer with the request that it answers.
+/// A response, with the request that it belongs to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Answered {
     /// The request's relation.
     pub rel: RelId,
-    /// Which request.
+    /// The request's id.
     pub req: Req,
-    /// What is said.
+    /// The response.
     pub answer: Answer,
 }
 
-/// What is said to a request.
+/// A response to a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Answer {
     /// The reply's columns.
@@ -90,70 +90,71 @@ pub enum Answer {
     Redirect(u32),
 }
 
-/// A timer row that waits.
+/// A pending timer row.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Waiting {
     /// The timer.
     pub timer: RelId,
-    /// Its columns.
+    /// The row's columns.
     pub row: Row,
-    /// When it is due, in the clock of [`TickArgs::now_ms`].
+    /// The time at which the row is due, on the clock of [`TickArgs::now_ms`].
     pub due_ms: u64,
 }
 
-/// Something that runs one node of a role.
+/// Runs one node of a role.
 ///
-/// Obligations of the caller, as for [`anabranch_core::node::Node`]: after an outcome with `deferred`, the next input is
-/// empty (except for time and seed); after [`Broken`] only [`Engine::crash`] may follow.
+/// The caller has the same obligations as for [`anabranch_core::node::Node`]. After an outcome with `deferred`, the
+/// next input must be empty, except for the time and the seed. After [`Broken`], only [`Engine::crash`] may be called.
 pub trait Engine {
-    /// Runs a tick. The first one of an incarnation sees `start(n)` without being handed it.
+    /// Runs a tick. The engine itself adds `start(n)` to the first tick of each incarnation.
     fn tick(&mut self, input: &Input) -> Result<Outcome, Broken>;
 
-    /// The state between ticks, as the last tick left it after its `<-` and `<+` (*before* of the next one):
-    /// rows of all tables, variables, views and `next` of machines; relations without rows are absent.
+    /// The state between ticks, after the last tick's `<-` and `<+` (the *before* of the next tick): the rows of all
+    /// tables, variables and views, and the `next` of each state machine. Empty relations are omitted.
     fn resting(&self) -> Facts;
 
-    /// A copy that goes its own way.
+    /// Returns an independent copy of the engine.
     fn fork(&self) -> Box<dyn Engine>;
 
-    /// What the node's future depends on between two macro-steps besides [`Engine::resting`], the timer rows that
-    /// wait and the incarnation: the insides of machines. `None` if that cannot be told.
+    /// The internal state of the node's state machines, or `None` if the engine cannot expose it. Between macro-steps,
+    /// this, [`Engine::resting`], the pending timer rows and the incarnation determine the node's future behaviour.
     fn hidden(&self) -> Option<Vec<Value>>;
 
-    /// Crashes and restarts: what is left are the durable tables, variables and machines as after the last
-    /// tick that did not break, all of it carried over. The incarnation grows by one, timers start anew.
+    /// Crashes and restarts the node. Durable tables, variables and state machines keep their state from the last
+    /// successful tick, and all of it counts as carried over. The incarnation increases by one, and timers restart.
     fn crash(&mut self);
 
-    /// Breaks off a tick in which a relation has more than so many rows ([`endless`]). False if it cannot: then it
-    /// must not be given what the reference did not finish.
+    /// Makes a tick fail with [`endless`] when a relation exceeds `rows` rows. Returns false if the engine does not
+    /// support this. Such an engine must not be given an input on which the reference interpreter hit the limit.
     fn bound(&mut self, rows: usize) -> bool {
         let _ = rows;
         false
     }
 
-    /// Has a tick break in which arithmetic has no value ([`no_value`]). The interpreter does not know of that, nor the executor in views and sums.
+    /// Makes a tick fail on an arithmetic error ([`no_value`]). The interpreter does not detect these errors, and the
+    /// executor does not detect them in views and sums.
     fn insist(&mut self) {}
 }
 
-/// A tick in which a declared relation has more rows than this is taken for one that never ends, in campaigns.
-/// Random programs come nowhere near it unless they draw ids in a circle, and whoever evaluates naively pays for
-/// every row. Outside of campaigns nothing is bounded.
+/// In campaigns, a tick is considered non-terminating when a declared relation has more rows than this. Random programs
+/// stay far below the limit unless they generate ids recursively, and each row slows down naive evaluation. There is no
+/// limit outside campaigns.
 pub const ROWS: usize = 300;
 
 const ENDLESS: &str = "this tick does not end: ";
 
-/// The fault of a tick whose fixpoint has no end, as far as its rows tell. A bound on rows, not on work or time:
-/// rows do not depend on who evaluates.
+/// The error for a tick whose fixpoint appears to be infinite. The limit is on rows, not on work or time, because the
+/// number of rows is the same for all engines.
 pub fn endless(relation: &str, rows: usize) -> Broken {
     Broken { message: format!("{ENDLESS}`{relation}` has more than {rows} rows") }
 }
 
-/// What is said of a rule, at its place, that gave up a match.
+/// The message for a rule that dropped a match because of an arithmetic error. `rule` is the rule's location.
 pub fn no_value(rule: &str) -> String {
     format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
 }
 
-/// Whether a tick broke because it does not end.
+/// Whether a tick failed with [`endless`].
 pub fn is_endless(broken: &Broken) -> bool {
     broken.message.starts_with(ENDLESS)
 }
@@ -165,7 +166,7 @@ pub fn tidy(mut facts: Facts) -> Facts {
 }
 
 impl Outcome {
-    /// The rows that wait, without the due times of timers with jitter, which evaluators draw as they like.
+    /// The pending timer rows, with the due time set to 0 for timers with jitter, which each engine chooses freely.
     pub fn without_jitter(&self, protocol: &Protocol) -> BTreeSet<Waiting> {
         let jittery = |rel: RelId| match &protocol.relation(rel).kind {
             RelationKind::Timer(timer) => match &timer.schedule {
@@ -181,7 +182,7 @@ impl Outcome {
     }
 }
 
-/// How a tick and the state after it differ from what was expected.
+/// Describes the first difference of a tick's outcome and resulting state from the expected ones, if there is any.
 pub fn difference(
     protocol: &Protocol,
     expected: &Outcome,
@@ -197,12 +198,12 @@ pub fn difference(
         .or_else(|| parts("waiting", &expected.without_jitter(protocol), &found.without_jitter(protocol)))
 }
 
-/// Each message must be sent, and at most as often as there are ways to give it.
+/// Checks that each derived message is sent, with at most as many copies as it has derivations.
 fn sent(ways: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
     let permitted = |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MANY);
     let missing = ways.keys().any(|m| !found.contains_key(m));
     let wrong = missing || found.iter().any(|(m, copies)| !permitted(m, *copies));
-    wrong.then(|| format!("sent: expected, each in so many ways, {ways:?}, found {found:?}"))
+    wrong.then(|| format!("sent: expected (with derivation counts) {ways:?}, found {found:?}"))
 }
 
 fn parts<X: PartialEq + std::fmt::Debug>(what: &str, expected: &X, found: &X) -> Option<String> {
@@ -223,7 +224,7 @@ fn facts(protocol: &Protocol, what: &str, expected: &Facts, found: &Facts) -> Op
     None
 }
 
-/// Runs something that may panic; the panic's message.
+/// Runs `f`, and returns the panic message as an error if it panics.
 pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         let text = payload.downcast_ref::<String>().map(String::as_str);

@@ -32,7 +32,7 @@
 //! Below these modules are three engines behind [`engine`]: the reference interpreter [`interp`], the plan executor
 //! [`exec`], and [`compiled`] nodes. [`eval`] evaluates Rust expressions for the first two without rustc.
 
-// Syntax trees hold spans, which stay on their thread; so do engines. `Arc` spares them a lifetime.
+// Syntax trees hold spans, so neither they nor engines can leave their thread. `Arc` only avoids a lifetime parameter.
 #![allow(clippy::arc_with_non_send_sync)]
 
 pub mod check;

@@ -1,4 +1,5 @@
-//! What a machine does in a tick, for the interpreter and the executor. Compiled nodes have a runner of their own, and are compared with both.
+//! Runs a state machine for one tick, on behalf of the interpreter and the executor. Compiled nodes have their own
+//! runner, and are compared with both.
 
 use crate::engine::Row;
 use anabranch_core::data::Data;
@@ -8,15 +9,15 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::{Machine, MachineId, Protocol, RelId, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A machine between two ticks.
+/// The state of a state machine between two ticks.
 pub struct MachineState {
     /// The first slot not yet applied.
     pub next: u64,
     /// The state machine itself.
     pub machine: Box<dyn ErasedMachine>,
-    /// Commands that came before their turn.
+    /// Commands that arrived out of order, by slot.
     early: BTreeMap<u64, Value>,
-    /// The image that comes in parts: its slot, its length, and what is there of it.
+    /// The snapshot that is being received in chunks: its slot, its total length, and the bytes received so far.
     coming: Option<(u64, u64, Vec<u8>)>,
 }
 
@@ -27,7 +28,7 @@ impl Clone for MachineState {
     }
 }
 
-/// The machines of a role, which have seen nothing.
+/// Creates the state machines of a role, in their initial state.
 pub fn fresh(protocol: &Protocol, role: RoleId, leaves: &dyn Leaves) -> BTreeMap<MachineId, MachineState> {
     let all = protocol.machines.iter().zip(0..).filter(|(m, _)| m.role == role);
     all.map(|(m, i)| {
@@ -38,14 +39,14 @@ pub fn fresh(protocol: &Protocol, role: RoleId, leaves: &dyn Leaves) -> BTreeMap
 }
 
 impl MachineState {
-    /// Everything that the future of the machine depends on.
+    /// All state that determines the state machine's future behaviour.
     pub fn image(&self) -> [Value; 3] {
         let early = self.early.iter().map(|(slot, c)| Value::tuple([slot.to_value(), c.clone()]));
         [Value::Bytes(self.machine.save()), Value::tuple(early), self.coming.to_value()]
     }
 
-    /// Takes the rows of a tick, and gives those of `done`. First the greatest `load` that is progress, then parts in their order, then
-    /// commands as long as there is one for the next slot.
+    /// Processes the rows of a tick, and returns the rows of `done`. Applies the greatest `load` if it advances `next`,
+    /// then the snapshot chunks in order, then commands while there is one for the next slot.
     pub fn run<'a>(
         &mut self,
         declared: &Machine,

@@ -1,6 +1,6 @@
-//! Random numbers from one seed, the same on every machine.
+//! Seeded random numbers that are the same on every machine.
 
-/// A generator (SplitMix64).
+/// A random number generator (SplitMix64).
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -9,7 +9,7 @@ impl Dice {
     pub fn new(seed: u64) -> Dice {
         Dice(seed)
     }
-    /// A generator for part `n` of what this seed stands for.
+    /// Creates the generator for the independent stream `n` of `seed`.
     pub fn part(seed: u64, n: u64) -> Dice {
         let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ n.wrapping_mul(0xd1b5_4a32_d192_ed03));
         dice.word();
@@ -22,25 +22,25 @@ impl Dice {
         let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ (x >> 31)
     }
-    /// A number below n.
+    /// A random number in `0..n`.
     pub fn below(&mut self, n: usize) -> usize {
         (self.word() % n as u64) as usize
     }
-    /// A number from `from` up to and including `to`.
+    /// A random number in `from..=to`.
     pub fn within(&mut self, from: usize, to: usize) -> usize {
         from + self.below(to - from + 1)
     }
-    /// True in so many of a hundred cases.
+    /// Returns true with a probability of `n` percent.
     pub fn percent(&mut self, n: usize) -> bool {
         self.below(100) < n
     }
-    /// One of several.
+    /// Picks a random item.
     pub fn pick<'a, X>(&mut self, items: &'a [X]) -> &'a X {
         &items[self.below(items.len())]
     }
 }
 
-/// Another path of [`Dice`]. Kept for programs of release 9982fdd5.
+/// A compatibility path for [`Dice`], which programs written for release 9982fdd5 use.
 #[doc(hidden)]
 pub mod dice {
     pub use super::Dice;

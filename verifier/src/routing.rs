@@ -1,14 +1,15 @@
-//! Which partitions of an instance take a message or request, or keep a row: `routed ..`, evaluated as senders do.
+//! Evaluates `routed ..` as a sender does, to find the partitions that receive a message or request, or store a row.
 //!
-//! Evaluators of one node ([`crate::engine`]) say which *instance* a message goes to; whoever runs several nodes asks
-//! here which of the instance's nodes that means.
+//! An [engine](crate::engine) reports only the *instance* that a message goes to. Code that runs several nodes uses
+//! this module to map that instance to nodes.
 
 use anabranch_core::node::{Env, Layout, Leaves, NodeIndex, RoleInfo, Seat, partition_of};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Expr, Protocol, RelId, Routing};
 
-/// The partitions that take a row of a relation (a request with its `Req` first), in order. So many bits of routes do not count:
-/// none where nodes are compiled, which choose partitions too.
+/// The partitions that receive a row, in ascending order. A request's row starts with its `Req`.
+///
+/// The lowest `parting` bits of a route are ignored. Pass 0 for compiled nodes, which also compute partitions.
 ///
 /// # Panics
 /// If the relation belongs to no role, or the row does not fit its columns.
@@ -26,7 +27,7 @@ pub fn partitions(
     let by = match &relation.routing {
         None => return vec![0],
         Some(Routing::All) => return (0..count).collect(),
-        // What has no value routes by 0.
+        // A routing expression that fails, as on an arithmetic error, routes by 0.
         Some(Routing::By(e)) => value(protocol, leaves, layout, rel, e, row)
             .map_or(0, |value| u64::from(value.route() >> parting)),
         Some(Routing::To(e)) => match value(protocol, leaves, layout, rel, e, row) {
@@ -38,7 +39,7 @@ pub fn partitions(
     vec![partition_of(by, count)]
 }
 
-/// The roles' descriptions, as a compiled protocol gives them: for [`anabranch_core::node::fate_groups`].
+/// Describes the roles as a compiled protocol does, for [`anabranch_core::node::fate_groups`].
 pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
     let info = |role: &anabranch_lang::ir::Role| RoleInfo {
         whole: role.part_of.map(|whole| whole.0 as u16),
@@ -48,7 +49,8 @@ pub fn role_infos(protocol: &Protocol) -> Vec<RoleInfo> {
     protocol.roles.iter().map(info).collect()
 }
 
-/// The nodes that take a message to an instance; none if there is no such instance. In a sharded protocol, that is for a sender in shard 0.
+/// The nodes that receive a message sent to `instance`, or none if there is no such instance. In a sharded protocol,
+/// the sender is assumed to be in shard 0.
 pub fn receivers(
     protocol: &Protocol,
     leaves: &dyn Leaves,
@@ -84,7 +86,7 @@ fn value(
     }
     let fits = |name: &String| of(name).unwrap_or_else(|| panic!("`{name}` is no column of {row:?}"));
     let values: Vec<Value> = e.vars.iter().map(fits).collect();
-    // A routing reads its columns alone.
+    // A routing expression reads only the row's columns, so any environment will do.
     let seat = Seat { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: layout.clone(), seat, params: Default::default() };
     leaves.eval(e.leaf.0, &values, &env)

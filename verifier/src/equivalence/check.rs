@@ -1,8 +1,9 @@
 //! Compares a protocol with its original in many small scopes, within a budget.
 //!
-//! One list of requests says little, so the `stages` try many [scripts](super::script), each in many [scopes](super::scopes).
-//! Arguments come from the [workload generator](crate::workload): the program's constants and their neighbours, few enough that
-//! keys meet, and parts of earlier responses. Each script has one [reading](crate::eval::symbol) of the uninterpreted functions.
+//! One list of requests covers little, so the `stages` try many [scripts](super::script), each in many
+//! [scopes](super::scopes). Arguments come from the [workload generator](crate::workload): the program's constants and
+//! their neighbours, few enough that keys collide, and parts of earlier responses. Each script uses one
+//! [interpretation](crate::eval::symbol), called a *reading*, of the uninterpreted functions.
 //!
 //! A sharded protocol has stages of its own: `shards` if it is compiled, and only sequential requests from source.
 //!
@@ -46,7 +47,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A protocol and its original, in one [reading](crate::eval::symbol) of their uninterpreted functions.
+/// A protocol and its original, under one [interpretation](crate::eval::symbol) of their uninterpreted functions.
 #[derive(Clone)]
 pub struct Systems {
     /// The original.
@@ -62,7 +63,7 @@ pub struct Systems {
 pub struct Options {
     /// The total cost, as in [`Compared::looked`](super::Compared::looked).
     pub budget: usize,
-    /// Another seed gives other scripts.
+    /// The seed from which scripts are generated.
     pub seed: u64,
     /// Instances by role. [`layout`] gives the defaults.
     pub instances: BTreeMap<String, u32>,
@@ -76,19 +77,19 @@ pub struct Options {
     pub crashes: Option<u32>,
     /// A fixed number of timer rows that fire while messages are in flight.
     pub timers: Option<u32>,
-    /// The most rows that fire, by timer.
+    /// The maximum number of rows that fire, by timer.
     pub limits: BTreeMap<String, u32>,
     /// How often a client retries while nothing is in flight.
     pub repeats: u32,
-    /// The most inputs of a tick.
+    /// The maximum number of inputs of a tick.
     pub together: usize,
-    /// The most scripts.
+    /// The maximum number of scripts.
     pub scripts: Option<usize>,
-    /// If not empty, only these requests are compared. They come from one client, unless `clients` says more.
+    /// If not empty, only these requests are compared. They come from one client, unless `clients` is greater.
     pub asks: Vec<Call>,
-    /// For sources: other defaults of params.
+    /// Overrides the defaults of parameters, when running from source.
     pub defaults: BTreeMap<String, Constant>,
-    /// For sources: params that are not reduced.
+    /// The parameters that are not reduced to small values, when running from source.
     pub fixed: BTreeSet<String>,
 }
 
@@ -121,8 +122,8 @@ impl Default for Options {
     }
 }
 
-/// Compares two protocols in many small scopes. `two` gives them in one of the `readings` of their uninterpreted
-/// functions. `requests` are those of the original.
+/// Compares two protocols in many small scopes. `two(i)` returns them under interpretation `i` of their uninterpreted
+/// functions, for `i` in `0..readings`. `requests` are the requests of the original.
 ///
 /// # Errors
 /// If the options name an unknown timer or role, or the model checker does not support a construct.
@@ -132,12 +133,12 @@ pub fn check(
     requests: &Requests,
     options: &Options,
 ) -> Result<Checked, String> {
-    // A reading is prepared when it is first needed, which is slow for a large protocol.
+    // Prepare each interpretation lazily, because that is slow for a large protocol.
     let all: Vec<OnceCell<Systems>> = (0..readings.max(1)).map(|_| OnceCell::new()).collect();
     let read = |variant: usize| all[variant].get_or_init(|| two(variant as u64));
     let (base, derived) = (read(0).base.protocol.clone(), read(0).derived.protocol.clone());
     fits(&base, &derived, options)?;
-    // Small scopes do not reach large limits, and would not tell two of them apart.
+    // Small scopes do not reach large limits, so they would not distinguish two different defaults.
     let Systems { base: System { params: ours, .. }, derived: System { params: theirs, .. }, .. } = read(0);
     if let Some(name) = ours.keys().find(|name| theirs.get(*name).is_some_and(|value| *value != ours[*name]))
     {
@@ -273,8 +274,8 @@ fn places(base: &Protocol, derived: &Protocol, options: &Options) -> Arc<Layout>
     Arc::new(all)
 }
 
-/// Small values for the params that no small scope reaches, such as `keep = 10_000`. Each is the least that every `require` is
-/// known to permit.
+/// Small values for the parameters whose defaults no small scope reaches, such as `keep = 10_000`. Each is the smallest
+/// value that every `require` is known to permit.
 fn reduced(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
     const SMALL: i128 = 8;
     let large = defaults.into_iter().filter(|(_, value)| matches!(value, Value::Int(n) if *n > SMALL));
@@ -282,8 +283,9 @@ fn reduced(protocols: &[&Protocol], defaults: BTreeMap<String, Value>) -> BTreeM
     large.filter_map(|(name, _)| least(&name).map(|n| (name, Value::Int(n)))).collect()
 }
 
-/// The params of the new protocol that a `require` of its own fixes at their defaults, as in `width == 10u64`. A partitioning does
-/// that to a param in its key, and takes the value from the deployment. The original is compared in that deployment.
+/// The parameters that only the new protocol fixes at their defaults with a `require`, as in `width == 10u64`.
+/// Partitioning adds this for a parameter in its key, with the deployment's value. The original is compared with the
+/// same value.
 fn fixed_params<'p>(base: &Protocol, derived: &'p Protocol) -> impl Iterator<Item = &'p Param> {
     let text = |tokens: &Tokens| tokens.0.to_string().replace([' ', '_'], "");
     derived.params.iter().filter(move |param| {
@@ -307,7 +309,7 @@ fn with_fixed_params(base: &Protocol, derived: &Protocol) -> Protocol {
     out
 }
 
-/// How many readings of uninterpreted functions are tried.
+/// How many interpretations of uninterpreted functions are tried.
 const READINGS: u64 = 5;
 
 /// [`of_sources`] for two files that may differ in anything, so that no uninterpreted function can be assumed equal in both.
@@ -345,7 +347,8 @@ pub fn of_files(
             .meets_requirements()?;
     }
     let mut checked = of_sources(base, derived, items, options)?;
-    // One file may call an expensive function whose work the other does in another way. Only its real results tell whether they agree.
+    // One file may call an expensive function whose work the other does differently. Only real results show whether
+    // they agree.
     let [ours, theirs] = [base, derived].map(|p| {
         let mut words = BTreeSet::new();
         idents(&print(p).parse().unwrap_or_default(), &mut words);
@@ -436,7 +439,8 @@ fn interpreted(
     let [before, after, guessed] = [&items.panics, &own.panics, &items.guessed]
         .map(|seen| seen.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
     checked.symbols = symbols.union(&guessed).cloned().collect();
-    // A rewrite may change an expression's text, so one that is missing may be any of the new ones.
+    // A rewrite may change an expression's text. If a panic of the original is missing, any new one may correspond to
+    // it.
     if before.is_subset(&after) {
         checked.new_panics = after.difference(&before).cloned().collect();
     }

@@ -1,13 +1,13 @@
 //! Compares *effects*: the external calls and durable events of a run.
 //!
-//! Effects may repeat, and different parts emit them in no common order. So those of a run are a set, which says neither how often
-//! nor where a row was emitted. Columns that [depend on a generated id](ids) are left out.
+//! Effects may repeat, and different parts emit them in no common order. So the effects of a run are a set, which
+//! records neither how often nor where a row was emitted. Columns that [depend on a generated id](ids) are left out.
 //!
 //! The original is explored exhaustively, with the set as a part of the state. Random runs of the new protocol are looked up in it:
 //!
 //! - In every scope, each effect of the run must occur in some run of the original.
-//! - Without crashes and limits on timers, a complete run must have exactly the effects of a complete run of the original with the
-//!   same history. Elsewhere a crash or a timer that may fire no more can account for an effect that is missing.
+//! - Without crashes and limits on timers, a complete run must have exactly the effects of a complete run of the
+//!   original with the same history. In other scopes, a crash or an exhausted timer can explain a missing effect.
 
 mod ids;
 
@@ -50,7 +50,7 @@ impl Effects {
         self.0.is_empty()
     }
 
-    /// Adds the effects of a move that was made. A crash within a macro-step loses those of its later ticks.
+    /// Adds the effects of an executed move. A crash within a macro-step loses the effects of the later ticks.
     pub fn add(&self, world: &World, chosen: &Move, moved: &Moved, emitted: &mut Emitted) {
         let (Some(step), Move::Tick { crash, .. }) = (&moved.step, chosen) else { return };
         let ticks = crash.map_or(step.ticks.len(), |last| last as usize + 1);
@@ -97,9 +97,9 @@ pub(super) fn difference(
 
 /// All effects of the original within a scope.
 pub(super) struct Possible {
-    /// Those of any run.
+    /// The effects that occur in any run.
     any: Emitted,
-    /// Those of complete runs, with their histories. Empty if the scope has crashes or limits on timers.
+    /// The history and the effects of each complete run. Empty if the scope has crashes or limits on timers.
     complete: Vec<(ClientHistory, Emitted)>,
 }
 
@@ -128,8 +128,8 @@ impl Possible {
         })
     }
 
-    /// If the original cannot have the effects of a run: those that it has instead. A history that the original does not have is
-    /// left to the other stages, which widen the scope for it.
+    /// If the original cannot have the effects of `run`, returns the effects that it has instead. A history that the
+    /// original lacks is left to the other stages, which widen the scope for it.
     pub fn instead_of(&self, run: &Run, complete: bool) -> Option<Vec<&Emitted>> {
         let alike =
             self.complete.iter().filter(|(history, _)| complete && history.permits(&run.history, true));

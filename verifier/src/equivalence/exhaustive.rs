@@ -47,7 +47,7 @@ fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> 
     worlds.base.patience = limit.saturating_mul(WIDER as usize);
     let again = compare(worlds);
     worlds.base.patience = limit;
-    // The difference stands if the wider scope is too large.
+    // Keep the difference if the wider scope is too large to explore.
     if let Verdict::Counterexample(found) = &mut first.verdict
         && again.open[0]
         && worlds.base.seeded()
@@ -57,7 +57,8 @@ fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> 
     Compared { looked: first.looked + again.looked, ..if again.open[0] { first } else { again } }
 }
 
-/// Gives the original more of the choices of ticks and clients that a scope leaves out. Returns whether its scope has changed.
+/// Widens the original's scope with behaviours of ticks and clients that it excluded. Returns whether the scope
+/// changed.
 pub(super) fn widen(base: &mut World, derived: &World) -> bool {
     let mut wide = base.scope.clone();
     // Inputs may wait at a partition for a message from its sequencer or another partition. One tick then takes them all.
@@ -75,19 +76,23 @@ pub(super) fn widen(base: &mut World, derived: &World) -> bool {
     if base.seeded() {
         wide.seeds = wide.seeds.max(SEEDS * WIDER);
     }
-    // A client retries once all is quiet, which it is while a copy is in flight. The original may have a message in flight then.
+    // A client retries when the system is idle, and a duplicate in flight counts as idle. At that point, the original
+    // may still have a message in flight.
     if resends(&base.system.protocol) {
         wide.hasty = wide.hasty.max(wide.repeats);
     }
-    // The crash of a part may lose the first of two responses, and that of a node which redirected a client makes it time out.
+    // A crash of a part may lose the first of two responses. A crash of a node that redirected a client makes the
+    // client time out.
     wide.persistent |= wide.crashes > 0;
     let width = |scope: &Scope| (scope.seeds, scope.hasty, scope.persistent, scope.together);
     width(&wide) != width(&base.scope) && base.again(wide).is_ok()
 }
 
-/// Compares all histories of two worlds. If the new protocol has too many, random runs that cost `moves` stand for them.
+/// Compares all histories of two worlds. If the new protocol has too many, compares random runs with a total cost of
+/// `moves`.
 ///
-/// If the original has too many, nothing is compared, unless the scope is the `last` resort: then a few runs are [sampled](super::sample).
+/// If the original has too many, nothing is compared, unless `last` says that this scope is the last resort. Then a few
+/// runs are [sampled](super::sample).
 pub(super) fn all_or_some(
     worlds: &mut Worlds,
     budget: Budget,
@@ -168,13 +173,13 @@ impl Histories {
         Difference::new(derived, base, moves, complete, Some(&all), false)
     }
 
-    /// The original's ticks are not charged: they are computed once for many scopes.
+    /// An empty result. The original's ticks are not charged to the budget, because many scopes reuse them.
     fn nothing_compared(&self, base: &World) -> Compared {
         let (states, looked) = ((self.report.states, 0), self.report.transitions);
         Compared { states, looked, contradicts: base.contradicted.clone(), ..Compared::default() }
     }
 
-    /// Looks up all histories of the new protocol, as far as it has at most `states`.
+    /// Looks up all histories of the new protocol, exploring at most `states` of its states.
     fn compare_all(&self, base: &World, derived: &mut World, states: usize) -> Compared {
         let (steps, mut compared) = (derived.effort().0, self.nothing_compared(base));
         let (ours, theirs) = (search(derived, &options(states)), &self.report);

@@ -11,7 +11,8 @@ use crate::random::Dice;
 use crate::world::{Move, Moved, State, World};
 use rustc_hash::FxHashMap;
 
-/// Random walks before the exhaustive search, and the most moves in one without a change of the history.
+/// The number of random walks before the exhaustive search. `IDLE` limits a walk's moves without a change of the
+/// history.
 const WALKS: u64 = 600;
 const IDLE: usize = 300;
 /// Beyond [`ROOM`], a search may keep this number of rows for each state of its budget.
@@ -28,7 +29,8 @@ pub enum Matched {
     NotFound,
 }
 
-/// Whether a history can still become the goal. `exact`: responses can be compared already. A crash may take a response back.
+/// Whether a history can still become the goal. `exact` means that responses can be compared before the run ends. A
+/// crash may lose a response that was already produced.
 fn may_become(
     here: &ClientHistory,
     goal: &ClientHistory,
@@ -90,7 +92,7 @@ pub fn find(
     (if is_cut && result == Matched::Never { Matched::NotFound } else { result }, examined)
 }
 
-/// Whether a run can end in a state's history, by what must happen.
+/// Whether a run can complete from `state` with an unchanged history, using only mandatory moves.
 fn can_end(world: &mut World, state: &State, seed: u64) -> bool {
     let mut guide = unchanged(world, state);
     let mut uniform = Uniform::guided(None, SETTLING / 2, &mut *guide);

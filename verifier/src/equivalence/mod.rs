@@ -1,4 +1,4 @@
-//! Compares a protocol with its original: could clients have seen each of its histories with the original, too?
+//! Checks refinement: every client history of a new protocol must also be possible in its original.
 //!
 //! The new protocol (`derived`) is a correct rewrite of the original (`base`) if:
 //!
@@ -52,19 +52,19 @@ use history::ClientHistory;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Two systems under the same clients.
+/// Two systems to compare, with the same clients.
 #[derive(Clone)]
 pub struct Pair {
     /// The original.
     pub base: System,
     /// The new protocol.
     pub derived: System,
-    /// Clients and faults. The original gets one more `together` and `timers`, so that one of its ticks can stand for
-    /// ticks of several parts.
+    /// Clients and faults. The original's `together` and `timers` are higher by one, so that one of its ticks can match
+    /// the ticks of several parts.
     pub scope: Scope,
 }
 
-/// How much to search.
+/// Limits on the number of states to search.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     /// States of the new protocol, or of all its sampled runs.
@@ -82,15 +82,15 @@ impl Default for Budget {
 /// A history that the original does not have.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// Whether its run is complete.
+    /// Whether the run with this history is complete.
     pub complete: bool,
-    /// The history, in words.
+    /// The history, as text.
     pub history: String,
     /// The requests and responses, with the responses that the original could give.
     pub talk: String,
     /// The run of the new protocol.
     pub moves: Vec<Move>,
-    /// The moves, in words.
+    /// The moves, as text.
     pub story: String,
 }
 
@@ -125,7 +125,7 @@ impl Difference {
         }
     }
 
-    /// Keeps only the last lines of a long run's story.
+    /// Truncates `story` to its last 80 lines.
     fn shortened(mut self) -> Difference {
         if let Some(skipped @ 1..) = self.story.lines().count().checked_sub(80) {
             self.story = format!("  …\n{}\n", Vec::from_iter(self.story.lines().skip(skipped)).join("\n"));
@@ -142,15 +142,15 @@ impl fmt::Display for Difference {
     }
 }
 
-/// What a comparison found.
+/// The result of a comparison.
 #[derive(Clone, Debug, Default)]
 pub enum Verdict {
     /// The original permits every history of the new protocol that was seen.
     #[default]
     Matched,
-    /// A bound was reached first.
+    /// The search hit a bound before it could decide.
     NotMatched {
-        /// Which one.
+        /// Describes the bound.
         why: String,
     },
     /// The original was explored exhaustively, and never has this history.
@@ -158,15 +158,15 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether it is a pass.
+    /// Whether the verdict is [`Verdict::Matched`].
     pub fn matched(&self) -> bool {
         matches!(self, Verdict::Matched)
     }
-    /// Whether it is a counterexample.
+    /// Whether the verdict is a counterexample.
     pub fn refuted(&self) -> bool {
         matches!(self, Verdict::Counterexample(_))
     }
-    /// The exit code of a command that ends with it.
+    /// The process exit code for this verdict.
     pub fn exit_code(&self) -> u8 {
         match self {
             Verdict::Matched => 0,
@@ -176,7 +176,7 @@ impl Verdict {
     }
 }
 
-/// A comparison with its figures.
+/// The verdict of a comparison, with statistics.
 #[derive(Clone, Debug, Default)]
 pub struct Compared {
     /// The result.
@@ -185,9 +185,10 @@ pub struct Compared {
     pub states: (usize, usize),
     /// Distinct histories of the new protocol that were compared: all, and complete ones.
     pub histories: (usize, usize),
-    /// A request to which the original may give two different responses. Clients may then see which comes first.
+    /// A request to which the original may give two different responses. Clients may then observe which arrives first.
     pub contradicts: Option<String>,
-    /// The requests with a response in a complete history of the new protocol, and whether one was no refusal.
+    /// The requests that have a response in a complete history of the new protocol. The value is true if some response
+    /// was not a refusal.
     pub answered: BTreeMap<String, bool>,
     /// The most requests that nodes received in one history of an exhaustive search.
     pub taken: usize,
@@ -217,7 +218,7 @@ impl fmt::Display for Compared {
     }
 }
 
-/// The worlds of an original and of a new protocol. They keep the ticks that they have computed from one scope to the next.
+/// The models of the original and the new protocol. They cache computed ticks across scopes.
 pub struct Worlds {
     /// The original.
     pub base: World,
@@ -226,7 +227,7 @@ pub struct Worlds {
 }
 
 impl Worlds {
-    /// The worlds of a pair.
+    /// Creates the models for a pair.
     ///
     /// # Errors
     /// As [`World::new`].
@@ -244,7 +245,7 @@ impl Worlds {
     /// As [`World::again`].
     pub fn again(&mut self, scope: &Scope) -> Result<(), String> {
         let (mut base, derived) = scopes(scope);
-        // A part chooses by the seed of its own tick, so the original must be able to choose by any seed.
+        // Each part makes its choices with the seed of its own tick, so the original must be able to use any seed.
         base.seeds = SEEDS * scope.seeds;
         // Nodes that crash together in the new protocol crash one after the other in the original.
         if self.derived.apart() < self.base.apart() {
@@ -254,14 +255,14 @@ impl Worlds {
         self.derived.again(derived)
     }
 
-    /// From the next scope on, gives clients sessions whose requests go to the other of two partitions, or the usual ones.
+    /// Sets whether, from the next scope on, clients use sessions whose requests are routed to the opposite partition.
     fn mirror(&mut self, mirrored: bool) {
         (self.base.system.mirrored, self.derived.system.mirrored) = (mirrored, mirrored);
     }
 }
 
-/// A scope for the original, and for the new protocol. One tick of the original may stand for ticks of several parts, and two
-/// copies of a message in a part may stem from more copies in the original.
+/// Returns the scopes for the original and for the new protocol. One tick of the original may match ticks of several
+/// parts, and two copies of a message in a part may result from more copies in the original.
 fn scopes(scope: &Scope) -> (Scope, Scope) {
     let derived = Scope { histories: true, ..scope.clone() };
     let (together, timers) = (scope.together + 1, scope.timers + 1);

@@ -1,19 +1,19 @@
-//! Tells the user how far a long comparison has come.
+//! Reports the progress of a long comparison.
 
 use std::cell::RefCell;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How long a comparison runs before its first report, and between two.
+/// The time before the first report, and between reports.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// Where the comparison on this thread notes its position, while somebody watches.
+    /// The progress of the comparison on this thread. Set only inside [`watch`].
     static POSITION: RefCell<Option<Arc<Mutex<String>>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`, and calls `report` every five seconds with the position of the [comparison](super::check) in it.
+/// Runs `work`, and calls `report` every five seconds with the progress of the [comparison](super::check) that it runs.
 pub fn watch<T>(report: impl Fn(String) + Send, work: impl FnOnce() -> T) -> T {
     let (position, began) = (Arc::new(Mutex::new("preparing".to_string())), Instant::now());
     let outer = POSITION.replace(Some(position.clone()));

@@ -22,7 +22,7 @@ pub struct Runs {
     pub seed: u64,
     /// How many runs there are.
     pub count: usize,
-    /// After this number of moves, only what must happen happens.
+    /// After this number of moves, only mandatory moves are made.
     pub moves: usize,
     /// About this percentage of moves crashes a node, while the scope has crashes left.
     pub crashes: usize,

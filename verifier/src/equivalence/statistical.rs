@@ -1,12 +1,13 @@
 //! Compares [timed runs](super::timed) of both protocols, where the original has too many states to explore.
 //!
-//! **A difference is evidence, not proof,** since the original is only sampled. It takes all of the following, so that a rewrite
-//! which only makes a rare race of the original more frequent is *undecided*:
+//! **A difference is evidence, not proof,** since the original is only sampled. All of the following must hold, so that
+//! a rewrite which only makes a rare race of the original more frequent is *undecided*:
 //!
-//! - None of [`SAMPLE`] runs of the original ends like the run of the new protocol, although some have harsher schedules.
-//! - The original is predictable. With one client it always gives the same responses. With concurrent clients it always responds
-//!   as it does when they take turns in some order.
-//! - The new protocol has such a run again, several times.
+//! - None of [`SAMPLE`] runs of the original ends like the run of the new protocol, although some have harsher
+//!   schedules.
+//! - The original is predictable. With one client it always gives the same responses. With concurrent clients it always
+//!   responds as in some serial order.
+//! - The outcome recurs in several more runs of the new protocol.
 //!
 //! Concurrent clients start at once, so a history is just their responses. Their [effects](super::effects) are compared, too.
 
@@ -23,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const SAMPLE: usize = 200;
 const LEAST: usize = 50;
 const STEPS: usize = 150_000;
-/// Runs of the original before the new protocol is run again: what is rare in both is not worth the whole sample.
+/// Runs of the original before the new protocol is rerun. An outcome that is rare in both is not worth the full sample.
 const FIRST: usize = 8;
 /// How often a difference must recur, and in how many runs. Both are doubled for concurrent clients.
 const RECURS: usize = 2;
@@ -39,17 +40,18 @@ pub(super) struct Outcome {
     /// Distinct histories with a response that the original has, too.
     pub compared: usize,
     pub undecided: usize,
-    /// The requests with a response in those histories, and whether one was no refusal. The same for undecided histories.
+    /// The requests with a response in those histories, and whether some response was not a refusal. `uncompared` is
+    /// the same for undecided histories.
     pub answered: BTreeMap<String, bool>,
     pub uncompared: BTreeMap<String, bool>,
     /// The calls and durable events that were compared.
     pub effects: BTreeSet<String>,
-    /// With the number of runs of the original that it was compared with.
+    /// The difference, if any, and the number of runs of the original that it was compared with.
     pub different: Option<(Difference, Aspect, usize)>,
     pub looked: usize,
 }
 
-/// What is compared of two runs.
+/// The aspect in which two runs are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Aspect {
     Responses,
@@ -97,10 +99,10 @@ fn serial_orders(left: &mut [usize], order: &mut Vec<usize>, all: &mut Vec<Vec<u
     }
 }
 
-/// What the runs of the original say of a run of the new protocol.
+/// The result of comparing a run of the new protocol with the sampled runs of the original.
 enum Finding {
     Alike,
-    /// None of this number is like it.
+    /// No run of the original matches. Holds the number of runs.
     Different(usize),
     Undecided,
 }
@@ -116,7 +118,7 @@ struct Sample<'a> {
     unpredictable: bool,
     /// The runs in serial orders, or a single client's first run with all responses.
     reference: Vec<Run>,
-    /// Runs that must be like one of those, and runs with harsher schedules, which need not.
+    /// Runs that must match a reference run. The `harsh` runs have harsher schedules, and need not match.
     usual: Vec<Run>,
     harsh: Vec<Run>,
 }
@@ -189,7 +191,8 @@ impl Sample<'_> {
             .any(|other| self.alike(other, run, aspect))
     }
 
-    /// Whether the usual runs are like reference runs. A few may lack a response of a single client, where that is no evidence.
+    /// Whether the usual runs match reference runs. With a single client, a few may lack a response, if that is no
+    /// evidence.
     fn is_predictable(&self, ours: &Run, aspect: Aspect) -> bool {
         let odd = self
             .usual
@@ -228,7 +231,8 @@ impl Sample<'_> {
         dice: &mut Dice,
         looked: &mut usize,
     ) -> Result<Finding, String> {
-        // A client's timeout has too many right outcomes, and refusals during a pause depend on which node times out first.
+        // A client's timeout has too many valid outcomes, and refusals during a pause depend on which node times out
+        // first.
         let is_refused = ours.history.0.iter().any(|operation| matches!(operation.told, Some((true, _))));
         let has_timeout = ours.end == End::Complete && !ours.is_answered();
         if ours.end == End::Stopped

@@ -1,10 +1,10 @@
-//! A scheduler that runs a protocol as it would run in time: timers fire by their durations, and messages take short random times.
+//! A scheduler with virtual time: timers fire according to their durations, and messages have short random delays.
 //!
 //! An exhaustive search must limit timers to a few firings. The original may then leave any client waiting, and behaviour that takes
 //! a chain of timers is never reached. Timed runs have no such limit.
 //!
-//! In a run with *pauses*, the busiest instance of a role is paused during each request, and its messages stay in flight. So each
-//! request meets another leader, and nodes that have missed the previous request.
+//! In a run with *pauses*, the busiest instance of a role is paused during each request, and its messages stay in
+//! flight. So each request sees a different leader, and nodes that missed the previous request.
 
 use super::effects::Effects;
 use super::walk::{End, Run, Scheduler, walk};
@@ -18,19 +18,20 @@ use anabranch_lang::ir::{self, RelId, RelationKind, RoleId};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
-/// A run is stopped after this number of moves, or with more rows at a node or in flight, or more values in a row.
+/// A run is stopped after this number of moves. `ROWS` limits the rows at a node or in flight, and the values in a row.
 const MOVES: usize = 6000;
 pub(super) const ROWS: usize = 500;
-/// Once a world [keeps](World::kept) this number of rows, the next run drops the states of earlier ones. Few of those recur.
+/// Once a world [caches](World::kept) this number of rows, the next run drops the states of earlier runs, which rarely
+/// recur.
 const KEPT: usize = 1_000_000;
-/// A lenient run may take this many times longer before a client counts as waiting for ever.
+/// The factor by which a lenient run may take longer before a client counts as waiting forever.
 const LENIENCE: usize = 3;
 /// The longest delay of a message: far less than any timer.
 const HOP: usize = 100;
 /// A bound that no run reaches.
 const UNLIMITED: u32 = u32::MAX / 2;
 
-/// A duration in the time of these runs. Its square root keeps timers in order, and saves most heartbeats.
+/// Converts a duration to virtual time. The square root preserves the order of timers, and avoids most heartbeats.
 pub(super) fn span(ms: u64) -> usize {
     (ms.clamp(10, 10_000) * 1_000_000).isqrt() as usize
 }
@@ -38,18 +39,18 @@ pub(super) fn span(ms: u64) -> usize {
 /// The faults of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Faults {
-    /// None, and clients send each request at once. Such runs are short, so many arguments can be tried.
+    /// No faults, and clients send each request immediately. Such runs are short, so many arguments can be tried.
     None,
     /// Links may be slow, and instances paused.
     #[default]
     Delays,
-    /// The same, and usually a crash.
+    /// Like `Delays`, and usually with a crash.
     Any,
-    /// A node crashes while a message between it and another instance is in flight, and most of these are lost.
+    /// A node crashes while a message between it and another instance is in flight. Most such messages are lost.
     Loss,
 }
 
-/// What the runs that are compared with each other have in common.
+/// The schedule parameters shared by the runs that are compared with each other.
 #[derive(Clone, Default)]
 pub(super) struct Profile<'a> {
     /// Decides which links are slow, and how long a client waits before each request.
@@ -57,10 +58,10 @@ pub(super) struct Profile<'a> {
     /// The longest duration of the original's timers.
     pub longest: usize,
     pub faults: Faults,
-    /// When the clients start, and from when no link is slow.
+    /// The time at which the clients start. From the time `calm`, no link is slow.
     pub start: usize,
     pub calm: usize,
-    /// The instance that crashes, soon after this number of requests and responses.
+    /// The instance that crashes, and the number of requests and responses after which the crash soon follows.
     pub crash: Option<(u64, usize)>,
     /// All nodes of this instance restart before each request of this name.
     pub restart: Option<(u64, String)>,
@@ -74,7 +75,7 @@ pub(super) struct Profile<'a> {
     pub rough: bool,
     /// See [`LENIENCE`].
     pub lenient: bool,
-    /// The effects to record. With any, a run continues after the last response.
+    /// The effects to record. If there are any, a run continues after the last response.
     pub effects: Option<&'a Effects>,
 }
 
@@ -86,7 +87,8 @@ impl Profile<'_> {
         Ok(Profile { longest, ..Profile::default() })
     }
 
-    /// Chooses faults for the requests of a prepared original. It can do without an instance of the `redundant` roles.
+    /// Chooses faults for the requests of a prepared original, which tolerates a paused instance in each `redundant`
+    /// role.
     pub fn random(
         base: &World,
         longest: usize,
@@ -97,7 +99,7 @@ impl Profile<'_> {
         let (delays, nodes) = (matches!(faults, Faults::Delays | Faults::Any), base.seats.len());
         let crash = (instance(base, dice.below(nodes) as u32), dice.within(1, 2 * base.calls[0].len() - 1));
         let mut pauses = Vec::from_iter(redundant.iter().copied().filter(|_| dice.percent(95)));
-        // Sometimes an instance that is needed, so that the others time out.
+        // Sometimes pause an instance that is needed, so that the others time out.
         if delays && redundant.is_empty() && dice.percent(25) {
             pauses.push(role(base, dice.below(nodes) as u32));
         }
@@ -133,12 +135,13 @@ pub(super) fn prepare(
     Ok(periods.fold(span(1000), usize::max))
 }
 
-/// One run of a prepared world. It is [complete](End::Complete) if no client waits, and [idle](End::Idle) if one waits for ever.
+/// One run of a prepared world. It is [complete](End::Complete) if no client waits, and [idle](End::Idle) if one waits
+/// forever.
 pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, looked: &mut usize) -> Run {
     Timed::run(world, profile, dice, looked).0
 }
 
-/// The roles of which the original answers these requests although one instance is paused.
+/// The roles in which one instance can be paused while the original still answers `calls`.
 pub(super) fn redundant_roles(
     base: &mut World,
     calls: Vec<Call>,
@@ -155,7 +158,7 @@ pub(super) fn redundant_roles(
     Ok(roles.into_iter().filter(is_redundant).collect())
 }
 
-/// Identifies the instance of a node, equally for its parts and in both protocols.
+/// An identifier of a node's instance that is the same for all its parts, and in both protocols.
 pub(super) fn instance(world: &World, node: u32) -> u64 {
     identify(world, node, world.seats[node as usize].instance.into())
 }
@@ -210,7 +213,7 @@ fn ended(state: &State) -> usize {
 /// The instances that are paused during a request.
 #[derive(Default)]
 struct Pause {
-    /// The request, and the time at which they resume even without its response.
+    /// The current request. At `until`, the paused instances resume even if it has no response.
     request: Option<usize>,
     until: Option<usize>,
     paused: Vec<u64>,
@@ -222,7 +225,7 @@ struct Pause {
 }
 
 impl Pause {
-    /// Pauses other instances than the last time.
+    /// Pauses the busiest instances, excluding those of the previous pause.
     fn begin(&mut self, world: &World, profile: &Profile<'_>, request: usize, now: usize) {
         let busiest = |&of: &u64| {
             let all = (0..world.seats.len() as u32).filter(|&node| role(world, node) == of);
@@ -251,7 +254,7 @@ impl Pause {
 #[derive(Default)]
 struct Timed<'a> {
     profile: Profile<'a>,
-    /// The possible moves, and when each is due. `None` means never.
+    /// The possible moves. `agenda` has the time at which each is due, or `None` for never.
     moves: Vec<Move>,
     agenda: FxHashMap<Move, Option<usize>>,
     now: usize,
@@ -261,7 +264,7 @@ struct Timed<'a> {
     /// The number of requests and responses in the history.
     events: usize,
     pause: Pause,
-    /// When the crash is due, or that it waits for a message that it can lose.
+    /// The time of the crash. With `awaits_message`, the crash instead waits for a message that it can lose.
     crash_at: Option<usize>,
     awaits_message: bool,
     /// The request before which the instance last restarted.
@@ -316,7 +319,7 @@ impl Timed<'_> {
         world.facts.all()[unchecked..].iter().any(|fact| size(&fact.row) > ROWS)
     }
 
-    /// Gives each new move its time. One variant of a tick stands for all.
+    /// Assigns a time to each new move. Only one variant of each tick is scheduled, and represents all its variants.
     fn plan(&mut self, world: &mut World, state: &State, dice: &mut Dice) {
         world.brief = true;
         world.moves(state, &mut self.moves);
@@ -348,7 +351,7 @@ impl Timed<'_> {
         }
     }
 
-    /// When a move happens that has just become possible.
+    /// The time at which a move that has just become possible is due.
     fn due(&self, world: &World, state: &State, what: &Move, dice: &mut Dice) -> Option<usize> {
         let Timed { ref profile, now, sent, .. } = *self;
         let about = |time: usize, dice: &mut Dice| Some(now + time + dice.below(time / 3 + 1));
@@ -372,7 +375,7 @@ impl Timed<'_> {
         };
         let Message { from, fact, .. } = *world.messages.get(flight.message);
         let is_request = from as usize >= world.seats.len();
-        // A run in which a client goes away is undecided.
+        // A run in which a client disconnects is undecided.
         let is_gone = world.system.protocol.relation(world.facts.get(fact).rel).call == Some(ir::Call::Gone);
         let percent_lost = match profile.faults {
             _ if world.scope.settled => 100 * usize::from(!is_request),
@@ -400,8 +403,8 @@ impl Timed<'_> {
         if !self.profile.pauses.is_empty() && self.pause.request != Some(request) && has_come(&self.sent) {
             self.now = self.now.max(self.sent);
             self.pause.begin(world, &self.profile, request, self.now);
-            // Timers restart, or the instance that resumes would learn at once what it has missed. The original has no messages
-            // between the parts of an instance, so these are released.
+            // Restart the timers, or the resuming instance would immediately learn what it missed. Also release the
+            // messages between the parts of an instance, because the original has no such messages.
             self.agenda.retain(|what, _| senders(world, what).next().is_some());
         } else if let Some(until) = self.pause.until.filter(has_come) {
             (self.now, self.sent, self.pause.stalled) = (until, until, true);
@@ -413,7 +416,8 @@ impl Timed<'_> {
         true
     }
 
-    /// Restarts the profile's instance, if a move delivers the request before which it does. Returns whether it did.
+    /// Restarts the instance in [`Profile::restart`] if the move delivers the request named there. Returns whether it
+    /// did.
     fn restart_before(&mut self, what: &Move, world: &mut World, run: &mut Run) -> bool {
         let (Some((victim, name)), request) = (&self.profile.restart, ended(&run.state)) else {
             return false;
@@ -430,7 +434,8 @@ impl Timed<'_> {
         is_due
     }
 
-    /// Takes a move off the agenda. A tick gets any of its variants, and in a rough run perhaps the other inputs that are due.
+    /// Removes a move from the agenda. A tick gets a random variant and, in a rough run, sometimes the other due
+    /// inputs.
     fn take(&mut self, first: Move, dice: &mut Dice) -> Move {
         self.agenda.remove(&first);
         let Move::Tick { node, mut flights, mut fired, crash, .. } = first else { return first };
@@ -521,7 +526,8 @@ impl Scheduler for Timed<'_> {
                 let crashes = Vec::from_iter(self.moves.iter().filter(hits));
                 (next, self.crash_at) = (Some((at, (*dice.pick(&crashes)).clone())), None);
             }
-            // Effects may follow the last response. If they depend on how long one waits for them, rough runs of the original show that.
+            // Effects may follow the last response. If they depend on how long the run continues, rough runs of the
+            // original show that.
             let timeout =
                 if clients_wait || self.profile.rough { factor } else { 1 } * 5 * self.profile.longest / 2;
             let deadline = self.changed.max(self.sent).max(self.profile.calm) + timeout;

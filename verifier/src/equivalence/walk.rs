@@ -9,27 +9,27 @@ use crate::explore::{Options, Order};
 use crate::random::Dice;
 use crate::world::{Move, Moved, STEP, State, World};
 
-/// The most states that are explored to tell whether a run has [`settled`].
+/// The maximum number of states explored to decide whether a run has [`settled`].
 pub(super) const SETTLING: usize = 2000;
-/// By how many rows one search may let the states that a world [keeps](World::kept) grow.
+/// The maximum number of rows that one search may add to a world's [cache](World::kept).
 pub(super) const ROOM: usize = 400_000;
 
 /// Why a walk ended.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum End {
-    /// Nothing more must happen.
+    /// No mandatory move is left.
     Complete,
-    /// The history has not changed for a long time, but timers may fire for ever.
+    /// The history has not changed for a long time, but timers may fire forever.
     Idle,
     /// A rule failed in the last move.
     Halted(String),
-    /// The guide stopped it, or it grew too large.
+    /// The guide stopped the walk, or the run grew too large.
     Stopped,
 }
 
 pub(super) struct Run {
     pub moves: Vec<Move>,
-    /// The last state. The next timed run may make the world forget its nodes' rows.
+    /// The last state. The next timed run may evict its nodes' rows from the world's cache.
     pub state: State,
     pub history: ClientHistory,
     pub emitted: Emitted,
@@ -44,7 +44,7 @@ impl Run {
         self.end == End::Complete && self.history.0.iter().all(|operation| operation.told.is_some())
     }
 
-    /// Whether nothing that must still happen can change the history.
+    /// Whether no remaining mandatory move can change the history.
     pub fn is_complete(&self, world: &mut World) -> bool {
         self.end == End::Complete || self.end == End::Idle && settled(world, &self.state, SETTLING)
     }
@@ -87,11 +87,11 @@ pub(super) fn walk(
     run
 }
 
-/// Picks any move that its guide follows.
+/// Picks a random move among those that its guide follows.
 pub(super) struct Uniform<'g> {
     /// While the scope has crashes left, the next one comes within this number of moves. `None`: no node crashes.
     pub crash_within: Option<usize>,
-    /// The chance in percent that a move is made although it need not happen.
+    /// The probability, in percent, that an optional move is made.
     pub optional: usize,
     /// The run is [idle](End::Idle) after this number of moves without a change.
     pub idle: usize,
@@ -103,7 +103,7 @@ pub(super) struct Uniform<'g> {
 }
 
 impl<'g> Uniform<'g> {
-    /// For a run of about this length.
+    /// Creates a scheduler for a run of about `length` moves.
     pub fn new(length: usize) -> Uniform<'g> {
         Uniform {
             crash_within: Some(length),
@@ -115,7 +115,7 @@ impl<'g> Uniform<'g> {
         }
     }
 
-    /// For a run with all variants of ticks, in which a guide decides.
+    /// Creates a scheduler that includes all variants of ticks, and lets `guide` accept or reject each move.
     pub fn guided(crash_within: Option<usize>, idle: usize, guide: &'g mut Guide<'g>) -> Uniform<'g> {
         Uniform { crash_within, optional: 100, idle, brief: false, guide: Some(guide), crash_at: None }
     }
@@ -161,7 +161,8 @@ impl Scheduler for Uniform<'_> {
     }
 }
 
-/// Follows what must happen after a state. Stops if that changes the history, halts a node, or fills the memory.
+/// A guide that follows the mandatory moves from `state`. It stops if a move changes the history, halts a node, or
+/// exceeds the memory limit.
 pub(super) fn unchanged(world: &World, state: &State) -> Box<Guide<'static>> {
     let (history, full) = (state.history, world.kept() + ROOM);
     Box::new(move |world, _, chosen, moved| match &moved.state {
@@ -171,7 +172,7 @@ pub(super) fn unchanged(world: &World, state: &State) -> Box<Guide<'static>> {
     })
 }
 
-/// Whether nothing that must still happen in a state changes its history. At most `most` states are explored.
+/// Whether no sequence of mandatory moves from `state` changes its history. At most `most` states are explored.
 pub fn settled(world: &mut World, state: &State, most: usize) -> bool {
     let options = Options { order: Order::Depth, max_states: most + 1, ..Options::default() };
     let mut guide = unchanged(world, state);

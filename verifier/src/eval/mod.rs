@@ -1,16 +1,18 @@
-//! Expressions of a program as functions over erased values.
+//! Evaluates a program's Rust expressions as functions over type-erased values.
 //!
-//! The interface is [`anabranch_core::node::Leaves`], with two implementations: thunks in generated code, for
-//! arbitrary Rust, and [`Closed`], which needs no compiler. It knows a closed subset: what rules are mostly written in
-//! (integers of declared widths, strings, tuples, options, lists, their usual methods, parameters, `me`, the methods of
-//! roles), and `let`, `match`, `for` and closures, in which small functions beside a program are written. What it does not
-//! know is reported as [`Unsupported`] when the program is taken in ([`Closed::new`]: random programs, which are compared with
-//! compiled code), or it is a symbol ([`Closed::with_symbols`]: any source file).
+//! The interface is [`anabranch_core::node::Leaves`]. Generated code implements it with thunks, for arbitrary Rust.
+//! [`Closed`] implements it without a compiler, for a closed subset of Rust: sized integers, strings, tuples, options,
+//! lists, their common methods, parameters, `me` and the methods of roles. Small helper functions may also use `let`,
+//! `match`, `for` and closures.
 //!
-//! Arithmetic that overflows has no value, as in compiled rules.
+//! [`Closed::new`] reports anything else as [`Unsupported`]. It is for random programs, which are compared with
+//! compiled code. [`Closed::with_symbols`] accepts any source file, and treats anything else as an uninterpreted
+//! function (a *symbol*).
 //!
-//! Read [`closed`] first; [`ty`], [`tree`], [`pattern`] and [`parse`] are its parser, [`run`] its evaluator, [`items`] what is
-//! known of the Rust around a program, [`symbol`] what becomes of the rest.
+//! Overflow is an arithmetic error, as in compiled rules.
+//!
+//! Read [`closed`] first. [`ty`], [`tree`], [`pattern`] and [`parse`] form its parser, and [`run`] is its evaluator.
+//! [`items`] collects the Rust items around a program, and [`symbol`] implements uninterpreted functions.
 
 pub mod closed;
 mod integer;

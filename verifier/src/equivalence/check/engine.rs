@@ -24,7 +24,7 @@ use anabranch_core::node::Layout;
 use anabranch_lang::ir::{Protocol, Relation, RelationKind, RoleId};
 use std::collections::BTreeMap;
 
-/// Worlds are dropped once they know this number of node states, since each state holds a whole engine.
+/// Worlds are dropped once they cache this number of node states, since each state holds a whole engine.
 const KNOWN_STATES: usize = 20_000;
 /// Runs of the new protocol whose effects are compared in one scope.
 const EFFECT_RUNS: usize = 8;
@@ -32,7 +32,7 @@ const EFFECT_RUNS: usize = 8;
 /// Instances by role.
 pub(super) type Size = BTreeMap<String, u32>;
 
-/// Selects worlds. A crash changes what a tick may do, so scopes with crashes have worlds of their own.
+/// The key of a cached pair of worlds. Crashes change what a tick may do, so scopes with crashes use separate worlds.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Variant {
     pub size: Size,
@@ -53,7 +53,7 @@ pub(super) struct Comparison<'a> {
     pub sizes: Vec<Size>,
     /// The index of the size with one instance of each role, if there is one.
     pub smallest: usize,
-    /// The most states in one search of the original.
+    /// The maximum number of states in one search of the original.
     pub states: usize,
     pub order: Order<'a>,
     /// Whether the original has finitely many states although its timers fire freely.
@@ -61,7 +61,7 @@ pub(super) struct Comparison<'a> {
     pub effects: Effects,
     /// Timers after which rules have forgotten a request.
     forgetting: Vec<String>,
-    /// The selected worlds, and the others of this stage. They keep the ticks that they have computed.
+    /// The selected worlds. `others` holds the rest of this stage's worlds. All of them cache computed ticks.
     pub worlds: Worlds,
     variant: Variant,
     others: BTreeMap<Variant, Worlds>,
@@ -80,7 +80,7 @@ pub(super) struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// Finds out which timers a response takes. That is bounded, and not charged.
+    /// Prepares a comparison, and determines the timers that responses need. That work is bounded, and not charged.
     pub fn new(
         read: &'a dyn Fn(usize) -> &'a Systems,
         readings: usize,
@@ -198,7 +198,7 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Selects the worlds of the following cases.
+    /// Selects the worlds for the following cases.
     pub fn select(&mut self, size: &Size, reading: usize, crashes: bool) -> Result<(), String> {
         let variant = Variant { size: size.clone(), reading, crashes };
         if self.others.values().chain([&self.worlds]).map(|worlds| worlds.derived.effort().1).sum::<usize>()
@@ -240,7 +240,7 @@ impl<'a> Comparison<'a> {
         self.derived.roles.iter().any(|role| role.partitioned)
     }
 
-    /// Lets the next script's first request go to the other partition than the last one's.
+    /// Switches the partition that the next script's first request goes to.
     pub fn alternate_partitions(&mut self) {
         self.worlds.mirror(self.is_partitioned() && !self.worlds.base.system.mirrored);
     }
@@ -285,7 +285,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// A scope with just the timers that a response takes. Any node may crash.
+    /// A scope with only the timers that responses need. Any node may crash.
     pub fn plain_scope(&self, clients: &[Vec<Call>], crashes: u32, pause: u64) -> Scope {
         let timers = self.options.timers.unwrap_or(0);
         let template = Template { clients: clients.len(), crashes, timers, ..Template::alone(0) };
@@ -308,8 +308,8 @@ impl<'a> Comparison<'a> {
         Ok(fits)
     }
 
-    /// The same for a client that waits for all messages before each request. Otherwise the original, too, may respond without a
-    /// change that is still in flight.
+    /// Like `search`, for a client that waits for all messages before each request. Without that wait, the original too
+    /// may give a response that lacks a change still in flight.
     pub fn search_quiescent(&mut self, scope: &Scope) -> Result<bool, String> {
         let fits = self.search(&Scope { still: true, settled: true, ..scope.clone() })?;
         if self.checked.different.is_some() {
@@ -344,7 +344,7 @@ impl<'a> Comparison<'a> {
             ))
         };
         let (mut compared, mut note) = compare(&mut self.worlds, scope, budget, last)?;
-        // A crash that has no part in the difference would mislead the reader.
+        // A crash that is irrelevant to the difference would mislead the reader.
         if compared.verdict.refuted() && scope.crashes > 0 {
             let simpler = compare(
                 &mut self.worlds,
@@ -356,7 +356,8 @@ impl<'a> Comparison<'a> {
                 (compared, note) = simpler;
             }
         }
-        // A `forget` may happen late or never, also if the client waits. The difference stands if that is too large to explore.
+        // A `forget` may happen late or never, even if the client waits. Keep the difference if that is too large to
+        // explore.
         if compared.verdict.refuted() && self.has_forget() {
             let (scope, budget) =
                 (Scope { settled: false, ..scope.clone() }, Budget { base: 8 * budget.base, ..budget });
@@ -499,7 +500,7 @@ impl<'a> Comparison<'a> {
                 self.checked.events.retain(|event| run.emitted.iter().all(|(name, _)| name != event));
                 continue;
             }
-            // The difference must stand in a wider scope, and with delayed `forget` rules.
+            // The difference must persist in a wider scope, and with delayed `forget` rules.
             let mut wide = self.late_worlds()?;
             wide.again(scope)?;
             widen(&mut wide.base, &wide.derived);
@@ -528,7 +529,8 @@ fn request<'p>(p: &'p Protocol, name: &str) -> Option<&'p Relation> {
     p.relations.iter().find(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)))
 }
 
-/// The most that one search of the original may cost. Its ticks are computed once, so its states alone do not bound that.
+/// The maximum cost of one search of the original. Its ticks are cached, so the number of states does not bound the
+/// cost.
 fn patience(options: &Options) -> usize {
     options.budget.clamp(50_000, 500_000)
 }

@@ -1,10 +1,11 @@
 //! Long sequences of requests, which both protocols run once.
 //!
-//! Many bugs take a history: a row is written, overwritten and read, or the third in a queue is served before the second. Short
-//! sequences seldom have one, and [growing](super::growth) ones stop when no further relation fills. Here the client waits for all
-//! messages before each request, so that both protocols usually respond alike.
+//! Many bugs need a long history: a row is written, overwritten and read, or the third item in a queue is served before
+//! the second. Short sequences rarely have one, and [growing](super::growth) sequences stop when no further relation
+//! becomes non-empty. Here the client waits for all messages before each request, so both protocols usually give the
+//! same responses.
 //!
-//! One run of the original is not all that it may do, so diverging responses are no verdict. They select a script to compare.
+//! One run does not show all behaviours of the original, so diverging responses only select a script to compare.
 
 use crate::equivalence::Worlds;
 use crate::equivalence::timed::{self, Profile};

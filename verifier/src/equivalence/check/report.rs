@@ -24,7 +24,7 @@ fn abridged(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
 }
 
 impl Checked {
-    /// The values that params had, in words, if there are params.
+    /// The values that the parameters had, as text, or `None` if there are no parameters.
     pub fn params_text(&self) -> Option<String> {
         let one = |(name, values): (&String, &BTreeSet<Value>)| {
             format!(

@@ -1,4 +1,4 @@
-//! What a comparison has found and covered, and the verdict that follows from it.
+//! The findings and coverage of a comparison, and the verdict that follows from them.
 
 use super::Options;
 use crate::equivalence::statistical::{Aspect, Outcome};
@@ -8,7 +8,7 @@ use crate::world::local::endless;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a script costs besides its moves.
+/// The fixed cost of a script, in addition to its moves.
 pub(super) const FIXED: usize = 100;
 
 /// The result of a comparison, with what it covered.
@@ -16,7 +16,7 @@ pub(super) const FIXED: usize = 100;
 pub struct Checked {
     /// The first difference.
     pub different: Option<Difference>,
-    /// Scripts of which all interleavings were compared, and the others.
+    /// The number of scripts for which all interleavings were compared, and the number of other scripts.
     pub scripts: (usize, usize),
     /// Whether the options named the requests.
     pub named: bool,
@@ -24,13 +24,13 @@ pub struct Checked {
     pub left_out: Option<&'static str>,
     /// See [`System::unmodelled`](crate::world::System::unmodelled).
     pub unmodelled: Vec<&'static str>,
-    /// The most requests in a script.
+    /// The largest number of requests in a script.
     pub longest: usize,
-    /// The most clients in a script.
+    /// The largest number of clients in a script.
     pub(super) clients: usize,
     /// Histories of concurrent clients that were compared.
     pub(super) concurrent: usize,
-    /// Those of them that come from random runs of both protocols.
+    /// How many of the concurrent histories come from random runs of both protocols.
     pub(super) raced: usize,
     /// Whether the options permit concurrent clients.
     pub(super) expects_concurrency: bool,
@@ -40,19 +40,19 @@ pub struct Checked {
     pub(super) not_crossed: BTreeSet<i128>,
     /// Functions that took too many steps to interpret. They are among the `symbols`.
     pub(super) expensive: BTreeSet<String>,
-    /// The most requests that nodes received in a history that was compared.
+    /// The largest number of requests that nodes received in a compared history.
     pub(super) taken: usize,
-    /// What the options demand, and no run had.
+    /// The requirements of the options that no run met.
     pub missed: Vec<String>,
-    /// Requests that were answered in long runs which stayed undecided. That compares nothing, but they are not withheld.
+    /// Requests that were answered in undecided long runs. They were not compared, but do not count as withheld.
     pub(super) uncompared: BTreeSet<String>,
-    /// Requests after which a long run was too large to go on.
+    /// Requests after which a long run was too large to continue.
     pub(super) too_large: BTreeSet<String>,
     /// Why the first script was not compared exhaustively, if one was not.
     pub open: Option<String>,
     /// States of the original and of the new protocol.
     pub states: (usize, usize),
-    /// Histories, and complete ones.
+    /// The number of histories, and of complete histories.
     pub histories: (usize, usize),
     /// By request: how often it was sent, and in how many scripts it got a response.
     pub requests: BTreeMap<String, (usize, usize)>,
@@ -60,11 +60,11 @@ pub struct Checked {
     pub answerable: BTreeSet<String>,
     /// Requests that got a response other than a refusal.
     pub served: BTreeSet<String>,
-    /// Pairs of requests, the lesser name first, that two clients never sent in a history that was compared.
+    /// Pairs of requests, sorted by name, that two clients never sent in a compared history.
     pub unmet: BTreeSet<(String, String)>,
     /// Whether some scope had a crash.
     pub crashes: bool,
-    /// Whether searches limited timers to a few firings, because they have no end otherwise.
+    /// Whether searches limited timers to a few firings, because the state space is infinite otherwise.
     pub limited: bool,
     /// Timed runs of one client that were compared.
     pub long: usize,
@@ -84,7 +84,7 @@ pub struct Checked {
     pub compiled: bool,
     /// Messages of the new protocol that were never sent.
     pub unsent: BTreeSet<String>,
-    /// Its durable events and calls that occurred in no run whose effects were compared.
+    /// The new protocol's durable events and calls that occurred in no run whose effects were compared.
     pub events: Vec<String>,
     /// By role of the original: the numbers of instances that were tried.
     pub sizes: BTreeMap<String, BTreeSet<u32>>,
@@ -98,19 +98,19 @@ pub struct Checked {
     pub symbols: Vec<String>,
     /// Expressions that would panic in some run, and were given a value instead.
     pub panics: Vec<String>,
-    /// Those that would panic only in the new protocol.
+    /// Expressions that would panic only in the new protocol.
     pub new_panics: Vec<String>,
     /// A request to which the original may give two different responses.
     pub contradicts: Option<String>,
-    /// The rules that answer it.
+    /// The rules that answer the request in `contradicts`.
     pub answering: Vec<String>,
     /// The cost so far.
     pub looked: usize,
     /// Every error that halts a node of the original in some run.
     pub breaks: BTreeSet<String>,
-    /// The same for the new protocol.
+    /// Every error that halts a node of the new protocol in some run.
     pub derived_breaks: BTreeSet<String>,
-    /// If the new protocol is sharded.
+    /// Set if the new protocol is sharded.
     pub(super) sharded: Option<ShardCoverage>,
 }
 
@@ -148,7 +148,7 @@ pub enum Evidence {
     /// All interleavings.
     #[default]
     AllOrders,
-    /// All in which the client waits for all messages before each request.
+    /// All runs in which the client waits for all messages before each request.
     AtRest,
     /// This number of timed runs.
     Sample(usize),
@@ -202,12 +202,12 @@ impl Checked {
         }
     }
 
-    /// Whether the size of runs is why no answer to some request was compared.
+    /// Whether some request has no compared response because its runs were too large.
     pub(super) fn is_too_large(&self) -> bool {
         self.unanswered().iter().any(|name| self.too_large.contains(*name))
     }
 
-    /// The clients and requests that the options demand, and no run had.
+    /// Describes the numbers of clients and requests that the options require, but that no run had.
     pub(super) fn lacks(&self, options: &Options) -> Vec<String> {
         let (clients, asks) = (options.clients.unwrap_or(0), options.asks.len());
         let all = [
@@ -225,7 +225,7 @@ impl Checked {
         self.breaks.contains(&endless())
     }
 
-    /// What halts a node of the new protocol, if no node of the original has halted.
+    /// The error that halts a node of the new protocol, if no node of the original has halted.
     pub(super) fn stops_alone(&self) -> Option<&String> {
         self.derived_breaks.first().filter(|_| self.breaks.is_empty())
     }
@@ -235,7 +235,7 @@ impl Checked {
         self.breaks.get(&endless()).or(self.breaks.first())
     }
 
-    /// Requests that were never answered. Where a list was named, only its own count.
+    /// Requests that were never answered. If the user gave a list of requests, only those in the list count.
     pub fn unanswered(&self) -> Vec<&str> {
         self.requests
             .iter()
@@ -244,7 +244,7 @@ impl Checked {
             .collect()
     }
 
-    /// Requests whose only answers were refusals.
+    /// Requests whose only responses were refusals.
     pub fn refused(&self) -> Vec<&str> {
         let answered = self.requests.iter().filter(|(_, (_, answered))| *answered > 0);
         answered.map(|(name, _)| name.as_str()).filter(|name| !self.served.contains(*name)).collect()

@@ -7,7 +7,7 @@
 //! - **Sequential requests** have time to settle, and every response must be equal.
 //! - **Concurrent clients** must get responses that the original gives, in some serial order or in some concurrent run.
 //!
-//! Generated ids are compared up to their names. No other column is masked.
+//! Generated ids are compared up to renaming. No other column is masked.
 
 mod machines;
 mod runs;
@@ -24,13 +24,14 @@ use anabranch_lang::ir;
 use runs::{Pair, Response, Run, Script};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The numbers of shards that are tried, unless the options give one. Keys that meet in one differ in the other.
+/// The numbers of shards to try, unless the options give one. Keys that share a shard under one number can differ under
+/// the other.
 const SHARDS: [u32; 2] = [2, 3];
 /// The lengths of sequences. The long ones let counters grow.
 const LENGTHS: [usize; 4] = [16, 40, 24, 100];
 /// The bounds on the length of a last sequence, whose keys are mostly distinct. It fills tables and reaches quotas.
 const GROWING: [usize; 2] = [200, 5000];
-/// Sequences and scripts of concurrent clients that run whatever the budget is.
+/// The number of sequences, and of concurrent scripts, that run regardless of the budget.
 const LEAST: usize = 4;
 /// The moves that shrinking a sequence may cost.
 const SHRINKING: usize = 3_000_000;
@@ -125,7 +126,7 @@ impl Test {
                     format!("{} script {}", if concurrent { "concurrent" } else { "sequential" }, number + 1)
                 });
                 let (pair, workload) = (&pairs[number % pairs.len()], &workloads[number % pairs.len()]);
-                // The first sequence has all kinds of requests. Later ones have few values, so that requests meet.
+                // The first sequence has all kinds of requests. Later ones have few values, so that requests conflict.
                 let workload =
                     if number == 0 && !concurrent { workload.clone() } else { workload.some(&mut self.dice) };
                 let length = options.requests.unwrap_or(LENGTHS[number % LENGTHS.len()]);
@@ -184,7 +185,7 @@ impl Test {
             Vec::from_iter((1..=SAMPLES[0]).map(|n| pair.run_original(&script, seed.wrapping_add(n))));
         match sample.iter().find_map(|run| pair.first_difference(run, &theirs)) {
             None => self.report(pair.describe(&ours, Some(&theirs)), Evidence::Sample(sample.len())),
-            // Timing decides, and the original has this outcome, too.
+            // The outcome depends on timing, and also occurs in the original.
             Some(_) if sample.iter().any(|run| run.responses == ours.responses) => {
                 self.checked.undecided += 1
             }
@@ -245,7 +246,8 @@ impl Test {
     }
 }
 
-/// Removes items while `differs` still finds a difference. It gives the index of the first item that shows one.
+/// Removes items while `differs` still finds a difference. `differs` returns the index of the first item that shows
+/// one.
 fn shrunk<T: Clone>(mut items: Vec<T>, differs: impl Fn(&[T]) -> Option<usize>) -> Vec<T> {
     let mut chunk = items.len() / 2;
     while chunk > 0 {

@@ -36,7 +36,7 @@ pub(super) enum Cases {
 pub(super) struct Stage {
     pub name: &'static str,
     pub applies: fn(&Comparison<'_>) -> bool,
-    /// What it may cost. The case that exceeds this is its last.
+    /// The stage's budget. The case that exceeds it is the last one.
     pub share: fn(&Comparison<'_>) -> usize,
     pub cases: Cases,
 }
@@ -90,24 +90,25 @@ const RACE_ATTEMPTS: usize = 4;
 /// Requests are repeated to cross the constants in this range. Short sequences cross smaller ones.
 const CROSSED: [i128; 2] = [3, 100];
 
-/// How large a search is: the index of its size; and its requests, clients, moments for a crash, and timer firings.
+/// The dimensions of a search: the index of its size, then its requests, clients, crash points and timer firings.
 type Shape = (usize, [usize; 4]);
 
-/// What a stage keeps from case to case.
+/// The state that a stage keeps between cases.
 #[derive(Default)]
 pub(super) struct Scratch {
-    /// A search of the original was too large, and even one with a client that waits for all messages.
+    /// Whether a search of the original was too large. `too_large_quiescent` is for a client that waits for all
+    /// messages.
     pub too_large: bool,
     pub too_large_quiescent: bool,
     /// The shapes that were too large for the original, and for the new protocol.
     shapes: [Vec<Shape>; 2],
-    /// What remains to be tried, from the end.
+    /// The items that remain to be tried. They are taken from the end.
     templates: Option<Vec<Template>>,
     sequences: Vec<Vec<Call>>,
     scopes: Vec<Scope>,
     /// How often sequences have grown.
     rounds: usize,
-    /// With the kind of long run that they were found for.
+    /// The cached redundant roles, with the kind of long run that they were computed for.
     redundant_roles: Option<(usize, Vec<u64>)>,
 }
 
@@ -116,7 +117,7 @@ fn is_free(c: &Comparison<'_>) -> bool {
     c.options.scripts.is_none() && c.options.clients.is_none_or(|n| n == 1)
 }
 
-/// Whether they also leave the length of sequences open.
+/// Whether the options also leave the length of sequences open.
 fn is_full(c: &Comparison<'_>) -> bool {
     is_free(c) && c.options.requests.is_none()
 }
@@ -132,7 +133,8 @@ pub(super) fn left_out(c: &Comparison<'_>) -> Option<&'static str> {
     })
 }
 
-/// Whether searches, which have one or two instances and few timer firings, miss too much. A majority of two is all.
+/// Whether searches, which have one or two instances and few timer firings, miss too much. For example, a majority of
+/// two instances is both of them.
 fn needs_three(c: &Comparison<'_>) -> bool {
     let has_peers = c.base.roles.iter().zip(0..).any(|(role, id)| {
         let instances = c.options.instances.get(&role.name).copied();
@@ -181,7 +183,7 @@ fn unmet(c: &Comparison<'_>) -> Vec<Template> {
 
 /// Timed runs of short sequences, with one to three instances of each role.
 fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
-    // Instances, reading, whether instances are paused, and the sixteenth of the share with which the kind ends.
+    // For each kind: instances, interpretation, whether instances are paused, and its end in sixteenths of the budget.
     const KINDS: [(u32, usize, bool, usize); 6] = [
         (2, 0, false, 2),
         (1, 0, false, 4),
@@ -204,7 +206,7 @@ fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
     timed_pair(c)
 }
 
-/// The same in the usual size, if searches have reached only single requests.
+/// Timed runs in the default size, for the case that searches have reached only single requests.
 fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
     c.select(&c.sizes[0].clone(), 0, false)?;
     timed_pair(c)
@@ -228,7 +230,8 @@ fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, String> {
 /// Single requests, pairs and a few longer sequences, each in many scopes. A smaller scope replaces one that is too large.
 fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
     let (options, kinds, sizes) = (c.options, c.requests.all.len(), c.sizes.len());
-    // The second half of the share begins with what pairs do not answer, or cannot show.
+    // The second half of the budget starts with the requests that pairs leave unanswered, and with cases that pairs
+    // cannot show.
     if c.scratch.templates.is_none()
         && options.requests.is_none()
         && c.checked.looked >= c.began.midpoint(c.until)
@@ -264,7 +267,7 @@ fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
             c.checked.looked += FIXED;
             return Ok(has_more);
         }
-        // Without the shift, each size could always meet the same reading.
+        // Without the shift, each size could always get the same interpretation.
         let shift = if sizes.is_multiple_of(c.readings) { step / sizes } else { 0 };
         c.select(&c.sizes[size].clone(), (step + shift) % c.readings, template.crashes > 0)?;
         let mut dice = dice.clone();
@@ -284,7 +287,7 @@ fn short(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
 
 /// Sequences that [grow](growth). Once the original is too large to search, timed runs compare them.
 fn growing(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
-    // An unlucky argument blocks a path, so sequences grow again while the share lasts.
+    // An unlucky argument blocks a path, so grow sequences again while the stage's budget lasts.
     if c.scratch.sequences.is_empty() {
         let (until, pairs) =
             (c.checked.looked + c.until.saturating_sub(c.checked.looked) / 3, c.scratch.rounds % 2 == 1);
@@ -401,7 +404,7 @@ fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, String
     c.select(&size, 0, false)?;
     let calls =
         with_dice(c, |c, dice| c.script(Template::alone(number % c.requests.all.len()), dice)).remove(0);
-    // With one seed all runs begin alike, so their first ticks are known.
+    // With a fixed seed all runs have the same prefix, so their first ticks are cached.
     c.timed(calls, 0, Faults::None, &[], &mut Dice::new(c.options.seed))
 }
 
@@ -510,7 +513,8 @@ fn restarts(c: &mut Comparison<'_>) -> Vec<Scope> {
     pairs.into_iter().map(|pair| c.plain_scope(&c.script(template(pair), &mut dice), 1, 0)).collect()
 }
 
-/// The ways to deal the named requests to clients and instances, by the index of each size that has the instances which they name.
+/// All assignments of the named requests to clients and instances, each with the index of a size that has the instances
+/// they name.
 fn named_scripts(c: &Comparison<'_>) -> Result<Vec<(usize, Vec<Vec<Call>>)>, String> {
     let mut all = Vec::new();
     for size in (0..c.sizes.len()).filter(|size| have_places(&c.options.asks, c.base, &c.layout(*size))) {
@@ -526,7 +530,7 @@ fn named_scripts(c: &Comparison<'_>) -> Result<Vec<(usize, Vec<Vec<Call>>)>, Str
     }
 }
 
-/// Each of those scripts, for both partitions and with the usual pauses. All are compared, whatever they cost.
+/// Compares each of the [`named_scripts`], for both partitions and with the usual pauses, regardless of the cost.
 fn named(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
     let (scripts, pauses, sides) =
         (named_scripts(c)?, c.requests.pauses(), 1 + usize::from(c.is_partitioned()));

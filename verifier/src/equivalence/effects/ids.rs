@@ -1,7 +1,7 @@
 //! Finds the columns whose values may depend on a generated id.
 //!
-//! Two protocols generate different ids for the same thing, so such a column tells nothing, even if it holds only a text or a hash
-//! that was made from the id. The analysis errs towards too many columns.
+//! Two protocols generate different ids for the same thing, so such a column cannot be compared, even if it holds only
+//! a string or a hash derived from the id. The analysis is conservative: it may report too many columns.
 
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::query::{nested_literals, pattern_vars};
@@ -38,7 +38,8 @@ impl<'p> IdColumns<'p> {
 
     pub fn contains(&self, relation: &Relation, column: &Column) -> bool {
         let own = stem(relation);
-        // The output of a state machine or an external function may be made from any input. Both ignore the name of a plain id.
+        // The output of a state machine or an external function may depend on any input, but not on the value of a
+        // plain `Id`.
         let computed = relation.kind.machine().is_some() || relation.call == Some(Call::Done);
         self.columns
             .iter()

@@ -1,4 +1,4 @@
-//! Tests a state machine's `key` without the protocol, which affords far more commands than a simulation.
+//! Tests a state machine's `key` without the protocol, which allows far more commands than a simulation.
 
 use super::runs::Pair;
 use super::shrunk;
@@ -20,8 +20,8 @@ struct Command {
     shard: u32,
 }
 
-/// Applies the commands of some requests to one state machine, and to one for each shard. Gives their number, or describes those that
-/// show a difference.
+/// Applies the commands of `asks` to a single state machine, and to one for each shard. Returns the number of commands,
+/// or a description of those that show a difference.
 pub(super) fn alone(pair: &Pair, asks: &[Ask]) -> Result<usize, String> {
     let mut compared = 0;
     for machine in (0..).map_while(|number| pair.original().leaves().machine(number)) {

@@ -14,7 +14,7 @@ use std::fmt::Write;
 const START_US: u64 = 4_000_000;
 /// The time between a response and the next request.
 const SETTLE_US: u64 = 250_000;
-/// In a race, the time for a request and its settling.
+/// In a race, the time allowed for one request, including the time to settle.
 const TURN_US: u64 = 2 * SETTLE_US;
 /// A client's timeout follows the protocol's timers, within these bounds.
 const TIMEOUT_US: [u64; 2] = [5_000_000, 30_000_000];
@@ -25,7 +25,7 @@ const LEAVES: usize = 16;
 /// Events of the simulator that cost as much as a move of a search.
 const EVENTS_PER_MOVE: u64 = 4;
 
-/// By client, its requests, with the tags of the original.
+/// The requests of each client, with the tags of the original.
 pub(super) struct Script(Vec<Vec<Ask>>);
 
 impl Script {
@@ -82,7 +82,7 @@ impl Run {
 /// Both protocols, for one number of shards. Arrays have the original first.
 pub(super) struct Pair {
     testers: [Tester; 2],
-    /// The requests of both.
+    /// The description of each request in both protocols.
     requests: Vec<[RequestInfo; 2]>,
     events: Cell<u64>,
     halts: RefCell<[BTreeSet<String>; 2]>,
@@ -130,7 +130,7 @@ impl Pair {
         (self.events.get() / EVENTS_PER_MOVE) as usize
     }
 
-    /// What has ended a run early.
+    /// The violations that ended runs early, for each protocol.
     pub fn halts(&self) -> [BTreeSet<String>; 2] {
         self.halts.borrow().clone()
     }
@@ -170,7 +170,8 @@ impl Pair {
         Some(partition_of(self.route(tag, args)?, shards(self.testers[1].protocol, &self.testers[1].layout)))
     }
 
-    /// The request with a number in the first integer or text that its routing depends on. It stays as it is if there is none.
+    /// Puts `number` into the first integer or string that the request's routing depends on. If there is none, returns
+    /// the request unchanged.
     pub fn with_key(&self, ask: &Ask, number: usize) -> Ask {
         let values = self.args(ask);
         let changed = |leaf: usize, number: usize| {
@@ -284,13 +285,14 @@ impl Pair {
         Run { calls, responses }
     }
 
-    /// The first request of a sequence that gets different responses. One that has lost its key to an earlier response ends the sequence.
+    /// The index of the first request that gets different responses. The comparison ends at a request that has no key
+    /// because it took an argument from an earlier response.
     pub fn first_difference(&self, one: &Run, other: &Run) -> Option<usize> {
         let keyed = other.calls.iter().take_while(|call| self.shard(call.tag, &call.args).is_some()).count();
         one.responses.iter().zip(&other.responses).take(keyed).position(|(a, b)| a != b)
     }
 
-    /// A run of the sharded protocol, a line for each request. `theirs` is the original's run of a sequence.
+    /// Describes a run of the sharded protocol, one request per line. `theirs` is the original's run of a sequence.
     pub fn describe(&self, ours: &Run, theirs: Option<&Run>) -> String {
         let (shapes, mut out) = (&self.testers[0].shapes, String::new());
         let [base, derived] = self.testers.each_ref().map(|tester| tester.protocol.name());
