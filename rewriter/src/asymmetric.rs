@@ -1,36 +1,41 @@
-//! Asymmetric decoupling: the half that feeds the other waits until the other has taken what it was fed.
+//! Asymmetric decoupling: the upstream part holds its outputs until the downstream part has processed its facts.
 //!
-//! Where the functional and monotone rewrites let facts cross and arrive whenever they like, here the receiving half may be
-//! order-sensitive, have inputs of its own, count, negate and forget: what a tick of the feeding half sends to anybody
-//! leaves only when the other half has taken that tick's facts. Which half feeds follows from the cut: either the new part
-//! feeds what stays (a collector that moves out), or what stays feeds the new part (two-phase commit's ender).
+//! The functional and monotone rewrites let facts cross the split and arrive at any time. Here the downstream part may
+//! depend on order, have inputs of its own, count, negate and delete. In return, no output of an upstream tick leaves
+//! until the downstream part has processed that tick's facts. The cut decides which part is upstream: either the new
+//! part (a collector that moves out), or the remaining part (as with the ender of two-phase commit).
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `independent` | the half that feeds reads nothing that the other derives |
-//! | `level` | no state crosses: only events, and edges evaluated where they are derived |
-//! | `first-tick` | what crosses does so in the first tick of a macro-step: the other half may take an input of its own before what crosses later |
-//! | `kept` | the half that feeds has nothing durable, takes nothing `logged` and tells the application nothing: a unit that a crash takes is a tick that never was |
-//! | `ordered` | it sends nothing else that is ordered, and is not held already; and no held part waits for what it takes, which the other half would then take later |
-//! | `general` | it only accumulates and maps; otherwise the plan says `general = true` (below) |
+//! | `independent` | the upstream part reads nothing that the downstream part derives |
+//! | `level` | no state crosses: only events, and edges that are evaluated upstream |
+//! | `first-tick` | facts cross only in the first tick of a macro-step: the downstream part could take an input of its own before a fact that crosses later |
+//! | `kept` | the upstream part has no durable state, receives no `logged` message and does not notify the application, so losing a unit in a crash equals never running its tick |
+//! | `ordered` | the upstream part sends no other ordered message, and is not already held; no held part waits for the role's inputs, which the downstream part would then receive later |
+//! | `general` | the upstream part only accumulates and maps, unless the plan says `general = true` (below) |
 //!
-//! Inputs that both halves read are taken by the half that feeds, and cross.
+//! An input that both parts read is received upstream, and crosses.
 //!
-//! **Mechanism.** All that crosses in a tick is a unit of an `ordered` stream; the other half takes one unit in a
-//! macro-step and acknowledges it in the same tick. The half that feeds is `held`: what a tick sends waits for the
-//! acknowledgements of all units up to and including its own. Both share fate, so streams begin anew with each incarnation.
+//! **Mechanism.** The facts that cross in one tick form one unit of an `ordered` stream. The downstream part takes one
+//! unit per macro-step, and acknowledges it in the same tick. The upstream part is `held`: a tick's outputs wait until
+//! all units up to and including its own are acknowledged. The parts share fate, so streams restart with each
+//! incarnation.
 //!
-//! **Argument.** Push the feeding half's macro-step down to the tick in which the other half took its unit; one without a
-//! unit to the one before, or its own time if that is later. Its outputs had not left, since they waited for
-//! that tick; its inputs are merely taken later; its own order is kept, since units are taken in order; the other half's
-//! own inputs stay where they are. It reads nothing of the other half, so it does the same there. Since nothing crosses
-//! in the later ticks of its macro-step, those come after the unit's tick with the other half's, as in the original.
+//! **Argument.** Delay each upstream macro-step to the tick in which the downstream part took its unit. Move a
+//! macro-step without a unit to the time of the previous one, or leave it if its own time is later. This is
+//! unobservable:
 //!
-//! The published precondition also wants the feeding half monotone or functional. The argument does not use that, and no
-//! search of ours has found a need; but until somebody proves it, such a half must be asked for by `general = true`,
-//! and the plan's header says so under what was taken on trust.
+//! - The step's outputs had not left, since they waited for that tick. Its inputs are merely taken later.
+//! - Upstream steps keep their order, since units are taken in order. The downstream part's own inputs do not move.
+//! - The step reads nothing of the downstream part, so it behaves the same at its new time.
+//! - Nothing crosses in the later ticks of the step, so these ticks follow the unit's tick together with the later
+//!   downstream ticks, as in the original.
+//!
+//! The published precondition also requires the upstream part to be monotone or functional. This argument does not use
+//! that, and model checking has found no counterexample. As there is no proof, a plan must opt in with
+//! `general = true`, and the header of the result lists that as an assumption.
 
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Against, Cone, Sides, Way, units};
@@ -39,13 +44,13 @@ use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RuleId, Version};
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "asymmetric";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::HeldUnits, argue };
 
-/// Splits off a part, one half of which waits for the other. [`Cut::general`] admits a feeding half that forgets, replaces
-/// or negates.
+/// Splits off a part, and makes the upstream part wait for the downstream part. [`Cut::general`] allows an upstream
+/// part that deletes, replaces or negates.
 pub fn asymmetric(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
@@ -79,7 +84,7 @@ fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-/// Nobody is told that a unit was taken before both halves have taken it.
+/// Checks that no held sender gets the acknowledgement for a unit before both parts have processed that unit.
 fn awaited(s: &Sides<'_>) -> Result<(), Against> {
     let unit = |rel: RelId| s.relation(rel).role == Some(s.role) && s.relation(rel).delivery.ordered;
     let waits = s.p.rules.iter().find_map(|rule| match &rule.head {
@@ -118,7 +123,7 @@ fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     .help("keep it in the downstream part"))
 }
 
-/// What crosses does so in the first tick of a macro-step.
+/// Checks that facts cross only in the first tick of a macro-step.
 fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
     let events = units::first_events(s);
     for c in s.crossings.iter().filter(|c| c.to != s.up) {
@@ -152,7 +157,7 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-/// A rule of a half that is monotone or maps: no deletion, no `<+`, no negation, no exact count.
+/// Checks that a rule is monotone or a map: no deletion, no `<+`, no negation, no exact count.
 fn accumulates(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     let not = |place, what: &str| {

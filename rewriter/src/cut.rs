@@ -1,25 +1,25 @@
-//! Which rules of a role move into a part of their own.
+//! A cut: the rules of a role that move into a new part.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What a decoupling is asked to do: the rules with these heads leave the role for a new part.
+/// The arguments of a decoupling: the rules with these heads leave the role for a new part.
 ///
-/// The rules of a head that is local to the role (a table, view, event or machine) move together. Of a message or of
-/// the answers to a request, single rules may be picked. What only moved rules read moves with them: timers, messages,
-/// requests, relations that nothing writes.
+/// All rules of a head that is local to the role (a table, view, event or state machine) move together. Rules that send
+/// a message or a response may be picked individually. Timers, messages, requests and unwritten relations move too, if
+/// only moved rules read them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Cut {
-    /// The role that is split; itself perhaps a part.
+    /// The role to split, which may itself be a part.
     pub role: String,
     /// The new part's name.
     pub part: String,
     /// The heads that move.
     pub heads: Vec<Moved>,
-    /// Admits a half that feeds the other and is neither monotone nor functional: see [`crate::asymmetric()`].
+    /// Allows an upstream part that is neither monotone nor functional: see [`crate::asymmetric()`].
     pub general: bool,
-    /// Asks for the mechanism alone, without its precondition: the result may be wrong, and the verifier must find it
-    /// so. For the campaigns on soundness.
+    /// Applies the mechanism without checking its precondition. The result may be wrong. The soundness campaigns use
+    /// this to test that the verifier finds the difference.
     #[doc(hidden)]
     pub force: bool,
 }
@@ -27,27 +27,27 @@ pub struct Cut {
 /// A head whose rules move: `decide` (all of them) or `decide#1` (the second one, in the order of the protocol).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moved {
-    /// The relation's name; for the answers to a request, the request's; for all of a machine, the machine's.
+    /// The name of the relation. For responses, the request's name; for a whole state machine, the machine's name.
     pub head: String,
-    /// Which of the role's rules with this head, from 0; `None` for all.
+    /// The index among the role's rules with this head, from 0; `None` for all.
     pub rule: Option<usize>,
 }
 
 impl Cut {
-    /// A cut, from heads as [`Moved`] writes them.
+    /// Creates a cut from heads in the syntax of [`Moved`].
     ///
     /// # Panics
-    /// If a head is not written so: for texts from outside, parse them one by one.
+    /// If a head is malformed. For user input, parse each head separately.
     pub fn new(role: &str, part: &str, heads: &[&str]) -> Cut {
         let heads = heads.iter().map(|h| h.parse().expect("a head is a name, perhaps with `#` and a number"));
         Cut { role: role.into(), part: part.into(), heads: heads.collect(), general: false, force: false }
     }
-    /// The same, admitting what [`Cut::general`] does.
+    /// Sets [`Cut::general`].
     pub fn generally(mut self) -> Cut {
         self.general = true;
         self
     }
-    /// The same without its precondition.
+    /// Skips the precondition.
     #[doc(hidden)]
     pub fn forced(mut self) -> Cut {
         self.force = true;
@@ -64,7 +64,7 @@ impl fmt::Display for Moved {
     }
 }
 
-/// A text that names no head.
+/// The error for a string that is not a valid rule head.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BadHead(
     /// The text.

@@ -1,9 +1,9 @@
-//! Candidate cuts of a role, and what every decoupling says of them.
+//! Enumerates the candidate cuts of a role, and tries every decoupling on them.
 //!
-//! Not all subsets: a cut worth looking at follows the role's dependencies. For everything that rules read there are
-//! what depends on it, with and without itself, and the messages and answers that it alone makes happen; besides, each
-//! message by itself and the parts of the role that share nothing. That is at most four cuts for each relation, in an
-//! order that depends on the protocol alone.
+//! Candidates follow the role's dependencies, instead of covering all subsets of its rules. For each relation that
+//! rules read, they are: the rules that depend on it, with and without its own rules, and the messages and responses
+//! that it alone triggers. Each message by itself and each independent group of rules is a candidate too. That makes at
+//! most four cuts per relation, in an order that depends only on the protocol.
 
 use crate::analysis::{local_head, sides, walk};
 use crate::cut::{Cut, Moved};
@@ -13,11 +13,11 @@ use anabranch_lang::ir::{Head, Protocol, RelId, RoleId, RuleId};
 use petgraph::unionfind::UnionFind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a decoupling makes of a cut.
+/// A decoupling: applies a cut, or refuses it.
 pub type Decoupling = fn(&Protocol, &Cut) -> Outcome;
 
-/// All decouplings, those that ask least of a deployment first: by name, what they do, and what that costs. Plan files,
-/// `explain`, the choice of a plan and the campaigns go by this list, so that a new one needs no more than its line here.
+/// The name, function and cost of each decoupling, cheapest to deploy first. Plan files, `explain`, the plan search and
+/// the campaigns all use this list, so a new decoupling only needs an entry here.
 pub const DECOUPLINGS: &[(&str, Decoupling, Costs)] = &[
     (crate::independent::NAME, crate::independent::independent, Costs::Nothing),
     (crate::functional::NAME, crate::functional::functional, Costs::Nothing),
@@ -33,35 +33,35 @@ pub const DECOUPLINGS: &[(&str, Decoupling, Costs)] = &[
 pub enum Costs {
     /// Nothing.
     Nothing,
-    /// Streams bind the part to one node, unless both halves are partitioned alike.
+    /// The stream confines the part to one node, unless both parts are partitioned in the same way.
     Partitions,
-    /// Answers wait for an acknowledgement. Only whoever writes a plan may decide that; it may admit more
-    /// ([`Cut::general`]) too.
+    /// Responses wait for an acknowledgement. Only the author of a plan may choose this, and may also set
+    /// [`Cut::general`].
     Time,
 }
 
-/// The decoupling of this name, as the list has it.
+/// The entry of [`DECOUPLINGS`] with this name.
 pub fn named(name: &str) -> Option<&'static (&'static str, Decoupling, Costs)> {
     DECOUPLINGS.iter().find(|(known, ..)| *known == name)
 }
 
-/// A cut and what each decoupling says of it.
+/// A cut, with the verdict of each decoupling.
 #[derive(Clone, Debug)]
 pub struct Explained {
-    /// The cut, under a made-up name for the part.
+    /// The cut, with a generated name for the part.
     pub cut: Cut,
     /// By decoupling, in the order of [`DECOUPLINGS`].
     pub verdicts: Vec<(&'static str, Outcome)>,
 }
 
 impl Explained {
-    /// The first decoupling that fires.
+    /// The first decoupling that accepts the cut.
     pub fn fires(&self) -> Option<(&'static str, &crate::Rewritten)> {
         self.verdicts.iter().find_map(|(name, outcome)| Some((*name, outcome.as_ref().ok()?)))
     }
 }
 
-/// What can be split off a role, and why the rest cannot.
+/// Tries every decoupling on each candidate cut of a role.
 pub fn explain_role(p: &Protocol, role: &str) -> Vec<Explained> {
     let explain = |cut: Cut| {
         let verdicts = DECOUPLINGS.iter().map(|(name, f, _)| (*name, f(p, &cut))).collect();
@@ -102,7 +102,7 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
         (first, rules)
     }));
 
-    // What never changes is copied, and keeps no role busy. Nor does a ghost.
+    // Static relations are copied and ghosts are not deployed, so neither counts as work.
     let statics = sides::statics(p);
     let idle =
         |head: &Head| head.relation().is_none_or(|rel| statics.contains(&rel) || p.relation(rel).ghost);
@@ -130,16 +130,16 @@ pub fn cuts(p: &Protocol, role: &str) -> Vec<Cut> {
 struct Graph<'p> {
     p: &'p Protocol,
     rules: Vec<RuleId>,
-    /// What rules read, by rule; timers stand for what their rows read as well.
+    /// The relations that each rule reads, including those that its timers' rows read.
     reads: BTreeMap<RuleId, BTreeSet<RelId>>,
-    /// Everything that is read and can change.
+    /// All non-static relations that are read.
     read: BTreeSet<RelId>,
-    /// Rules that send or answer.
+    /// Rules that send a message or a response.
     leaves: BTreeSet<RuleId>,
     readers: BTreeMap<RelId, Vec<RuleId>>,
-    /// By relation; those of a machine under its feed.
+    /// By relation. The writers of a state machine are listed under its `feed`.
     writers: BTreeMap<RelId, Vec<RuleId>>,
-    /// The rules of each head, as cuts name it.
+    /// The rules of each head, by the name that cuts use.
     heads: BTreeMap<&'p str, Vec<RuleId>>,
 }
 
@@ -194,7 +194,7 @@ impl<'p> Graph<'p> {
     fn readers(&self, rel: RelId) -> impl Iterator<Item = RuleId> {
         self.readers.get(&rel).into_iter().flatten().copied()
     }
-    /// The rules of a relation, or of a machine.
+    /// The rules that write a relation or a state machine.
     fn writers(&self, rel: RelId) -> impl Iterator<Item = RuleId> {
         self.writers.get(&self.bundle(rel)).into_iter().flatten().copied()
     }
@@ -205,7 +205,7 @@ impl<'p> Graph<'p> {
         drivers.all(|r| r == rel)
     }
 
-    /// With all that depends on the rules, and all rules of their heads.
+    /// Adds all rules that depend on `start`, and all other rules with the same local heads.
     fn closed(&self, start: BTreeSet<RuleId>) -> BTreeSet<RuleId> {
         let (mut out, mut heads) = (BTreeSet::new(), BTreeSet::new());
         let mut todo: Vec<RuleId> = start.into_iter().collect();
@@ -243,7 +243,7 @@ impl<'p> Graph<'p> {
         if out.len() > 1 { out } else { Vec::new() }
     }
 
-    /// The heads of rules, single ones only where others with the same head are left behind.
+    /// The heads that name these rules. A rule gets an index only if other rules with its head stay.
     fn moved(&self, rules: &BTreeSet<RuleId>) -> Vec<Moved> {
         let named = rules.iter().filter(|id| self.p.rules[id.index()].head != Head::Nothing);
         let mut out = Vec::new();

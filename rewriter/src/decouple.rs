@@ -1,4 +1,4 @@
-//! What all decouplings do: cut, see what is owed, argue, and carry out.
+//! The steps that all decouplings share: cut the role, check the obligations and the precondition, and split.
 
 use crate::analysis::{Against, Cone, Side, Sides, Way, fate, walk};
 use crate::cut::Cut;
@@ -8,32 +8,32 @@ use crate::verdict::{Assumption, Evidence, Item, Justification, Outcome, Rewritt
 use anabranch_lang::ir::{Hole, Pattern, Protocol, Rule, RuleId};
 use std::collections::BTreeSet;
 
-/// A way to split a role in two. A file under this module's siblings holds one, with its argument; [`crate::cuts::DECOUPLINGS`]
-/// lists them.
+/// A way to split a role in two. Each has its own file, with its soundness argument. [`crate::cuts::DECOUPLINGS`] lists
+/// them.
 pub(crate) struct Decoupling {
-    /// Its name in items and plans.
+    /// Its name in precondition items and plans.
     pub name: &'static str,
-    /// What carries the facts that cross.
+    /// How facts cross the split.
     pub carries: Carries,
-    /// Why nobody can tell when they arrive.
+    /// Checks the precondition under which the arrival time of those facts is unobservable.
     pub argue: fn(&Sides<'_>, &Cone, &Cut) -> Result<Shown, Against>,
 }
 
-/// What carries facts from one half to the other.
+/// How facts travel from one part to the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Carries {
-    /// Nothing does.
+    /// No facts cross.
     Nothing,
-    /// Messages, each by itself. A part that keeps anything needs them `once`, however often a fact was given; what one that
-    /// keeps nothing makes of a copy might have been sent twice before.
+    /// As individual messages. A stateful part needs them `once`, however often a fact was derived. A stateless part
+    /// does not: the output that it derives from a duplicate could also have been sent twice in the original.
     Facts { once: bool },
     /// A stream of whole ticks; the part has no inputs of its own.
     Units,
-    /// A stream of whole ticks; the half that feeds it waits with what it sends until they are taken.
+    /// A stream of whole ticks; the upstream part holds its outputs until the ticks are acknowledged.
     HeldUnits,
 }
 
-/// What a rewrite's argument rests on.
+/// The facts and assumptions that a rewrite's argument depends on.
 #[derive(Default)]
 pub(crate) struct Shown {
     pub established: Vec<(&'static str, String, Vec<RuleId>)>,
@@ -43,7 +43,7 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
-    /// An item that holds, and why.
+    /// Records that a precondition item holds, and why.
     pub fn say(&mut self, item: &'static str, because: impl Into<String>, rules: &[RuleId]) {
         self.established.push((item, because.into(), rules.to_vec()));
     }
@@ -62,7 +62,7 @@ impl Decoupling {
             Carries::HeldUnits => Sides::fed(p, cut)?,
         };
         let cone = Cone::of(&sides);
-        // Relations lie on one side, with or without a reason.
+        // Even a forced cut must keep each relation on one side.
         let forced = |why: &Against| cut.force && why.item != "heads";
         let judged = self.judge(&sides, &cone, cut);
         let (mut established, mut assumptions) = match judged {
@@ -74,7 +74,7 @@ impl Decoupling {
             fate => fate?,
         };
         if sides.streamed {
-            // A stream begins anew with each incarnation, at both ends: a unit that is lost is a tick that never was.
+            // A stream restarts at both ends with each incarnation, so losing a unit equals never running its tick.
             fate.shared = true;
             fate.logged.clear();
         }
@@ -125,7 +125,7 @@ impl Decoupling {
     }
 }
 
-/// What crosses can be a message, and one that does what it stands for.
+/// Checks that each crossing relation can be sent as a message without changing its meaning.
 fn carried(s: &Sides<'_>) -> Result<(), Against> {
     for c in &s.crossings {
         if s.relation(c.rel).ghost {
@@ -137,7 +137,7 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
             .here("read by the other part")
             .help("move it together with the rules that read it"));
         }
-        // Ids lie where the first column of their event does, and the message for an edge has fewer columns.
+        // An id is routed like the first column of its event, and the message for an edge omits the `_` columns.
         let projects = |m: &walk::Mention<'_>| {
             m.rel == c.rel && m.atom.is_some_and(|a| !matches!(a.args.first(), Some(Pattern::Var(_))))
         };
@@ -160,7 +160,7 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-/// The half that derives what crosses reads nothing of the other.
+/// Checks that the upstream part reads nothing of the downstream part.
 fn one_way(s: &Sides<'_>) -> Result<(), Against> {
     let Some(c) = s.crossings.iter().find(|c| c.to == s.up) else { return Ok(()) };
     let (half, other) = if s.up == Side::Stays { ("stays", "moves") } else { ("moves", "stays") };

@@ -1,17 +1,21 @@
-//! Dependencies between the columns of a relation that hold in every row, over all time.
+//! Functional dependencies between the columns of a relation that hold in every row, over all time.
 //!
-//! Two kinds, found by induction over the rules that derive a relation: a column is a pure function of others
-//! (`hashed(.., digest(&payload), payload) <= ..`), or it is what a table that is never overwritten has under the key
-//! that others are (`owner(k, s)` in every body). With them facts meet that carry different columns: they are routed by
-//! the *coarser* value, as `store routed by digest(&payload)` beside `seen routed by hash`. Routing by the finer one
-//! would part two payloads of one hash.
+//! Two kinds are found, by induction over the rules that derive a relation:
 //!
-//! What a table says holds within its instance, so messages, which come from several, carry functions alone; and the
-//! table must be durable, or what was derived from it might outlive it. What a request carries is the client's affair,
-//! but its `Req` tells it: in `turn(k, req) <= put(req, k, _)` the column `k` is a function of `req`.
+//! - A column is a pure function of other columns: `hashed(.., digest(&payload), payload) <= ..`.
+//! - A column is the value that a never-overwritten table stores under other columns: `owner(k, s)` in every body.
 //!
-//! Not here: tables that are overwritten or deleted from. Data stored under one value of `owner(k)` is not found
-//! under the next.
+//! Dependencies let facts with different columns meet in one partition. Such facts are routed by the *coarser* value,
+//! as in `store routed by digest(&payload)` and `seen routed by hash`. Routing by the finer value would separate two
+//! payloads with the same hash.
+//!
+//! A table's contents hold only within its instance. Messages come from several instances, so they have only
+//! dependencies of the first kind. The table must be durable, or facts derived from it could outlive it. The client
+//! chooses a request's arguments, but the `Req` determines them: in `turn(k, req) <= put(req, k, _)`, `k` is a function
+//! of `req`.
+//!
+//! Tables that are overwritten or deleted from give no dependency: data stored under one value of `owner(k)` would not
+//! be found under the next.
 
 use crate::keys::{Closure, Mode, Read, Term, Using, in_words, needs_request};
 use crate::routing::over_columns;
@@ -23,7 +27,7 @@ use std::collections::BTreeMap;
 pub enum Equal {
     /// An expression over other columns.
     To(Expr),
-    /// The value with this number that a table has under these columns.
+    /// A value stored in a table: the table, the index among its value columns, and the columns that form the key.
     Kept(RelId, usize, Vec<usize>),
 }
 
@@ -32,17 +36,17 @@ pub enum Equal {
 pub struct Equation {
     /// The column that is determined.
     pub column: usize,
-    /// By what.
+    /// The value that determines it.
     pub equal: Equal,
 }
 
 impl Equation {
-    /// Whether it is about the arguments of a `Req`. A column has one such equation at most.
+    /// Whether the equation gives an argument of a `Req`. A column has at most one such equation.
     fn is_argument(&self) -> bool {
         matches!(&self.equal, Equal::To(expr) if needs_request(expr))
     }
 
-    /// Whether it gives a column that is `_` by a `Req` that is not.
+    /// Whether the equation determines a `_` column from a `Req` column that is not `_`.
     fn fills(&self, p: &Protocol, rel: RelId, wild: &[bool]) -> bool {
         let Equal::To(expr) = &self.equal else { return false };
         let mut columns = p.relation(rel).columns.iter().zip(wild);
@@ -56,14 +60,14 @@ impl Equation {
 #[derive(Clone, Default, Debug)]
 pub struct Dependencies(pub BTreeMap<RelId, Vec<Equation>>);
 
-/// What derives rows of a relation.
+/// A source of a relation's rows.
 enum Writer<'p> {
     Rule(&'p Rule),
     Timer(RelId),
 }
 
 impl Dependencies {
-    /// Those of a protocol.
+    /// Finds the dependencies of a protocol.
     pub fn of(p: &Protocol) -> Dependencies {
         let (mut known, all) = (Dependencies::default(), writers(p));
         loop {
@@ -73,7 +77,8 @@ impl Dependencies {
                     if known.has(rel, &equation) {
                         continue;
                     }
-                    // Induction: rows that a rule starts from were derived before.
+                    // Induction hypothesis: the equation holds for the rows that a rule reads, which were derived
+                    // earlier.
                     known.0.entry(rel).or_default().push(equation.clone());
                     if writers.iter().all(|w| proves(p, rel, w, &equation, &known)) {
                         changed = true;
@@ -88,13 +93,13 @@ impl Dependencies {
         }
     }
 
-    /// One equation for a column is enough, beside one that says which argument it is.
+    /// A column needs at most one equation that gives a request argument, and one other equation.
     fn has(&self, rel: RelId, new: &Equation) -> bool {
         let kind = |e: &Equation| (e.column, e.is_argument());
         self.0.get(&rel).is_some_and(|all| all.iter().any(|e| kind(e) == kind(new)))
     }
 
-    /// In words, for reports: `hash = digest(&payload)`.
+    /// The equations of a relation as text, for reports: `hash = digest(&payload)`.
     pub fn text(&self, p: &Protocol, rel: RelId) -> Vec<String> {
         let columns = &p.relation(rel).columns;
         let one = |e: &Equation| match &e.equal {
@@ -107,10 +112,10 @@ impl Dependencies {
         self.0.get(&rel).into_iter().flatten().map(one).collect()
     }
 
-    /// States what is known of a row.
+    /// Adds the equations of a row that is read to the closure.
     pub(crate) fn state(&self, p: &Protocol, closure: &mut Closure<'_>, read: &Read) {
         for equation in self.0.get(&read.rel).into_iter().flatten() {
-            // What is negated or looked up may be no row. Then an equation only says what a `_` would have to be.
+            // A negated or looked-up row may not exist. An equation then only gives the value that a `_` must have.
             if read.mode == Mode::Positive || equation.fills(p, read.rel, &read.wild) {
                 let value = value(p, closure, read.rel, &read.columns, &equation.equal);
                 let name = &p.relation(read.rel).name;
@@ -120,7 +125,7 @@ impl Dependencies {
         }
     }
 
-    /// Puts into the head of a deletion what a `_` can only be.
+    /// Fills each `_` in the head of a deletion that can have only one value.
     pub(crate) fn fill(&self, p: &Protocol, closure: &mut Closure<'_>, rel: RelId) {
         let wild: Vec<bool> = closure.head.iter().map(Option::is_none).collect();
         for equation in self.0.get(&rel).into_iter().flatten().filter(|e| e.fills(p, rel, &wild)) {
@@ -132,7 +137,7 @@ impl Dependencies {
     }
 }
 
-/// A table whose rows stay as they are, for ever: values under its key are a function of it.
+/// Whether a durable keyed table never changes or loses a row, so that its values are a function of its key.
 pub fn kept(p: &Protocol, rel: RelId) -> bool {
     let relation = p.relation(rel);
     let touched =
@@ -158,7 +163,7 @@ fn value(p: &Protocol, closure: &mut Closure<'_>, rel: RelId, columns: &[Term], 
     }
 }
 
-/// By relation.
+/// The writers of each relation.
 fn writers(p: &Protocol) -> Vec<Vec<Writer<'_>>> {
     let timer =
         |rel: RelId| matches!(p.relation(rel).kind, RelationKind::Timer(_)).then_some(Writer::Timer(rel));
@@ -185,7 +190,7 @@ fn closure<'p>(
     head.map(|head| (closure, head))
 }
 
-/// What the first rule that derives a relation suggests.
+/// The equations that the first writer of a relation suggests.
 fn candidates<'p>(p: &'p Protocol, rel: RelId, all: &[Writer<'p>], known: &Dependencies) -> Vec<Equation> {
     let relation = p.relation(rel);
     let derived = matches!(
@@ -197,7 +202,7 @@ fn candidates<'p>(p: &'p Protocol, rel: RelId, all: &[Writer<'p>], known: &Depen
             | RelationKind::Timer(_)
     );
     let lattice = relation.columns.iter().any(|c| c.lattice.is_some());
-    // The rule that says most: any of them must prove what holds.
+    // One writer suffices, since every writer must prove an equation.
     let Some((closure, head)) =
         all.first().filter(|_| derived && !lattice).and_then(|w| closure(p, w, known))
     else {

@@ -1,24 +1,24 @@
-//! Decoupling by echoes: the part hears, besides what crosses, only answers to it.
+//! Echo decoupling: apart from the crossing facts, the part receives only responses to messages that they caused.
 //!
-//! A collector that counts votes only for what is open joins own events with a state that crosses. That is right if the
-//! votes answer what the crossing fact has caused.
+//! A collector that counts votes only for open rounds joins its own inputs with state that crosses the split. That is
+//! sound if the votes respond to messages that the crossing fact caused.
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `independent` | what stays reads nothing that the part derives |
-//! | `event` | one event crosses, and no state (what `forget` rules read aside); its key comes once, ever: assumed |
-//! | `key` | columns of the event stand, equal, in every atom and every local head of every rule of the cone, and in what an aggregate groups by; before the `=>` where there is one |
-//! | `echo` | what the cone reads beyond itself and its timers are echoes ([`crate::analysis::echo`]); nothing fires or is forgotten before the fact, and where something is forgotten the fact takes one tick |
-//! | `machine` | it feeds no machine |
+//! | `independent` | the remaining part reads nothing that the new part derives |
+//! | `event` | one event crosses, and no state, not counting what `forget` rules read; each key is assumed to occur only once, ever |
+//! | `key` | the event's key columns appear unchanged in every atom and local head of the cone's rules, and in the groups of every aggregate; before the `=>`, if there is one |
+//! | `echo` | outside itself and its timers, the cone reads only echoes ([`crate::analysis::echo`]); no timer or `forget` fires for a key before its fact has crossed; if rows are forgotten, the fact is processed in one tick |
+//! | `machine` | the cone feeds no state machine |
 //!
-//! **Mechanism.** The event crosses; echoes are redirected to the part. Rules of the cone may delete, negate, replace and
-//! count exactly.
+//! **Mechanism.** The event crosses; echoes are redirected to the part. Rules of the cone may delete, negate, replace
+//! and count exactly.
 //!
-//! **Argument.** Until the fact for a key has crossed, nothing under that key reaches the part: in the original it waits
-//! in its first state, its timers at rest. So the part's step for the fact may be pulled up to the tick that sent it.
-//! From then on both do the same, and different keys never meet.
+//! **Argument.** Until the fact for a key has crossed, no input with that key reaches the part: as in the original, the
+//! key stays in its initial state and its timers are idle. So the part's step for the fact can be moved back to the
+//! tick that sent the fact. From then on both protocols behave the same, and different keys never interact.
 
 use crate::analysis::rust::may_stop;
 use crate::analysis::{Against, Cone, Sides, Way, cone, echo as echoing};
@@ -29,12 +29,12 @@ use crate::verdict::{Assumption, Outcome};
 use anabranch_lang::ir::{Head, Protocol, RelId, RelationKind, RuleId, Timer};
 use std::collections::BTreeSet;
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "echo";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
 
-/// Splits off a part that hears only answers to what crosses to it.
+/// Splits off a part that receives only the crossing facts, and responses to its own messages.
 pub fn echo(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
@@ -58,7 +58,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
             .help("keep the state machine in the part that stays"));
         }
     }
-    // Each column that holds everything together is part of the key.
+    // The key consists of every column that all of the part's rules preserve.
     let columns = s.relation(event).columns.len();
     let apart = |places: echoing::Places| match echoing::meets(s, event, &places) {
         None => Ok(places),
@@ -101,7 +101,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
             }
         }
     }
-    // A timer only fires late for it, but its rows would meet what came before the fact.
+    // Such a read only delays the timer, but its expressions could be evaluated on inputs that precede the fact.
     for timer in &cone.relations {
         let RelationKind::Timer(Timer { rows, .. }) = &s.relation(*timer).kind else { continue };
         if let Some(m) = s.timer_reads(*timer).into_iter().find(|m| !cone.relations.contains(&m.rel))
@@ -166,7 +166,7 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
     }
 }
 
-/// Until its fact has crossed, nothing happens to a key by itself: no timer fires, and nothing is forgotten for what it lacks.
+/// Checks that a key is idle until its fact has crossed: no timer fires, and no `forget` acts on a missing row.
 fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let acts = |rel: &&RelId| {
@@ -181,9 +181,9 @@ fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
         .help("make it read a row that only the event writes"))
 }
 
-/// `forget` rules: one event, and nothing that is negated or exact from across.
+/// Checks that each `forget` rule has one event, and neither negates nor reads the exact state of the other part.
 fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
-    // Its event may have come after the fact's whole macro-step, and be taken in the first tick of it.
+    // The rule's event may have come after the fact's whole macro-step, yet be taken in the first tick of that step.
     let meets = |id: &RuleId| match s.rule(*id).head {
         Head::Delete { forget: true, rel, .. } => cone.rules.contains(id) || cone.relations.contains(&rel),
         _ => false,

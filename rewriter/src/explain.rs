@@ -1,7 +1,7 @@
-//! What can be done to spread a role's work over more nodes, how much that takes off one, and what stands against the rest.
+//! Finds the rewrites that spread a role's work over more nodes, their gains, and the obstacles to the other rewrites.
 //!
-//! [`ways`] tries every rewrite; [`outlook`] puts what they say in the order in which it matters, each reason once. [`table`] is
-//! the page that `anabranch explain` begins with.
+//! [`ways`] tries every rewrite. [`outlook`] sorts the results by importance, and merges equal reasons. [`table`]
+//! renders the summary that `anabranch explain` prints first.
 
 mod alternatives;
 mod table;
@@ -24,46 +24,46 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A way to rewrite a role.
+/// A candidate rewrite of a role, with its verdict.
 #[derive(Debug)]
 pub struct Way {
-    /// What to do, as a plan says it.
+    /// The rewrite, as a plan step.
     pub rewrite: Rewrite,
-    /// What to do first, if anything: it makes no difference by itself.
+    /// A preparatory step, if any, which changes no behaviour by itself.
     pub before: Option<Rewrite>,
-    /// The same in a line.
+    /// A one-line description.
     pub title: String,
-    /// Why it is right, or the rule that prevents it.
+    /// Why the rewrite is sound, or the rule that prevents it.
     pub verdict: Result<Justification, Box<Refusal>>,
-    /// What stands against doing the same by the other rewrites that could, if none can.
+    /// If all decouplings refuse the cut: the precondition items that fail for the other decouplings.
     pub also: Vec<Item>,
-    /// How much it takes off one node, if it can be done.
+    /// How much work it takes off one node, if it is accepted.
     pub gain: Option<Gain>,
 }
 
-/// How much a way takes off one node, counted in the program's text: nothing is measured or estimated.
+/// How much work a rewrite takes off one node. The numbers are counted in the source, not measured or estimated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Gain {
     /// Partitions run rules, each for its own keys.
     Keys {
-        /// How many rules; what remains runs on one node for all of them.
+        /// The number of partitioned rules. One node runs the other rules for all partitions.
         rules: usize,
-        /// How many the role has.
+        /// The number of rules in the role.
         of: usize,
     },
-    /// A part of its own takes over.
+    /// A new part takes over some rules.
     Part {
-        /// How many rules move.
+        /// The number of rules that move.
         rules: usize,
-        /// How many the role has.
+        /// The number of rules in the role.
         of: usize,
-        /// How many messages, requests and answers the role has no more to do with.
+        /// The number of message, request and response types that the role no longer handles.
         messages: usize,
-        /// How many it has.
+        /// The number of such types in the original role.
         of_messages: usize,
-        /// How many there are between the two instead.
+        /// The number of new message types between the two parts.
         between: usize,
-        /// Whether a request gives the role less to do, as `rewrite --auto` reckons ([`mod@crate::plan::auto`]).
+        /// The work that the role saves per request, as `rewrite --auto` estimates it ([`mod@crate::plan::auto`]).
         relieves: i64,
     },
 }
@@ -104,12 +104,12 @@ impl Way {
         matches!(self.rewrite, Rewrite::Cohash { .. } | Rewrite::Partial { .. })
     }
 
-    /// Whether it is worth while by itself: it leaves a node less to do, and lets no answer wait.
+    /// Whether the rewrite pays off by itself: it reduces a node's work, and makes no response wait.
     pub fn relieves(&self) -> bool {
         let costs = cuts::named(self.rewrite.name()).map_or(Costs::Nothing, |(.., costs)| *costs);
         match self.gain {
             Some(Gain::Keys { .. }) => true,
-            // It may be the order of its steps that keeps the rest from being partitioned.
+            // The executor's ordered steps may be what prevents partitioning the remaining part.
             Some(Gain::Part { .. }) if self.rewrite.name() == crate::in_order::NAME => true,
             Some(Gain::Part { relieves, .. }) => relieves > 0 && costs != Costs::Time,
             None => false,
@@ -117,14 +117,16 @@ impl Way {
     }
 }
 
-/// How many cuts of a role are examined, those that would relieve it most. Each takes time in proportion to the protocol.
+/// The number of cuts examined per role, best first. Each takes time proportional to the size of the protocol.
 pub const CUTS_EXAMINED: usize = 24;
 /// How many keys of a role are tried with a sequencer.
 const KEYS_SEQUENCED: usize = 4;
 
-/// All ways to rewrite a role: keys first, then cuts, those first that relieve it most. Of a cut that some decoupling admits
-/// only the first that does is told; of one that none admits, the refusal of the monotone rewrite, which asks least of the
-/// rules, and what the others find. A key that co-hashing refuses is tried with a sequencer.
+/// All candidate rewrites of a role: partitionings first, then cuts by decreasing gain.
+///
+/// For a cut, only the first decoupling that accepts it is reported. If none does, the result has the refusal of the
+/// monotone rewrite, which requires least of the rules, and the items that fail for the others. A key that co-hashing
+/// refuses is tried with a sequencer.
 pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     let mut ways = Vec::new();
     let mut candidates = cohash::find_keys(p, role);
@@ -151,7 +153,7 @@ pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
         |way| matches!(&way.rewrite, Rewrite::Partial { key, .. } if is_only_request_id(p, role, key)),
     );
     if !ways.iter().any(|way| way.rewrite.name() == cohash::NAME && way.verdict.is_ok()) {
-        // It costs less than a sequencer.
+        // `carry` costs less than a sequencer.
         ways.splice(0..0, carry::candidate(p, role).map(|key| carried(p, role, &key)));
     }
     let (traffic, names) = (Traffic::of(p), Names::of(p));
@@ -177,7 +179,7 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
         let (rewrite, title) = (Rewrite::Split(name, cut.clone()), titled(name));
         match carry_out(p, &rewrite) {
             Ok(done) => {
-                // `general` is taken on trust, so it is not proposed where it is not needed.
+                // `general` is an assumption, so it is proposed only where it is needed.
                 let plain = Rewrite::Split(name, Cut { general: false, ..cut.clone() });
                 let needless = *costs != Costs::Time || carry_out(p, &plain).is_ok();
                 let rewrite = if needless { plain } else { rewrite };
@@ -189,12 +191,12 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
                 let verdict = Err(refusal);
                 told = Some(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain: None });
             }
-            // Few programs have an in-order executor, so this refusal says nothing.
+            // Few programs have an in-order executor, so this refusal is not informative.
             Err(_) if *name == crate::in_order::NAME => {}
             Err(refusal) => also.push(refusal.item),
         }
     }
-    // What is sent may move if it is computed first, into an event.
+    // A sending rule may be able to move if its contents are first computed into an event.
     if let Some((naming, named)) = named(p, names, cut) {
         let relieves = Traffic::of(&named).saving(cut);
         let rewrite = Rewrite::Split(functional::NAME, cut.clone());
@@ -209,7 +211,7 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
     told.map(|way| Way { also, ..way })
 }
 
-/// The protocol in which the only message or answer that a cut moves is sent from an event of its own.
+/// If a cut moves only one message or response: the naming step that gives it an event, and the resulting protocol.
 fn named(p: &Protocol, names: &Names, cut: &Cut) -> Option<(Rewrite, Protocol)> {
     let [moved] = &cut.heads[..] else { return None };
     let event = names.clone().declare(&format!("{}_due", moved.head));
@@ -219,7 +221,7 @@ fn named(p: &Protocol, names: &Names, cut: &Cut) -> Option<(Rewrite, Protocol)> 
     Some((naming, done.protocol))
 }
 
-/// What a part takes over, by what came of it.
+/// The gain of a split, from comparing the protocol before and after it.
 fn part(
     p: &Protocol,
     role: RoleId,
@@ -241,7 +243,7 @@ fn part(
     }
 }
 
-/// The messages, requests and answers that a role takes (`true`) and sends.
+/// The messages, requests and responses that a role receives (`true`) and sends.
 fn handled(p: &Protocol, role: &str) -> BTreeSet<(bool, String)> {
     let Some(role) = p.roles.iter().position(|r| r.name == role).map(|i| RoleId(i as u32)) else {
         return BTreeSet::new();
@@ -260,7 +262,7 @@ fn rules(p: &Protocol, role: RoleId) -> usize {
     p.rules_of(role).filter(|(_, r)| r.head != Head::Nothing).count()
 }
 
-/// A key by co-hashing; where that is refused, with a sequencer, each `likely` key that is refused for this reason.
+/// Reports co-hashing by `keys`, which share one verdict. If it is refused, tries each `likely` key with a sequencer.
 fn key_ways(
     p: &Protocol,
     role: RoleId,
@@ -308,7 +310,7 @@ pub(crate) fn is_only_request_id(p: &Protocol, role: RoleId, key: &str) -> bool 
     key == "req" && kept.all(|r| r.columns.iter().all(|column| column.name != key))
 }
 
-/// A key with `carry`.
+/// Tries a key with `carry`.
 fn carried(p: &Protocol, role: RoleId, key: &str) -> Way {
     let (name, all) = (&p.role(role).name, rules(p, role));
     let rewrite = carry::step(name, key, Default::default());
@@ -318,7 +320,7 @@ fn carried(p: &Protocol, role: RoleId, key: &str) -> Way {
     Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
 }
 
-/// A key with a sequencer.
+/// Tries a key with a sequencer.
 fn sequenced(p: &Protocol, role: RoleId, key: &str) -> Way {
     let (name, all) = (&p.role(role).name, rules(p, role));
     let rewrite = Rewrite::Partial { role: name.clone(), key: key.into(), sequencer: sequencer(p, name) };
@@ -329,12 +331,12 @@ fn sequenced(p: &Protocol, role: RoleId, key: &str) -> Way {
     Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
 }
 
-/// That a sequencer would not help says nothing new.
+/// Whether the refusal only says that a sequencer would not help, which is not worth reporting.
 fn is_needless(way: &Way) -> bool {
     way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
 }
 
-/// How many rules a sequencer runs: its own, and those that send what partitions have a part in.
+/// The number of rules that a sequencer runs: its own, and the sealed rules that send.
 fn led(p: &Protocol, justification: &Justification) -> usize {
     let led = justification.established.iter().flat_map(|e| {
         let (own, sealed) = (e.item.to_string() == "partial.independent", e.item.rewrite == "sealing");
@@ -348,7 +350,7 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
     Names::of(p).declare(&format!("{role}_sequencer"))
 }
 
-/// The halves of a split that can be partitioned, with their finest keys that spread.
+/// The parts of a split that can be partitioned, each with its finest key that is not skewed.
 fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
     let Rewrite::Split(_, cut) = &way.rewrite else { return None };
     let mut steps = way.before.iter().chain([&way.rewrite]);
@@ -364,47 +366,48 @@ fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
     Some(halves.filter_map(key).collect())
 }
 
-/// What can be done with a role, and what stands against the rest.
+/// The possible rewrites of a role, and the obstacles to the others.
 #[derive(Debug)]
 pub struct Outlook {
     /// The role.
     pub role: String,
-    /// It is partitioned already.
+    /// Whether the role is already partitioned.
     pub partitioned: bool,
-    /// All ways, as [`ways`] gives them.
+    /// All candidate rewrites, as [`ways`] returns them.
     pub ways: Vec<Way>,
-    /// The key by which the role could be partitioned, were it not for the rules that the first obstacles name.
+    /// The key that would partition the role without the rules that the first obstacles name.
     pub nearly: Option<String>,
-    /// The key that these obstacles are about, unless they rule out all.
+    /// The key that those obstacles concern, unless they rule out every key.
     pub tried: Option<String>,
-    /// If the role has no key: by title, the splits that relieve it most, and by which keys their halves can be partitioned.
+    /// If the role has no key: the best splits by title, each with the keys that partition its parts.
     pub then: BTreeMap<String, Vec<(String, String)>>,
-    /// If it can be partitioned by a column of ids: the columns by which ids spread that are not drawn for a `Req` or an id, as `join(mode)`.
+    /// If the role can be partitioned by a column of ids: the columns that route those ids, such as `join(mode)`.
+    /// Columns that hold a `Req` or an id are omitted.
     pub spread: BTreeSet<String>,
-    /// If it can be partitioned: whether a crash of one partition then takes the others of its instance down.
+    /// If the role can be partitioned: whether the partitions of an instance then share fate.
     pub share_fate: bool,
-    /// What stands against the others, each reason once: first what keeps the role from being partitioned at all, then what
-    /// prevents most.
+    /// The distinct reasons for refusals. Those that prevent any partitioning come first, then those that prevent the
+    /// most splits.
     pub obstacles: Vec<Obstacle>,
 }
 
-/// A reason, with all that it prevents.
+/// A reason for refusal, with all rewrites that it prevents.
 #[derive(Debug)]
 pub struct Obstacle {
-    /// The reason, at the first place.
+    /// The refusal, at its first source location.
     pub refusal: Refusal,
-    /// All places where it is so: line and column, from 1.
+    /// All source locations with this reason: line and column, from 1.
     pub places: Vec<(usize, usize)>,
-    /// It keeps the role from being partitioned by any key.
+    /// Whether it prevents partitioning the role by any key.
     pub whole: bool,
-    /// The keys that it rules out, as titles of ways.
+    /// The partitionings that it rules out, by title.
     pub keys: Vec<String>,
-    /// The splits that it prevents: what would move.
+    /// The splits that it prevents, each as the heads that would move.
     pub splits: Vec<String>,
 }
 
 impl Obstacle {
-    /// What it prevents, in words. At most so many splits are named.
+    /// Describes the rewrites that it prevents, listing at most `named` splits.
     pub fn prevents(&self, role: &Outlook, named: usize) -> Vec<String> {
         let by = role.tried.as_ref().map_or(String::new(), |key| format!(" by `{key}`"));
         let mut out = match self.whole {
@@ -431,7 +434,8 @@ const UNDIVIDED: &str = "none: no key that clients send reaches this role, and a
     behaviour. Keep the role on one node, and give it little other work";
 
 impl Refusal {
-    /// What to know before following its advice. Advice is an edit of the rules, which no check compares with the original.
+    /// A warning to show with the advice. Following advice edits the rules, and no check compares that edit with the
+    /// original.
     pub fn caution(&self) -> Option<&'static str> {
         let help = self.diagnostic.help.as_deref()?;
         let keeps_behaviour = matches!(
@@ -443,12 +447,12 @@ impl Refusal {
     }
 }
 
-/// Looks at a role from all sides.
+/// Tries all rewrites of a role, and collects the obstacles.
 pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
     outlook_by(p, role, None)
 }
 
-/// The same; if a key is given, as if there were no other way.
+/// Like [`outlook`]. If a key is given, only partitionings by that key are tried.
 pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let only = |key: &str| {
         let rewrite = Rewrite::cohash(&p.role(role).name, key);
@@ -466,7 +470,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         let near = cohash::near(p, role, key);
         (nearly, tried) = (near.key, near.tried);
         near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
-        // The key that the obstacles are about may be one whose turn with a sequencer has not come.
+        // The key that the obstacles concern may not have been tried with a sequencer yet.
         let sequenced = tried.as_ref().map(|key| sequenced(p, role, key));
         ways.extend(
             sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
@@ -474,7 +478,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     }
     let plainly = |way: &Way| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
     if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
-        // A small change may do without the sequencer.
+        // A small edit may make the sequencer unnecessary.
         let near = cohash::near(p, role, key);
         let requested = |key: &String| {
             let by = |r: &Relation| matches!(&r.kind, RelationKind::Request(q) if q.by.is_some_and(|by| r.columns[by].name == *key));
@@ -498,7 +502,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         let Err(refusal) = &way.verdict else { continue };
         let obstacle = obstacle(&mut obstacles, refusal, false);
         match &way.rewrite {
-            // A cut that parts the rules of one head was a bad guess, and says nothing of the program.
+            // A cut that separates the rules of one head was a bad candidate, and says nothing about the program.
             Rewrite::Split(_, cut)
                 if refusal.item.name == "heads" || ways.iter().any(|way| splits(way, cut)) => {}
             Rewrite::Split(_, cut) => obstacle.splits.push(heads(cut)),
@@ -520,7 +524,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
         tried = None;
     }
     for diagnostic in obstacles.iter_mut().map(|o| &mut o.refusal.diagnostic) {
-        // All rules of a module from the library have the place of its name, and nobody can change them.
+        // All rules of a library module have the source location of the module's name, and users cannot edit them.
         let name = diagnostic.primary.0.source_text().unwrap_or_default();
         if LIBRARY.iter().any(|(module, _)| *module == name) && p.relations.iter().all(|r| r.name != name) {
             // The cause may be a rule of the user's.
@@ -560,7 +564,8 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     }
 }
 
-/// An id routes like the first column of the event that it is drawn for. These are such columns that may have few values.
+/// The columns that route generated ids, and may have few values. An id is routed like the first column of the event
+/// that generates it.
 fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
     let draws = |rule: &&Rule| {
         query::exprs(rule).into_iter().flat_map(query::holes).any(|hole| *hole == Hole::Unique)
@@ -575,8 +580,8 @@ fn ids_spread_by(p: &Protocol) -> BTreeSet<String> {
     p.rules.iter().filter(draws).filter_map(first).collect()
 }
 
-/// The obstacle that a refusal tells of: the same item and the same sentence, wherever that is so. One that keeps the `whole` role from
-/// being partitioned gets no places that only stand against other keys or splits.
+/// Finds or adds the obstacle for a refusal: the one with the same item and message, at any location. An obstacle to
+/// partitioning the `whole` role gets no locations that only prevent other keys or splits.
 fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &'a mut Obstacle {
     let start = refusal.diagnostic.primary.0.start();
     let place = (start.line, start.column + 1);
@@ -603,7 +608,7 @@ fn obstacle<'a>(all: &'a mut Vec<Obstacle>, refusal: &Refusal, whole: bool) -> &
     found
 }
 
-/// What a cut moves, in so many words that they can be read.
+/// The heads that a cut moves, as a short list.
 fn heads(cut: &Cut) -> String {
     const SHOWN: usize = 4;
     let mut names: Vec<String> = Vec::new();

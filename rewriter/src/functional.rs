@@ -1,22 +1,22 @@
-//! Functional decoupling: downstream maps one fact at a time.
+//! Functional decoupling: the downstream part maps one fact at a time.
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `independent` | what stays reads nothing that the part derives |
-//! | `one-atom` | a rule of the cone reads one fact that crosses or comes of one that did, and nothing else that changes |
-//! | `pure` | it does not aggregate either |
-//! | `head` | it derives an event without a key of its own, a message or an answer; no timer's rows depend on what crosses |
+//! | `independent` | the remaining part reads nothing that the new part derives |
+//! | `one-atom` | a rule of the cone reads one fact that crosses or derives from a crossing fact, and nothing else that changes |
+//! | `pure` | the rule does not aggregate either |
+//! | `head` | the rule derives an event without a key of its own, a message or a response; no timer's rows depend on crossing facts |
 //!
-//! **Mechanism.** Events cross, and `new r(..)` evaluated upstream; the part keeps nothing of them.
+//! **Mechanism.** Events cross, and so does `new r(..)`, which is evaluated upstream. The part stores none of them.
 //!
-//! **Argument.** Pull the part's step for a crossing fact up into the tick that sent it. A map reads nothing else, so it
-//! gives the same facts, earlier; what leaves earlier in the original is no loss. Equal facts that melt in one tick of the
-//! part stem from different ticks of the original, whose receivers may take them in one tick. Facts of one tick that a map
-//! makes equal give a message in several ways, so that it may arrive as often in the original; the same is true of a fact that
-//! crosses more than once, because it was given in several ways.
-//! The rest of the part reads its own inputs only: it is mutually independent of everything else.
+//! **Argument.** Move the part's step for a crossing fact back into the tick that sent the fact. A map reads nothing
+//! else, so it derives the same facts, only earlier; outputs that leave earlier in the original may still arrive as
+//! late. Equal facts that merge in one tick of the part come from different ticks of the original, whose receivers may
+//! also take them in one tick. If a map makes facts of one tick equal, the message has several derivations, so it may
+//! arrive as often in the original. The same holds for a fact that crosses more than once because it had several
+//! derivations. The rest of the part reads only its own inputs, so it is mutually independent of everything else.
 
 use crate::analysis::{Against, Cone, Side, Sides, maps};
 use crate::cut::Cut;
@@ -24,12 +24,12 @@ use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId};
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "functional";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: false }, argue };
 
-/// Splits off a part that maps what crosses to it.
+/// Splits off a part that maps each crossing fact.
 pub fn functional(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
@@ -60,13 +60,13 @@ fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
     }
 }
 
-/// Whether a rule of the cone is a map whose head may leave the part.
+/// Checks that a rule of the cone is a map, and that its head needs no state in the part.
 pub(crate) fn map(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     maps::source(s, id)?;
     leaves(s, id)
 }
 
-/// The head is an event, a message or an answer.
+/// Checks that the head is an event, a message or a response.
 pub(crate) fn leaves(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     let to = match rule.head {

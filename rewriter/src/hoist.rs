@@ -7,7 +7,7 @@
 //!
 //! **Precondition.**
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
 //! | `unconditional` | each calculation that can cancel the block is evaluated for every match of the prefix |
 //! | `types` | its type follows from its variables, and not from the column that it is written to |
@@ -32,7 +32,7 @@ use anabranch_lang::strata::guarding;
 use quote::quote;
 use std::collections::BTreeSet;
 
-/// The rewrite's name in items and plans.
+/// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "hoist";
 
 /// Hoists the arithmetic of the role's blocks that contain one of the cut's heads. The cut's `part` is not used.

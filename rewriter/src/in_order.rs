@@ -5,9 +5,9 @@
 //! on new runnable(seq, op) { done(seq + 1) <+;  result(seq, op) @ client <~; }
 //! ```
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
 //! | `entries` | one relation crosses, as state; its rows only accumulate |
 //! | `cursor` | one view of the part reads it, joined with a `var` of the part, and has the shared columns in its head |
@@ -32,7 +32,7 @@ use crate::verdict::Outcome;
 use anabranch_lang::ir::{Atom, Head, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version};
 use anabranch_lang::keys::{Keys, Span};
 
-/// The rewrite's name in items and plans.
+/// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "in_order";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
@@ -135,7 +135,7 @@ fn variable(pattern: &Pattern) -> Option<&str> {
     }
 }
 
-/// A rule of the part is a view, or runs in the tick of a step. No rule may notice ticks between two steps.
+/// Checks that a rule of the part is a view, or runs in the tick of a step. No rule may notice ticks between two steps.
 fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     let refuse = |place, here: &str| {

@@ -1,19 +1,19 @@
-//! Mutually independent decoupling: the halves share nothing.
+//! Mutually independent decoupling: the two parts share nothing.
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `nothing-crosses` | neither half reads what the other derives, timers' rows included |
+//! | `nothing-crosses` | neither part reads what the other derives, including in the rows of timers |
 //! | `own-inputs` | no message, request or timer is read by both |
 //!
-//! **Mechanism.** The part's inputs are redirected to it; nothing is sent between the halves.
+//! **Mechanism.** The new part's inputs are redirected to it; nothing is sent between the parts.
 //!
-//! **Argument.** Every tick of a half becomes a tick of the whole at the same moment, in which the other half has no
-//! event and therefore does nothing. Deletion, negation and aggregates are unrestricted.
+//! **Argument.** Every tick of a part corresponds to a tick of the original at the same moment, in which the other part
+//! has no event and therefore does nothing. Deletion, negation and aggregates are unrestricted.
 //!
-//! A timer that both read cannot be copied: in the original one firing moves both halves, so a client that has seen the one
-//! half's effect sees the other's too; the copies fire apart.
+//! A timer that both parts read cannot be copied. In the original, one firing affects both parts, so a client that has
+//! seen one effect also sees the other. Copies would fire at different times.
 
 use crate::analysis::{Against, Cone, Side, Sides};
 use crate::cut::Cut;
@@ -21,7 +21,7 @@ use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Protocol, RelationKind};
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "independent";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Nothing, argue };

@@ -28,7 +28,7 @@
 //! Rewrites are not proved. Their preconditions are checked by machine, and each file argues in prose why they suffice.
 //! This crate runs nothing: `anabranch-verifier` compares a result with its original in a bounded scope.
 
-// A reason against is large and made once.
+// `Against` is a large error type, but is built only once.
 #![allow(clippy::result_large_err)]
 
 pub mod analysis;

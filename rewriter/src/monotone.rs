@@ -1,38 +1,41 @@
-//! Monotone decoupling: downstream only accumulates what crosses.
+//! Monotone decoupling: the downstream part only accumulates the crossing facts.
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]): what stays is independent of the part, and every
-//! rule of the cone is of one kind:
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]): the remaining part is
+//! independent of the new part, and every rule of the cone is of one of these kinds:
 //!
 //! | kind | body | head |
 //! |---|---|---|
-//! | map | as in [`crate::functional()`] | as there |
-//! | store | one fact that crosses or comes of one | a table that only grows |
-//! | join | state that only grows, positive; thresholds of counts | a table that only grows, or a view |
-//! | edge | `new r` alone, r of the kind that a join reads | an event, message or answer; a table that only grows |
-//! | timer | one timer, whose rows only grow, and the rest of the part | anything |
+//! | map | as in [`crate::functional()`] | likewise |
+//! | store | one fact that crosses or derives from a crossing fact | a table that only grows |
+//! | join | positive atoms over state that only grows; thresholds on counts | a table that only grows, or a view |
+//! | edge | only `new r`, where a join could read `r` | an event, message or response; a table that only grows |
+//! | timer | one timer whose rows only grow, and relations of the part outside the cone | anything |
 //! | forgetting | as in [`crate::analysis::forget`], or a `forget` rule with one crossing event | |
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `independent` | what stays reads nothing that the part derives |
-//! | `own-event` | no cone rule joins an event of the part's own with state that crosses: it may come before what caused it |
-//! | `one-atom`, `pure`, `head` | of maps, as there; of stores and edges too |
-//! | `edge-alone` | an edge is not joined with other state: the facts may come in another order |
-//! | `negation`, `lookup`, `old`, `aggregate` | nothing reads the absence or the exact contents of what crosses |
-//! | `replaces`, `forgets` | nothing that is read loses or replaces rows, harmless deletions aside |
-//! | `ceiling`, `exported-count`, `exported-lattice` | counts and lattices are tested upwards, not told |
-//! | `timer` | a timer's rule reads of the cone only the rows that fired |
-//! | `machine` | no machine is fed by what crosses |
+//! | `independent` | the remaining part reads nothing that the new part derives |
+//! | `own-event` | no rule of the cone joins one of the part's own events with crossing state: the event could overtake its cause |
+//! | `one-atom`, `pure`, `head` | as in the functional rewrite, for maps, stores and edges |
+//! | `edge-alone` | an edge is not joined with other state, since facts may be reordered |
+//! | `negation`, `lookup`, `old`, `aggregate` | no rule reads the absence or the exact contents of crossing state |
+//! | `replaces`, `forgets` | no relation that is read loses or replaces rows, except by harmless deletions |
+//! | `ceiling`, `exported-count`, `exported-lattice` | counts and lattices are only tested against thresholds; their values are not exported |
+//! | `timer` | of the cone, a timer's rule reads only the rows that fired |
+//! | `machine` | crossing facts feed no state machine |
 //!
-//! **Mechanism.** Events cross, edges evaluated upstream, and state as insertions, kept by the part. Each does so once: a copy
-//! that came after its row was forgotten would put it back, and a timer would find it there.
+//! **Mechanism.** Events cross, as do edges, which are evaluated upstream. State crosses as insertions, which the part
+//! stores. Each fact crosses once: a duplicate that arrived after its row was deleted would restore the row, and a
+//! timer would see it.
 //!
-//! **Argument.** Let the original take the ticks of what stays, the part's own inputs and its timers' firings when the
-//! rewritten protocol does; it sees crossing facts at once. The rest evolves alike. Facts of the cone are there no later
-//! than in the part and never vanish, so each edge fires once in both, in the original not later. A timer's row fires in
-//! the original exactly when it does in the part: it is there already.
+//! **Argument.** Let the original run the remaining part's ticks, and take the new part's own inputs and timer firings,
+//! at the same times as the rewritten protocol. The original sees crossing facts immediately, and everything outside
+//! the cone evolves identically. Facts of the cone appear in the original no later than in the part, and never vanish.
+//! So each edge fires once in both, and no later in the original. A timer's row fires in the original exactly when it
+//! fires in the part, which is possible because the row is already there.
 //!
-//! `forget` rules may see their event late, so late they are; but what they delete from no longer only grows.
+//! The language lets `forget` rules see their event late, so the delay is allowed. But a relation that they delete from
+//! does not count as only growing.
 
 use crate::analysis::accumulate::{Growing, Growth};
 use crate::analysis::forget::{Forgetting, Spent, forgetting};
@@ -47,12 +50,12 @@ use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RuleId, V
 use anabranch_lang::keys::{Keys, Span};
 use std::collections::BTreeMap;
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "monotone";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Facts { once: true }, argue };
 
-/// Splits off a part that accumulates what crosses to it.
+/// Splits off a part that accumulates the crossing facts.
 pub fn monotone(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
@@ -84,7 +87,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-/// State may cross as insertions if it only grows, row by row, from nothing.
+/// Checks that state can cross as insertions: it starts empty, and only gains rows.
 pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Against> {
     match growing.relation(rel)? {
         Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
@@ -107,7 +110,7 @@ pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) ->
     }
 }
 
-/// What a cone rule is, as the table above calls it.
+/// The kind of a rule of the cone, as in the table in the module documentation.
 type Kind = &'static str;
 
 fn kind(
@@ -142,7 +145,7 @@ fn kind(
     if drivers.is_empty() {
         return join(s, growing, id).map(|()| "join");
     }
-    // An edge of state that the part has or keeps: `new r`, and the joins that do not cross as a whole.
+    // An edge that the part evaluates on its own state or copies: `new r`, or a join that does not cross as a whole.
     let edge = |m: &&&walk::Mention<'_>| !s.relation(m.rel).is_event() && !crosses_as_event(s, id, m);
     if drivers.iter().all(|m| edge(&m)) {
         return edged(s, growing, id);
@@ -177,7 +180,7 @@ fn crosses_as_event(s: &Sides<'_>, id: RuleId, m: &walk::Mention<'_>) -> bool {
     }
 }
 
-/// A map, or one fact that is kept.
+/// Checks a rule that maps or stores one fact.
 fn stored(
     s: &Sides<'_>,
     forgetting: &Forgetting,
@@ -195,7 +198,7 @@ fn stored(
     growing
         .relation(table)
         .map_err(|why| why.label(rule.place, "this rule stores facts that cross the split"))?;
-    // A storing rule may leave out what is spent already.
+    // A storing rule may skip rows that are already spent.
     let spent = |l: &Literal| match (l, forgetting.spent.get(&table)) {
         (Literal::Atom(a), Some(spent)) if a.negated && a.rel == spent.by && a.version == Version::Now => {
             let args = anabranch_lang::ir::query::head_exprs(&rule.head);
@@ -208,7 +211,7 @@ fn stored(
     if rule.body.iter().any(spent) && !walk::exprs(rule).into_iter().any(may_stop) {
         let mut bare = s.p.clone();
         bare.rules[id.index()].body.retain(|l| !spent(l));
-        // What it leaves out may overtake the rest, and must do no harm then.
+        // A row that it skips may overtake the others, and must then be harmless.
         let Spent { picky, key, .. } = &forgetting.spent[&table];
         if !picky || Keys::of(&bare).keyed(table, key, Span::Life) {
             let sides = Sides { p: &bare, ..s.clone() };
@@ -237,7 +240,7 @@ fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), 
     Ok(())
 }
 
-/// Drawn values and the clock have no place in what is derived again and again.
+/// A rule that is re-evaluated may neither generate values nor read the clock.
 fn maps_only_counts(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     if walk::aggregates(s.rule(id)) { Ok(()) } else { maps::pure(s, id) }
 }

@@ -1,20 +1,20 @@
-//! Naming: what a rule computes and then sends gets an event of its own, so that the sending can move.
+//! Naming: puts an event between a rule's body and the message that it sends, so that the sending can move.
 //!
-//! `h(args) @ a <~ body, static(a)` becomes `event e(vars) <= body;` and `h(args) @ a <~ e(vars), static(a)`. Several rules
-//! of one head may feed one event; their heads' columns then become its columns.
+//! `h(args) @ a <~ body, static(a)` becomes `event e(vars) <= body;` and `h(args) @ a <~ e(vars), static(a)`. Several
+//! rules with one head may feed one event, which then has the columns of that head.
 //!
 //! **Precondition.**
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `sends` | the rules send one message, or answer one request in one way; nothing that may panic gets ahead of what guards it |
-//! | `draws` | nothing is drawn or aggregated for each receiver of a broadcast: it would be drawn once for all; the event of a block merges no matches that its rules count or draw for, and leaves ids their routing |
+//! | `sends` | the rules send one message, or one kind of response to one request; no expression that may panic moves ahead of its guard |
+//! | `draws` | no value is generated or aggregated per receiver of a broadcast, since it would be computed once for all; a block's event merges no matches that its rules count or generate values for, and ids keep their routing |
 //! | `types` | the type of each variable that becomes a column follows from its rule |
-//! | `alike` | rules that feed one event end in the same broadcast, if in any; of their answers none has to come first, which a later cut could not see any more |
+//! | `alike` | rules that feed one event end in the same broadcast, if any; none of their responses must come first, since a later cut could not see that order |
 //!
-//! What the prefix of an `on` block draws belongs to all its rules, and so does what they calculate from it: without a value for
-//! that, none of them does anything. So there the prefix becomes the event, with all that it
-//! binds, and every rule of the block reads that:
+//! All rules of an `on` block share the values that its prefix generates. They also share arithmetic on the prefix: if
+//! it fails, none of the rules fires. In such a block, the prefix becomes the event, with all variables that it binds,
+//! and every rule of the block reads that event:
 //!
 //! ```text
 //! on put(req, x), let id = unique() { open(id, req) <=;  ask(id, x) @ peer.at(0) <~; }
@@ -22,8 +22,8 @@
 //! on asked(req, x, id)              { open(id, req) <=;  ask(id, x) @ peer.at(0) <~; }
 //! ```
 //!
-//! **Argument.** The event holds in the same tick, exactly for the values under which the body held; what the head needs
-//! of the body is in its columns.
+//! **Argument.** The event holds in the same tick, for exactly the values for which the body held. Its columns have
+//! everything that the head needs from the body.
 
 use crate::analysis::rust::may_stop;
 use crate::analysis::{Against, sides, walk};
@@ -42,23 +42,23 @@ use anabranch_lang::print::body_text;
 use anabranch_lang::resolve::typed::Known;
 use std::collections::BTreeSet;
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "naming";
 
-/// What is to be named.
+/// The arguments of the rewrite.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Naming {
     /// The role.
     pub role: String,
     /// The message that is sent or the request that is answered.
     pub head: String,
-    /// Which of the role's rules with this head, from 0; empty for all.
+    /// Indices among the role's rules with this head, from 0; empty for all.
     pub rules: Vec<usize>,
     /// The event's name.
     pub event: String,
 }
 
-/// Gives what rules send an event of its own.
+/// Introduces an event for the contents of a message or response.
 pub fn naming(p: &Protocol, wanted: &Naming) -> Outcome {
     named(p, wanted).map_err(|why| why.refuse(NAME))
 }
@@ -121,7 +121,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
         return Err(Against::new("sends", place, format!("the name `{}` is taken", wanted.event)));
     }
     let effects = Effects::of(p);
-    // A block that draws, or does nothing where something in it has no value, stays one behind the event.
+    // A block that generates values, or is all-or-nothing on an arithmetic error, stays one block behind the event.
     let shares = |id: &RuleId| effects[id.index()].shares.or(effects[id.index()].whole);
     let protocol = match rules.iter().find_map(|id| Some((*id, shares(id)?))) {
         Some((_, group)) if rules.iter().all(|id| shares(id) == Some(group)) => {
@@ -188,7 +188,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
             _ => Some(expr.place),
         })
     };
-    // Matches that differ in a `_` alone, or in which of two equal items they took, are one row of the event.
+    // Matches that differ only in a `_`, or in which of two equal items they took, become one row of the event.
     let merges = body.iter().any(|l| match l {
         Literal::Atom(a) => {
             !a.negated && a.args.iter().any(|x| !matches!(x, Pattern::Var(_) | Pattern::Value(_)))
@@ -212,7 +212,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
         .here("they differ in what the block does not name, or are equal items of a list")
         .help("name all columns in the block's prefix, and move a `for` into the rules"));
     }
-    // An id routes as the first column of the event that drew it, and a partitioning may rest on that.
+    // An id is routed like the first column of the event that generated it, and a partitioning may depend on that.
     let leads = matches!(&body[0], Literal::Atom(a)
         if !a.negated && p.relation(a.rel).is_event() && matches!(a.args.first(), Some(Pattern::Var(_))));
     if let Some(place) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
@@ -248,7 +248,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     typed(out, made)
 }
 
-/// A literal whose type nothing tells is an `i32` to rustc, and would be a `u64` in a column.
+/// Refuses an integer literal with no inferable type: rustc makes it an `i32`, but its column would be a `u64`.
 fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Against> {
     let types = &anabranch_lang::resolve::typed::typed(p).rules[id.index()];
     let guessed =
@@ -266,14 +266,14 @@ fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> R
     }
 }
 
-/// Columns whose types are found later.
+/// Columns with placeholder types, which are inferred later.
 fn columns(names: &[&str], place: Place) -> Vec<Column> {
     let column =
         |n: &&str| Column { name: n.to_string(), ty: Tokens::name("u64"), lattice: None, first: None, place };
     names.iter().map(column).collect()
 }
 
-/// A rule cut into what it computes and how it spreads that.
+/// A rule's body, divided into the computation and the atoms that broadcast its result.
 struct Parts {
     body: Vec<Literal>,
     spread: Vec<Literal>,
@@ -283,7 +283,7 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
     let statics = sides::statics(p);
     let mut body = rule.body.clone();
     let mut spread = Vec::new();
-    // Static atoms whose variables nothing before the head uses spread the fact.
+    // A static atom broadcasts the fact if only the head uses its variables.
     loop {
         let last = body.iter().rposition(|l| match l {
             Literal::Atom(a) if statics.contains(&a.rel) && !a.negated && body.len() > 1 => {
@@ -306,7 +306,7 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
             None => break,
         }
     }
-    // What is drawn before the receivers are bound is the same for all of them.
+    // A value that is generated before the receivers are bound is the same for all receivers.
     let takes = |e: &&Expr| walk::holes(e).iter().any(|h| !matches!(h, Hole::Lookup { .. }));
     let from = spread.first().and_then(|first| rule.body.iter().position(|l| l == first));
     if let Some(from) = from {
@@ -336,14 +336,16 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
         Literal::Atom(Atom { rel: made, version: Version::Now, negated: false, args, at: None, place })
     };
     let var = |name: &str| Pattern::Var(Var { name: name.into(), place });
-    // Names of columns, which become variables of the sending rule: beside those of the receivers, and of the one rule.
+    // Column names become variables of the sending rule. They must differ from the receivers' variables and, if there
+    // is one rule, from that rule's.
     let mut free = Names::of(p);
     let one = if rules.len() == 1 { &cut[0].body[..] } else { &[] };
     cut[0].spread.iter().chain(one).flat_map(walk::literal_vars).for_each(|v| free.take(v));
     let mut feeds = Vec::new();
     let (names, head, spread);
     if let [id] = rules {
-        // One rule: the event holds the variables that the head needs, and what the head draws or looks up.
+        // One rule: the event holds the variables that the head needs, and the values that the head generates or looks
+        // up.
         let rule = &p.rules[id.index()];
         let mut columns: Vec<(String, Expr)> = Vec::new();
         let mut new_head = rule.head.clone();
@@ -383,7 +385,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
                 .help("name them separately"));
             }
         }
-        // Columns: whatever differs, or is not the same constant or receiver in all rules.
+        // Each argument becomes a column, unless it is the same constant or receiver in all rules.
         let spread_vars: BTreeSet<&str> = cut[0].spread.iter().flat_map(walk::literal_vars).collect();
         let fixed = |i: usize| {
             let e = exprs[0][i];
@@ -414,7 +416,8 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
         names = columns.into_iter().map(|(_, n)| n).collect();
         (head, spread) = (new_head, cut[0].spread.clone());
     }
-    // What goes into the event is evaluated without what stays behind: receivers that may be none, and columns that may have no value.
+    // The event is evaluated without the guards that stay in the sending rule: a possibly empty set of receivers, and
+    // columns whose arithmetic may fail.
     let may_be_none = |l: &Literal| matches!(l, Literal::Atom(a) if !matches!(p.relation(a.rel).kind, RelationKind::Instances(_)));
     let (thins, fails) =
         (spread.iter().any(may_be_none), head_exprs(&head).iter().any(|e| may_fail(&e.tokens.0)));
@@ -436,7 +439,8 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
     let first = feeds[0].0;
     for (id, args, body) in feeds {
         let rule = &mut out.rules[id.index()];
-        // Without its receivers it would calculate from the prefix alone, and so decide for its whole block.
+        // The rule leaves its block. Without its receivers its arithmetic would depend on the prefix alone, and could
+        // cancel the whole block.
         let (head, docs) = (Head::Now { rel: made, args }, rule.docs.clone());
         *rule = Rule { role, head, body, on: None, docs, place: rule.place };
     }
@@ -451,7 +455,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
     typed(out, made)
 }
 
-/// Puts a rule among the others; numbers of later ones move.
+/// Inserts a rule, and renumbers the references to later rules.
 pub(crate) fn insert(p: &mut Protocol, at: usize, rule: Rule) {
     p.rules.insert(at, rule);
     for relation in &mut p.relations {
@@ -463,7 +467,7 @@ pub(crate) fn insert(p: &mut Protocol, at: usize, rule: Rule) {
     }
 }
 
-/// What the column that holds an expression of a head is best called.
+/// A name for the column that holds expression `n` of a rule's head.
 fn column_name(p: &Protocol, rule: &Rule, n: usize) -> String {
     let head = rule.head.relation().map(|r| p.relation(r));
     match (&rule.head, head) {

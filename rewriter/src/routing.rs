@@ -1,4 +1,4 @@
-//! Which partition holds what: routings of a role's relations, and keys as a plan writes them.
+//! Routings, which assign the rows of a role's relations to partitions, and the syntax of keys in plans.
 
 use crate::analysis::rust;
 use anabranch_lang::expr;
@@ -10,13 +10,13 @@ use quote::ToTokens;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The routings of a role's relations, inputs and others; what has none may lie in any partition.
+/// The routings of a role's inputs and other relations. Rows of a relation without a routing may be in any partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Routings(pub BTreeMap<RelId, Routing>);
 
 impl Routings {
-    /// Adds `relation routed by expression`, by names. `None` if the role has no such relation or the expression is
-    /// none over its columns.
+    /// Adds `relation routed by expression`. Returns `None` if the role has no such relation, or the text is not an
+    /// expression over its columns.
     pub fn by(mut self, p: &Protocol, role: RoleId, relation: &str, expression: &str) -> Option<Routings> {
         let rel = find(p, role, relation)?;
         let expr = over_columns(p.relation(rel), expression)?;
@@ -24,7 +24,7 @@ impl Routings {
         Some(self)
     }
 
-    /// What is written in a protocol for a role that is partitioned already.
+    /// The routings that a protocol declares for a role that is already partitioned.
     pub fn written(p: &Protocol, role: RoleId) -> Routings {
         let of = |(id, r): (usize, &Relation)| {
             let routing = r.routing.clone().filter(|_| r.role == Some(role))?;
@@ -33,7 +33,7 @@ impl Routings {
         Routings(p.relations.iter().enumerate().filter_map(of).collect())
     }
 
-    /// The routings of messages and requests alone, as texts: name and `by txn`, `to 0` or `to all`.
+    /// The routings of messages and requests as text: the name, and `by txn`, `to 0` or `to all`.
     pub fn inputs(&self, p: &Protocol) -> Vec<(String, String)> {
         let input = |(rel, routing): (&RelId, &Routing)| {
             let relation = p.relation(*rel);
@@ -43,7 +43,7 @@ impl Routings {
     }
 }
 
-/// A routing in words: `by txn`.
+/// A routing as text: `by txn`.
 pub fn text(routing: &Routing) -> String {
     match routing {
         Routing::By(e) => format!("by {}", crate::keys::in_words(e)),
@@ -52,12 +52,12 @@ pub fn text(routing: &Routing) -> String {
     }
 }
 
-/// An expression without the spaces that tokens print with.
+/// An expression as text, without the extra spaces of printed tokens.
 pub fn plain(e: &Expr) -> String {
     spaced(&e.tokens.0)
 }
 
-/// The same for any tokens. Literals stay as they are, since these texts are compared.
+/// Like [`plain`], for any tokens. Literals are unchanged, since these strings are compared.
 pub(crate) fn spaced(tokens: &impl ToTokens) -> String {
     fn literals(tree: TokenTree) -> Vec<String> {
         match tree {
@@ -80,12 +80,13 @@ pub(crate) fn spaced(tokens: &impl ToTokens) -> String {
     done + &dense(rest)
 }
 
-/// Whether it comes from outside of the node.
+/// Whether a relation is a message or a request.
 pub fn is_input(relation: &Relation) -> bool {
     matches!(relation.kind, RelationKind::Message | RelationKind::Request(_))
 }
 
-/// Whether its routing is written into the protocol, and computed by nodes: for what is sent, and for rows that move when partitions are added.
+/// Whether a relation's routing is declared in the protocol and computed by nodes. That holds for inputs, and for
+/// durable tables, whose rows move when partitions are added.
 pub fn is_written(relation: &Relation) -> bool {
     is_input(relation) || relation.is_table() && relation.durable
 }
@@ -96,18 +97,19 @@ pub fn find(p: &Protocol, role: RoleId, name: &str) -> Option<RelId> {
     Some(RelId(at as u32))
 }
 
-/// Columns that may route: no lattice, and of a keyed table or view the key alone.
+/// The columns that a routing may use: no lattice columns, and only the key of a keyed table or view.
 pub fn routable(relation: &Relation) -> Vec<usize> {
     let end = relation.key.filter(|_| !is_input(relation)).unwrap_or(relation.columns.len());
     (0..end).filter(|i| relation.columns[*i].lattice.is_none()).collect()
 }
 
-/// An expression over a relation's columns; `None` if it is no Rust, or over none or others.
+/// Parses an expression over a relation's columns. Returns `None` if it is not valid Rust, uses no column, or uses
+/// other variables.
 pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     let tokens: TokenStream = text.parse().ok()?;
     let parsed = syn::parse2::<syn::Expr>(tokens.clone()).ok()?;
     let mut found: Vec<String> = Vec::new();
-    // Of the names in macros, those that are values.
+    // The names in macros that denote values.
     let mut values = Vec::new();
     rust::parts(&parsed, &mut |part| {
         if let syn::Expr::Macro(m) = part {
@@ -119,7 +121,7 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     for free in expr::free(&parsed) {
         let name = free.ident.to_string();
         if !relation.columns.iter().any(|c| c.name == name) {
-            // Functions and constants are Rust's affair.
+            // Functions and constants are left to rustc.
             if (!free.lenient || free.captured || values.contains(&free.ident))
                 && !expr::is_constant(&free.ident)
             {
@@ -163,14 +165,14 @@ fn made(tokens: TokenStream, vars: Vec<String>, var: Option<String>) -> Expr {
 /// A key as a plan writes it: `txn`, `prepare.txn`, `prepare by hash(&value)`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Key {
-    /// The relation whose columns the expression is over; any that has them if not given.
+    /// The relation whose columns the expression uses; if `None`, any relation with those columns.
     pub relation: Option<String>,
-    /// Rust over column names.
+    /// A Rust expression over column names.
     pub expression: String,
 }
 
 impl Key {
-    /// Reads a key. A name with a dot is a relation and its column where the role has such.
+    /// Parses a key. `a.b` means column `b` of relation `a`, if the role has that relation and column.
     pub fn parse(p: &Protocol, role: RoleId, text: &str) -> Key {
         if let Some((relation, expression)) = text.split_once(" by ") {
             let (relation, expression) = (relation.trim().to_owned(), expression.trim().to_owned());

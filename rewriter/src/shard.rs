@@ -49,7 +49,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// By a key that all requests have.
+    /// Shards by a key that all requests have.
     pub fn by(key: &str) -> Shard {
         Shard { key: key.into(), per_shard: Vec::new() }
     }
@@ -124,7 +124,7 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Against> {
     Ok(Rewritten { protocol, justification: Justification { title, established, assumptions } })
 }
 
-/// What changes for the clients and operators of a sharded protocol, a sentence each. Nothing for another protocol.
+/// What changes for the clients and operators of a sharded protocol, one sentence each. Empty if it is not sharded.
 pub fn consequences(p: &Protocol) -> Vec<String> {
     if !p.is_sharded() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! The mechanism that all decouplings share: a role becomes two, and what crosses is sent.
+//! The mechanism that all decouplings share: a role becomes two, and crossing facts become messages.
 //!
 //! - The rules that move, with their relations, timers and machines, go to `role new of old`, which has the same
 //!   instances; `me` keeps its meaning there, and a message to `me` that belongs to the other part reaches the part with
@@ -8,13 +8,13 @@
 //! - State crosses as insertions (`r_to_part(..) @ me <~ new r(..)`) into a table of the part with the columns and key of
 //!   the original, read in place of it; durable if the original is.
 //! - Static relations are copied where both sides read them.
-//! - To a part that keeps anything, what crosses does so `once`. Where it is a stream ([`Sides::streamed`]), it is `ordered`;
-//!   and if the other half has inputs of its own, the half that sends it is `held`.
+//! - Facts cross `once` to a stateful part. In a stream ([`Sides::streamed`]) they are `ordered`, and if the receiving
+//!   part has inputs of its own, the sending part is `held`.
 //!
-//! Invariants read what they read before: relations that moved keep their identity; of state that crosses they read the
-//! original, not the copy, which has another name if an invariant reads the original.
+//! Invariants read the same relations as before. Relations that move keep their identity. For crossing state,
+//! invariants read the original relation, and the copy then gets another name.
 //!
-//! Here is no judgement: whether the result may stand for the original is for the rewrites to show.
+//! This module checks no precondition. Each rewrite must show that its result is equivalent to the original.
 
 use crate::analysis::walk::{self, Form};
 use crate::analysis::{Against, Crossing, Fate, Side, Sides, Way, local_head, sides};
@@ -27,7 +27,7 @@ use anabranch_lang::ir::{
 use anabranch_lang::names::is_name;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Splits a role as `sides` says. With `once`, what crosses does so once.
+/// Splits a role as `s` describes. With `once`, crossing messages are declared `once`.
 pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protocol, Against> {
     let mut work = Work::new(s, cut)?;
     work.once = once;
@@ -42,7 +42,8 @@ pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protoc
     finish(&work.p)
 }
 
-/// A protocol in the order and numbering of its canonical text, read back from it: places are those of that text.
+/// Prints a protocol and parses it again, so that its order, numbering and source locations are those of its canonical
+/// text.
 pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
     let reread = anabranch_lang::driver::reread;
     reread(ir).or_else(|errors| reread(&with_declarable_columns(ir)).map_err(|_| no_protocol(ir, &errors)))
@@ -69,14 +70,14 @@ fn with_declarable_columns(ir: &Protocol) -> Protocol {
     out
 }
 
-/// What a rewrite has made does not pass the checks of the language.
+/// The refusal for a result that fails the language's checks.
 pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_lang::diag::Diagnostic]) -> Against {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
     Against::new("checks", p.place, format!("the result is not a valid protocol: {}", text.join("; ")))
         .help("unless the error is about a `key` in the plan, this is a bug in the rewriter: please report it with the protocol")
 }
 
-/// Whether a part can be called so.
+/// Checks that a name is valid and free for a new part.
 pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Against> {
     if !is_name(part) {
         return Err(Against::new("cut", place, format!("`{part}` is not a valid name for a role")));
@@ -99,7 +100,7 @@ pub(crate) struct Work {
     old: RoleId,
     names: Names,
     once: bool,
-    /// What a side reads in place of a relation of the other one.
+    /// The relation that a side reads in place of a relation of the other side.
     instead: BTreeMap<(Side, RelId, Way), RelId>,
     /// The same for look-ups in events.
     looked_up: BTreeMap<(Side, RelId), RelId>,
@@ -136,7 +137,7 @@ impl Work {
         RelId(self.p.relations.len() as u32 - 1)
     }
 
-    /// The new role, with what lies on its side.
+    /// Adds the new role, and moves its relations, rules and state machines to it.
     fn part(&mut self, s: &Sides<'_>, cut: &Cut, fate: &Fate) {
         let old = s.p.role(s.role).clone();
         let place = old.place;
@@ -184,7 +185,7 @@ impl Work {
         let makes = |id: &RuleId| local_head(s.p, s.rule(*id)).filter(|h| own.contains(h));
         let mut needed: BTreeMap<RelId, BTreeSet<Side>> = BTreeMap::new();
         for (id, side) in s.rules.iter().filter(|(id, _)| makes(id).is_none()) {
-            // A join that crosses is made by the other side.
+            // A crossing join is evaluated by the other side.
             let mut rule = s.rule(*id).clone();
             let joins: Vec<Literal> =
                 rule.body.extract_if(.., |l| s.crossing_join(l, *side).is_some()).collect();
@@ -277,12 +278,12 @@ impl Work {
         }
     }
 
-    /// The message, the rule that sends it, and what the other side reads.
+    /// Adds the message for a crossing, the rule that sends it, and the relation that the other side reads.
     fn cross(&mut self, s: &Sides<'_>, n: usize, crossing: &Crossing, fate: &Fate) -> Result<(), Against> {
         let (from, to) = (self.role_of(crossing.to.other()), self.role_of(crossing.to));
         let target = self.p.role(to).name.clone();
         let mut source = s.relation(crossing.rel).clone();
-        // The durations that a timer's rows carry stay where it waits.
+        // The duration columns of a timer's rows stay with the timer.
         let named = source.named();
         let carried = source.columns.split_off(named).len();
         let place = crossing.place;
@@ -413,7 +414,7 @@ impl Work {
             .help("name it: `event e(..) <= new (..)`"))
     }
 
-    /// Rules read what stands for relations of the other side.
+    /// Makes rules read the substitutes for relations of the other side.
     fn rules(&mut self, s: &Sides<'_>) -> Result<(), Against> {
         for (id, side) in &s.rules {
             let fixed = s.rule(*id).head.relation().is_some_and(|h| s.is_static(h));
@@ -500,7 +501,7 @@ impl Work {
     }
 }
 
-/// The crossing join as it stands in one of the rules that read it.
+/// The literal of a crossing join, from one of the rules that read it.
 fn join(s: &Sides<'_>, crossing: &Crossing, text: &str) -> Literal {
     let readers = crossing.rules.iter().flat_map(|id| &s.rule(*id).body);
     let mut found = readers.filter(|l| s.crossing_join(l, crossing.to).is_some_and(|(_, t)| t == text));

@@ -9,7 +9,7 @@
 //!
 //! **Precondition.**
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
 //! | `plain` | the message is neither `ordered` nor `logged`, and each reader has one positive atom of it |
 //! | `guard` | the moved readers all test one comparison of the message's columns that cannot fail, and all others test the opposite |
@@ -36,7 +36,7 @@ use anabranch_lang::ir::{
 };
 use std::collections::BTreeSet;
 
-/// The rewrite's name in items and plans.
+/// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "split_message";
 
 /// The arguments of the step.
@@ -176,7 +176,7 @@ fn side(readers: &[(RuleId, Guards)], guard: &Comparison) -> Option<BTreeSet<Rul
 struct Division {
     message: RelId,
     moved: BTreeSet<RuleId>,
-    /// What holds of the new message.
+    /// The condition that rows of the new message satisfy.
     guard: Comparison,
 }
 
@@ -276,7 +276,7 @@ impl Division {
             Ok(literal @ syn::Expr::Lit(_)) => with_type(p, &literal, &column.ty),
             _ => None,
         };
-        // A column without a value keeps its placeholder.
+        // A column whose value cannot be substituted keeps its placeholder.
         let values = Vec::from_iter(args.iter().zip(&p.relation(self.message).columns).map(value));
         let values = || values.iter().map(|value| value.clone().unwrap_or(Tokens::name(COLUMN).0));
         let generates = sender.draws.is_some() || sender.numbers.is_some() || !sender.lots.is_empty();

@@ -1,28 +1,33 @@
 //! State-machine decoupling: the part sees whole ticks, in order, and nothing else.
 //!
-//! **Precondition**, beside what every cut owes ([`crate::obligations`]):
+//! **Precondition**, in addition to the obligations of every cut ([`crate::obligations`]):
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `independent` | what stays reads nothing that the part derives |
+//! | `independent` | the remaining part reads nothing that the new part derives |
 //! | `level` | no state crosses: only events, and edges evaluated upstream |
-//! | `sub-ticks` | what crosses does so in the first tick of a macro-step, or the part rests between units (below) |
-//! | `kept` | the part has nothing durable, and tells the application nothing: units are lost with the incarnation |
-//! | `ordered` | the part sends nothing ordered itself |
+//! | `sub-ticks` | facts cross only in the first tick of a macro-step, or the part is idle between units (below) |
+//! | `kept` | the part has no durable state, and does not notify the application: units are lost with the incarnation |
+//! | `ordered` | the part sends no ordered messages itself |
 //!
-//! That the part has no inputs of its own is no precondition but mechanism: the half that stays takes them, and they
-//! cross in the unit of the tick that took them. (An input of the part's own would overtake what it was caused by.)
-//! Timers stay with the part.
+//! The mechanism, not the precondition, ensures that the part has no inputs of its own, which could overtake their
+//! causes. The remaining part receives them, and they cross in the unit of the tick that received them. Timers stay
+//! with the part.
 //!
-//! **Mechanism.** All that crosses in a tick is a unit of an `ordered` stream; the part takes one unit in a macro-step. The
-//! parts share fate, so a stream begins anew with each incarnation.
+//! **Mechanism.** The facts that cross in one tick form one unit of an `ordered` stream. The part takes one unit per
+//! macro-step. The parts share fate, so the stream restarts with each incarnation.
 //!
-//! **Argument.** Pull the part's step for a unit up to the tick that sent it: same facts, same order, same batches, hence
-//! the same state. A unit is a tick, not a macro-step, so the part takes the facts that it defers *before* the next
-//! unit, where the original takes them *together with* what crosses in the next sub-tick. That cannot be told if
-//! nothing crosses in later sub-ticks, or if such a tick without a unit does nothing but change tables: the part
-//! defers no event, reads neither `new` nor `old`, has no rule for a table without an event, and no view whose key may break. Or it defers nothing at all.
-//! In both cases it has no timer, which could fire between the units of one macro-step.
+//! **Argument.** Move the part's step for a unit back to the tick that sent the unit: same facts, same order, same
+//! batches, hence the same state. A unit is a tick, not a macro-step. So the part processes its deferred facts *before*
+//! the next unit, whereas the original processes them *together with* the facts that cross in the next sub-tick. That
+//! is unobservable in three cases:
+//!
+//! 1. Nothing crosses in later sub-ticks.
+//! 2. A tick without a unit only changes tables: the part defers no event, reads neither `new` nor `old`, has no rule
+//!    that writes a table without an event, and has no view whose key may be violated.
+//! 3. The part defers nothing.
+//!
+//! In cases 2 and 3 the part must have no timer, which could fire between the units of one macro-step.
 
 use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
@@ -32,7 +37,7 @@ use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RuleId, Version};
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "state_machine";
 
 const HOW: Decoupling = Decoupling { name: NAME, carries: Carries::Units, argue };
@@ -69,7 +74,7 @@ fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     .help("keep durable state in the part that stays"))
 }
 
-/// Which of the three ways makes a unit of one tick enough.
+/// Finds which of the three cases in the module documentation makes units of one tick sufficient.
 fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
     let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
     let late =

@@ -16,7 +16,7 @@ pub(crate) type Values = BTreeMap<String, TokenStream>;
 /// Says whether the token at an index may be replaced or, if it is a group, searched.
 pub(crate) type Filter = fn(&[TokenTree], usize) -> bool;
 
-/// Replaces the occurrences of names that the filter selects, as far as they certainly mean the name from outside.
+/// Replaces the occurrences of names that the filter selects, if they are certainly free.
 ///
 /// An occurrence stays if a closure, block or pattern has bound its name, or a name in its value. It also stays in a macro
 /// whose scopes are unknown.
@@ -50,7 +50,7 @@ pub(crate) fn substitute_all(tokens: &TokenStream, values: &Values) -> Option<To
         })
     };
     let replaced = substitute(tokens, values, |_, _| true);
-    // A field in shorthand is a free name, but no value can stand there.
+    // A field in shorthand syntax is a free name, but cannot be replaced by a value.
     (!before.iter().any(is_blocked) && free(&replaced).is_some()).then_some(replaced)
 }
 
@@ -127,13 +127,13 @@ fn expand(call: &syn::Macro) -> Option<TokenStream> {
     }
 }
 
-/// An expression of a column, written so that it has the column's type wherever it stands: `7` becomes `7u64`, and `"a"`
+/// Rewrites a column's expression so that it has the column's type in any context: `7` becomes `7u64`, and `"a"`
 /// becomes `String::from("a")`. Returns `None` if a literal in it cannot be given its type.
 pub(crate) fn with_type(p: &Protocol, value: &syn::Expr, ty: &Tokens) -> Option<TokenStream> {
     typed(p, value, &syn::parse2(ty.0.clone()).ok()?, p.aliases.len())
 }
 
-/// `aliases` bounds their expansion, since an alias may have the name of what it stands for.
+/// `aliases` bounds the expansion of type aliases, since an alias may have the same name as its target.
 fn typed(p: &Protocol, value: &syn::Expr, ty: &syn::Type, aliases: usize) -> Option<TokenStream> {
     use syn::Expr::{Binary, Lit, Paren, Tuple, Unary};
     let name = ty.to_token_stream().to_string();
@@ -164,7 +164,7 @@ fn typed(p: &Protocol, value: &syn::Expr, ty: &syn::Type, aliases: usize) -> Opt
     }
 }
 
-/// Whether there is a number without a suffix, or a text.
+/// Whether the tokens contain a number without a suffix, or a string.
 fn has_open_literal(tokens: &TokenStream) -> bool {
     let trees = Vec::from_iter(tokens.clone());
     trees.iter().enumerate().any(|(index, tree)| match tree {

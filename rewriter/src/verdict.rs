@@ -1,10 +1,10 @@
-//! What a rewrite answers: the new protocol and why it may stand for the old one, or why not.
+//! The result of a rewrite: the new protocol with its justification, or a refusal.
 
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{Protocol, RuleId};
 use std::fmt;
 
-/// A rewrite's answer.
+/// The result of a rewrite.
 pub type Outcome = Result<Rewritten, Box<Refusal>>;
 
 /// A rewritten protocol.
@@ -12,11 +12,11 @@ pub type Outcome = Result<Rewritten, Box<Refusal>>;
 pub struct Rewritten {
     /// The new protocol: complete, ready to be printed and checked again.
     pub protocol: Protocol,
-    /// Why it may stand for the old one.
+    /// Why it may replace the original.
     pub justification: Justification,
 }
 
-/// One item of a rewrite's precondition, as numbered in the rewrite's documentation: `functional.one-atom`.
+/// One item of a rewrite's precondition, as named in the rewrite's documentation: `functional.one-atom`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Item {
     /// The rewrite: `functional`.
@@ -31,41 +31,41 @@ impl fmt::Display for Item {
     }
 }
 
-/// Why a rewrite holds.
+/// Why a rewrite is sound.
 #[derive(Clone, Debug, Default)]
 pub struct Justification {
     /// What was done, in one line: `functional: split announcer off coordinator`.
     pub title: String,
-    /// Every item of the precondition, with what establishes it.
+    /// Every item of the precondition, with its evidence.
     pub established: Vec<Evidence>,
-    /// What was taken on trust.
+    /// The assumptions that could not be checked.
     pub assumptions: Vec<Assumption>,
 }
 
-/// What establishes one item of a precondition.
+/// The evidence for one item of a precondition.
 #[derive(Clone, Debug)]
 pub struct Evidence {
     /// The item.
     pub item: Item,
-    /// In words.
+    /// Why the item holds.
     pub because: String,
-    /// The rules of the *old* protocol that it rests on.
+    /// The rules of the *original* protocol that the evidence depends on.
     pub rules: Vec<RuleId>,
 }
 
-/// What cannot be proved from the rules, and must be true for the rewrite to be right.
+/// A condition that the rewrite needs for soundness, and that cannot be proved from the rules.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Assumption {
-    /// Properties were verified at the base: the result lacks them.
+    /// Some properties were verified on the original protocol. The result omits them.
     Unchecked {
-        /// What they read, and cannot be partitioned.
+        /// The state that they read, which cannot be partitioned.
         state: String,
-        /// Why not, as what is said of it.
+        /// Why it cannot, as a phrase that follows the name of the state.
         why: &'static str,
-        /// Their names.
+        /// The names of the properties.
         properties: Vec<String>,
     },
-    /// A function named in rules has no effects, depends on its arguments alone, and has a value for all of them.
+    /// A function that rules call has no side effects, depends only on its arguments, and returns for all of them.
     Pure {
         /// The function's path as written.
         function: String,
@@ -76,12 +76,13 @@ pub enum Assumption {
         relation: String,
         /// The determining columns, by name.
         columns: Vec<String>,
-        /// It is an event, and a key comes once: not at two instances, nor after a crash again, nor with an equal row.
+        /// The relation is an event, and each key occurs only once: not at two instances, not again after a crash, and
+        /// not even with an equal row.
         once: bool,
-        /// What it is needed for.
+        /// Why the rewrite needs this.
         because: String,
     },
-    /// Nobody goes by how soon a timer fires: its time seems to begin later or earlier than it did.
+    /// Nothing depends on how soon a timer fires: it may appear to start earlier or later than in the original.
     Timer {
         /// The timer.
         name: String,
@@ -91,22 +92,22 @@ pub enum Assumption {
         /// The role.
         role: String,
     },
-    /// A crash of a role may concern some of its keys only.
+    /// A crash of a role may affect only some of its keys.
     Crashes {
         /// The role.
         role: String,
     },
-    /// A rule answers a request once, or always alike.
+    /// A rule responds to a request only once, or always with the same response.
     Answers {
         /// The rule's text.
         rule: String,
     },
-    /// A `forget` rule may take rows that were written after its event.
+    /// It is harmless if a `forget` rule deletes rows that were written after its event.
     Late {
         /// The rule's text.
         rule: String,
     },
-    /// Anything else, in words.
+    /// Any other assumption, as text.
     Other(String),
 }
 
@@ -170,11 +171,12 @@ impl fmt::Display for Assumption {
     }
 }
 
-/// Why a rewrite does not hold, or could not be shown to.
+/// Why a rewrite is unsound, or could not be shown to be sound.
 #[derive(Clone, Debug)]
 pub struct Refusal {
     /// The item of the precondition that fails.
     pub item: Item,
-    /// The report: primary place on the rule that prevents it, notes on the other rules involved, and what would help.
+    /// The report. It points at the rule that prevents the rewrite, labels the other rules involved, and suggests a
+    /// fix.
     pub diagnostic: Diagnostic,
 }

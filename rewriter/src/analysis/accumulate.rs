@@ -1,4 +1,4 @@
-//! What only ever grows: accumulating relations, and tests that stay true once they are.
+//! Monotonicity analysis: relations that only grow, and conditions that stay true once they hold.
 
 use super::against::Against;
 use super::sides::Sides;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How a relation grows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Growth {
-    /// Rows come and stay.
+    /// Rows are added, and never removed.
     Rows,
     /// A view that counts: its last column grows, so only tests may read it.
     Count,
@@ -30,13 +30,13 @@ pub fn grows(p: &Protocol, table: RelId) -> bool {
     })
 }
 
-/// Answers about growth, remembered.
+/// The monotonicity analysis, with memoized results.
 pub struct Growing<'s, 'p> {
     s: &'s Sides<'p>,
     known: BTreeMap<RelId, Result<Growth, Against>>,
-    /// Deletions that take nothing away that could still matter.
+    /// Deletions that only remove rows which can no longer matter.
     pub harmless: BTreeSet<RuleId>,
-    /// Views whose rows come once each and go when they are answered.
+    /// Views whose rows each appear once, and disappear when they are answered.
     pub answers: BTreeSet<RelId>,
     /// Why other deletions are not harmless.
     pub because: BTreeMap<RuleId, Against>,
@@ -44,7 +44,7 @@ pub struct Growing<'s, 'p> {
 }
 
 impl<'s, 'p> Growing<'s, 'p> {
-    /// Nothing known yet.
+    /// Starts an analysis with no results.
     pub fn new(s: &'s Sides<'p>) -> Growing<'s, 'p> {
         Growing {
             s,
@@ -67,7 +67,7 @@ impl<'s, 'p> Growing<'s, 'p> {
             None => self.look(rel),
         };
         self.open.remove(&rel);
-        // Amid a recursion, what is true rests on what is not yet known.
+        // Within a recursion, a positive result depends on results that are not yet known.
         if answer.is_err() || self.open.is_empty() {
             self.known.insert(rel, answer.clone());
         }
@@ -147,7 +147,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         }
     }
 
-    /// Whether what a rule derives stays: its body stays true, and its head the same.
+    /// Checks that a rule's derived rows persist: its body stays true, and its head keeps its values.
     pub fn rule(&mut self, id: RuleId) -> Result<(), Against> {
         let rule = self.s.rule(id);
         self.holds(rule, &rule.body)?;
@@ -166,12 +166,12 @@ impl<'s, 'p> Growing<'s, 'p> {
         .help(format!("join with an atom `{name}(..)` instead"))
     }
 
-    /// Whether a body, once true for some values, stays true for them: positive atoms over what grows, and thresholds.
+    /// Checks that a match of a body persists: the body has only positive atoms over growing relations, and thresholds.
     pub fn body(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Against> {
         self.holds(self.s.rule(id), body)
     }
 
-    /// The same of a timer's rows. Whoever reads the timer reads all of its columns.
+    /// Like [`Growing::body`], for the rows of a timer. A reader of the timer counts as reading all of its columns.
     pub fn rows(&mut self, timer: RelId, rows: &[Literal]) -> Result<(), Against> {
         let relation = self.s.relation(timer);
         let args = relation.columns.iter().map(|c| Expr::variable(&c.name, relation.place)).collect();
@@ -225,7 +225,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         Ok(())
     }
 
-    /// Whether an atom of a body stays true once it is.
+    /// Checks that an atom of a body stays true once it holds.
     pub fn atom(&mut self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
         let name = self.s.name(atom.rel);
         match self
@@ -237,8 +237,8 @@ impl<'s, 'p> Growing<'s, 'p> {
         }
     }
 
-    /// `new` of a count or of a column that merges happens at every step of it, and the original skips steps; unless the
-    /// value is pinned by its ceiling, or projected out.
+    /// Refuses `new` of a count or a lattice column, which fires for every intermediate value, although the original
+    /// skips some. It is allowed if the value is fixed at its maximum, or projected out.
     pub fn edge(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Against> {
         let rule = self.s.rule(id);
         for m in walk::body_mentions(body).into_iter().filter(|m| m.drives(self.s.p)) {
@@ -281,7 +281,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         Ok(())
     }
 
-    /// A column that merges may only be compared upwards.
+    /// Checks that lattice columns are only used in monotone comparisons.
     fn merged(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
         for (pattern, column) in atom.args.iter().zip(&self.s.relation(atom.rel).columns) {
             let Some(lattice) = column.lattice else { continue };
@@ -299,7 +299,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         Ok(())
     }
 
-    /// A count may only be tested: `n >= k`, or `n == r.len()` where it counts different addresses of `r`.
+    /// Checks that a count is only tested: `n >= k`, or `n == r.len()` if it counts distinct addresses of `r`.
     fn threshold(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
         let view = walk::writers(self.s.p, atom.rel);
         let by = self.s.rule(view[0]);
@@ -340,8 +340,8 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 }
 
-/// Whether a view has one row for a key, if it has a key, whatever the relations hold that it reads. Otherwise it may break in a state that
-/// the original never has.
+/// Whether a view satisfies its key, if it has one, for any contents of the relations that it reads. Otherwise the key
+/// may be violated in a state that the original never reaches.
 pub fn keeps_key(p: &anabranch_lang::ir::Protocol, view: RelId) -> bool {
     let Some(key) = p.relation(view).key else { return true };
     let width = p.relation(view).columns.len();
@@ -349,7 +349,8 @@ pub fn keeps_key(p: &anabranch_lang::ir::Protocol, view: RelId) -> bool {
     key == width || matches!(walk::writers(p, view)[..], [id] if fixed(id).len() == width)
 }
 
-/// Whether the columns beside a rule's counts tell its groups apart. Otherwise two groups are one row for as long as their counts are equal.
+/// Whether a rule's other columns identify the groups that it counts. Otherwise two groups merge into one row while
+/// their counts are equal.
 fn shows_groups(p: &anabranch_lang::ir::Protocol, rule: &Rule) -> bool {
     let head = anabranch_lang::ir::query::head_exprs(&rule.head);
     let plain = |column: &usize| !head[*column].holes.iter().any(|hole| matches!(hole, Hole::Aggregate(_)));
@@ -365,7 +366,7 @@ fn counted<'a>(by: &'a Rule, atom: &'a Atom) -> Vec<(&'a Pattern, &'a anabranch_
     atom.args.iter().zip(args).filter_map(|(p, e)| Some((p, count(e)?))).collect()
 }
 
-/// Whether a view's rule counts; other aggregates never grow row by row.
+/// Whether a view's rule counts. Refuses other aggregates, which never grow row by row.
 fn counts(rule: &Rule) -> Result<Option<Growth>, Against> {
     let mut found = None;
     for expr in anabranch_lang::ir::query::head_exprs(&rule.head) {
@@ -395,7 +396,7 @@ fn pattern_name(pattern: &Pattern) -> Option<String> {
     }
 }
 
-/// Whether a variable stands in its atom and otherwise only in comparisons that stay true while it grows.
+/// Whether a variable occurs, outside its atom, only in comparisons that stay true as it grows.
 fn tested(rule: &Rule, pattern: &Pattern, body: &[Literal], lattice: Lattice) -> bool {
     let Some(name) = pattern_name(pattern) else { return false };
     if anabranch_lang::ir::query::head_exprs(&rule.head).iter().any(|e| walk::expr_vars(e).contains(&name)) {
@@ -429,7 +430,7 @@ fn conditions(body: &[Literal]) -> Vec<(&Expr, bool)> {
     out
 }
 
-/// The static role whose different addresses a view counts, if it counts so.
+/// The static role whose distinct addresses a view counts, if any.
 fn ceiling(
     s: &Sides<'_>,
     view: &Rule,
@@ -454,7 +455,7 @@ fn ceiling(
     None
 }
 
-/// Whether a variable is only compared for equality with a text.
+/// Whether a variable is only compared for equality with the expression `with`.
 fn equals(pattern: &Pattern, body: &[Literal], with: &str) -> bool {
     let Some(name) = pattern_name(pattern) else {
         return matches!(pattern, Pattern::Value(e) if squeeze(&e.tokens.0) == with);
@@ -473,7 +474,7 @@ fn equals(pattern: &Pattern, body: &[Literal], with: &str) -> bool {
     }
     let bound: usize =
         body.iter().map(|l| walk::literal_vars(l).iter().filter(|v| **v == name).count()).sum();
-    // Pinned by the test, so the head may carry it.
+    // The test fixes the value, so the head may use it.
     compared && bound == 1
 }
 

@@ -1,52 +1,52 @@
-//! Reasons against a rewrite, before it is known which rewrite asks.
+//! Failed preconditions, not yet attributed to a rewrite.
 
 use crate::verdict::{Item, Refusal};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::Place;
 
-/// Why an item of a precondition fails: a place, other places, and what would help.
+/// Why an item of a precondition fails, with source locations and a suggested fix.
 #[derive(Clone, Debug)]
 pub struct Against {
     /// The item's name: `one-atom`.
     pub item: &'static str,
-    /// One sentence.
+    /// The message, in one sentence.
     pub message: String,
-    /// The rule or atom that decides.
+    /// The location of the offending rule or atom.
     pub place: Place,
-    /// What is wrong there.
+    /// The label for that location.
     pub here: String,
-    /// Other places involved.
+    /// Other locations involved, with their labels.
     pub labels: Vec<(Place, String)>,
-    /// What would help.
+    /// A suggested fix.
     pub help: Option<String>,
 }
 
 impl Against {
-    /// A reason at a place.
+    /// Creates a failure at a source location.
     pub fn new(item: &'static str, place: Place, message: impl Into<String>) -> Against {
         Against { item, message: message.into(), place, here: String::new(), labels: Vec::new(), help: None }
     }
-    /// Says what is wrong at the place.
+    /// Sets the label of the primary location.
     pub fn here(mut self, text: impl Into<String>) -> Against {
         self.here = text.into();
         self
     }
-    /// Adds another place.
+    /// Adds another labelled location.
     pub fn label(mut self, place: Place, text: impl Into<String>) -> Against {
         self.labels.push((place, text.into()));
         self
     }
-    /// Adds what would help.
+    /// Sets the suggested fix.
     pub fn help(mut self, text: impl Into<String>) -> Against {
         self.help = Some(text.into());
         self
     }
-    /// The same reason under another item's name.
+    /// Attributes the failure to another item.
     pub fn under(mut self, item: &'static str) -> Against {
         self.item = item;
         self
     }
-    /// As the answer of a rewrite.
+    /// Converts the failure into a refusal by the named rewrite.
     pub fn refuse(self, rewrite: &'static str) -> Box<Refusal> {
         let mut diagnostic = Diagnostic::error(self.item, self.place.0, self.message).here(self.here);
         for (place, text) in self.labels {

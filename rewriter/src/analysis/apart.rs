@@ -1,19 +1,19 @@
-//! Which deliveries concern different keys, all through a protocol: then no order of theirs matters.
+//! Finds keys that divide a whole protocol, so that deliveries with different keys commute.
 //!
-//! Co-hashing shows of one role that rules only bring together what is routed alike. If that holds of every role, and
-//! messages are routed like what the rule read that sends them, then a protocol is as many protocols as there
-//! are keys, which share nothing but their nodes: a delivery neither reads nor writes what one of another key does,
-//! and leads to no message of another key. Searches need not try both orders of two such deliveries, at one node or at
-//! two.
+//! Co-hashing shows for one role that rules only combine facts with the same routing value. Suppose that this holds for
+//! every role, and that each message is routed like the facts that its sending rule read. Then the protocol consists of
+//! one independent protocol per key, and these share only their nodes. A delivery neither reads nor writes the state of
+//! another key, and causes no message with another key. So the model checker need not try both orders of two such
+//! deliveries, at one node or at two.
 //!
 //! **Items**, beyond those of [co-hashing](crate::cohash) for each role:
-//! - `column`: inputs are routed by a column, not by an expression or to all partitions;
-//! - `carried`: messages are routed like what the rule read, `forget` rules included, and so are answers if requests are
-//!   redirected. (Else answers need not be, since nobody but the client sees them; whoever reckons with clients that ask
-//!   again must not divide those.)
-//! - `asked`: what an invariant reads has one key, so that whether it holds can be told for each key alone.
+//! - `column`: inputs are routed by a column, not by an expression or to all partitions.
+//! - `carried`: messages and `forget` deletions are routed like the facts that the rule read. So are responses, if
+//!   requests are redirected. (Otherwise responses need not be, since only the client sees them. A caller that models
+//!   client retries must not divide responses by key.)
+//! - `asked`: each invariant reads a single key, so that it can be checked for each key separately.
 //!
-//! Omitted: roles that are partitioned already (their partitions are nodes of their own).
+//! Roles that are already partitioned are not covered, since their partitions are separate nodes.
 
 use super::against::Against;
 use crate::cohash::{find_keys, uses::Scope, uses::Uses};
@@ -25,13 +25,13 @@ use anabranch_lang::ir::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many ways to choose one key for each role are tried.
+/// The maximum number of combinations of one key per role to try.
 const TRIES: usize = 64;
 
-/// By relation, the column whose routing value is the key: of all messages and requests, and of the state that has one.
+/// The key column of each message and request, and of each state relation that has one.
 pub type Apart = BTreeMap<RelId, usize>;
 
-/// The keys that divide a protocol, or what keeps it together.
+/// The keys that divide a protocol, or the reason why none does.
 pub fn apart(p: &Protocol) -> Result<Apart, Against> {
     let mut choices: Vec<Vec<Apart>> = Vec::new();
     for role in (0..p.roles.len() as u32).map(RoleId) {
@@ -39,7 +39,7 @@ pub fn apart(p: &Protocol) -> Result<Apart, Against> {
         let mut found = Vec::new();
         for candidate in find_keys(p, role) {
             match candidate.verdict {
-                // Searches check all properties.
+                // The model checker needs all properties.
                 Ok(why) if why.assumptions.iter().any(|a| matches!(a, Assumption::Unchecked { .. })) => {}
                 Ok(_) => found.extend(columns(p, role, &candidate.routings)),
                 Err(refusal) => drop(first.get_or_insert(refusal)),
@@ -94,7 +94,7 @@ fn own(p: &Protocol, role: RoleId) -> impl Iterator<Item = (RelId, &Relation)> {
     all.filter(move |(_, r)| r.role == Some(role)).map(|(i, r)| (RelId(i as u32), r))
 }
 
-/// Whether what leaves rules keeps the key, and invariants ask of one at a time.
+/// Checks that the outputs of rules keep the key, and that each invariant reads one key at a time.
 fn whole(p: &Protocol, keys: &mut Apart) -> Result<(), Against> {
     let mut all: Vec<Uses<'_>> = (0..p.roles.len() as u32).map(|r| Uses::of(p, RoleId(r))).collect();
     spread(p, keys, &mut all);
@@ -110,7 +110,7 @@ fn whole(p: &Protocol, keys: &mut Apart) -> Result<(), Against> {
     Ok(())
 }
 
-/// Finds the key in what co-hashing needs no place for: events that stand alone in rules, and tables that nobody reads.
+/// Finds key columns for relations that co-hashing need not route: events that rules read alone, and unread tables.
 fn spread(p: &Protocol, keys: &mut Apart, all: &mut [Uses<'_>]) {
     loop {
         let before = keys.len();
@@ -130,7 +130,7 @@ fn spread(p: &Protocol, keys: &mut Apart, all: &mut [Uses<'_>]) {
     }
 }
 
-/// The key of what a scope reads.
+/// The key of the facts that a scope reads.
 fn met(keys: &Apart, same: &BTreeSet<RelId>, reads: &[Read]) -> Option<Term> {
     let routed = |r: &Read| (!same.contains(&r.rel)).then(|| keys.get(&r.rel).map(|c| r.columns[*c]))?;
     reads.iter().find_map(routed)
@@ -140,7 +140,7 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
     let reads = scope.closure.reads.clone();
     let met = met(keys, same, &reads);
     for read in reads.iter().filter(|r| !same.contains(&r.rel)) {
-        // What has no key stands alone in its rule, or in a `forget` rule.
+        // A relation without a key must be the only one that its rule reads, even in a `forget` rule.
         let alike = match (keys.get(&read.rel), met) {
             (Some(column), Some(met)) => scope.closure.routed_alike(read.columns[*column], met),
             _ => reads.iter().filter(|r| !same.contains(&r.rel)).count() == 1,
@@ -151,7 +151,7 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
         }
     }
     let Some((_, rule)) = scope.rule else { return Ok(()) };
-    // An answer and a redirection of one request do not commute.
+    // A response to a request does not commute with its redirection.
     let redirects = p.rules.iter().any(|rule| matches!(rule.head, Head::Redirect { .. }));
     let leaves = match &rule.head {
         // Co-hashing lets a `forget` delete rows of any key.
@@ -176,7 +176,7 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
     }
 }
 
-/// An invariant whose atoms over state have a variable in common, each in a column that holds the key.
+/// Checks that an invariant's atoms over state share a variable, each in a column that holds the key.
 fn asked(p: &Protocol, keys: &Apart, all: &mut [Uses<'_>], invariant: &Invariant) -> Result<(), Against> {
     let against = |message: String| Err(Against::new("asked", invariant.place, message));
     let mut common: Option<BTreeSet<String>> = None;
@@ -216,7 +216,7 @@ fn asked(p: &Protocol, keys: &Apart, all: &mut [Uses<'_>], invariant: &Invariant
     }
 }
 
-/// Whether a column of a relation without a routing always holds the key of what wrote the row.
+/// Whether a column of an unrouted relation always holds the key of the facts that the row was derived from.
 fn written(keys: &Apart, uses: &mut Uses<'_>, rel: RelId, column: usize) -> bool {
     let same = uses.same.clone();
     uses.scopes.iter_mut().filter(|s| s.writes == Some(rel)).all(|scope| {

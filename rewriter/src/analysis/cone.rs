@@ -1,8 +1,9 @@
-//! The cone of a cut: what depends on something that crosses. The rest depends on own inputs only.
+//! The cone of a cut: the downstream rules and relations that depend on crossing facts. The rest of the downstream part
+//! depends only on its own inputs.
 //!
-//! A rule whose only event is a timer counts as rest even if the rows of the timer are in the cone: the
-//! original fires a row exactly when the rewritten protocol does. Whether such a rule reads nothing else of the cone is
-//! for the rewrite to ask.
+//! A rule whose only event is a timer counts as outside the cone, even if the timer's rows are inside: the original
+//! fires a row exactly when the rewritten protocol does. Each rewrite must check that such a rule reads nothing else of
+//! the cone.
 
 use super::against::Against;
 use super::sides::{Side, Sides};
@@ -10,12 +11,12 @@ use super::walk::{Form, Mention};
 use anabranch_lang::ir::{Head, Literal, RelId, RelationKind, RuleId};
 use std::collections::BTreeSet;
 
-/// The downstream side of a cut, divided.
+/// The rules and relations of the downstream side that depend on crossing facts.
 #[derive(Clone, Debug, Default)]
 pub struct Cone {
-    /// Relations that cross or depend on what crosses. Timers whose rows do are among them.
+    /// Relations that cross or depend on crossing facts, including timers whose rows do.
     pub relations: BTreeSet<RelId>,
-    /// Rules that read one of those; rules of timers excepted.
+    /// Rules that read one of these relations, except the rules in `timed`.
     pub rules: BTreeSet<RuleId>,
     /// Rules whose only event is a timer whose rows are in the cone.
     pub timed: BTreeSet<RuleId>,
@@ -50,7 +51,8 @@ impl Cone {
                     continue;
                 }
                 cone.rules.insert(id);
-                // Its author lets it see its events late or never, so what it deletes from is not the worse for it.
+                // A `forget` rule may see its events late or never, so the relation that it deletes from does not join
+                // the cone.
                 if matches!(s.rule(id).head, Head::Delete { forget: true, .. }) {
                     continue;
                 }
@@ -63,7 +65,7 @@ impl Cone {
     }
 }
 
-/// The timer of a rule whose only event is one.
+/// The timer that is a rule's only event, if any.
 pub fn timer_of(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     let reads = s.reads(id);
     let mut events = reads.iter().filter(|m| m.drives(s.p));
@@ -73,12 +75,13 @@ pub fn timer_of(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     (timer && events.next().is_none() && s.side(first.rel) == s.rules.get(&id).copied()).then_some(first.rel)
 }
 
-/// The side that a cone lies on.
+/// The downstream side, which contains the cone.
 pub fn down(s: &Sides<'_>) -> Side {
     s.up.other()
 }
 
-/// A `forget` rule may be late, but not early: so it must not go by the absence of what may be on its way.
+/// A `forget` rule may run late, but not early. Checks that it does not depend on the absence of facts that may be in
+/// flight.
 pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Against> {
     let drives = |literal: &&Literal| {
         super::walk::body_mentions(std::slice::from_ref(*literal)).iter().any(|m| m.drives(s.p))

@@ -1,8 +1,8 @@
-//! Keys that hold together everything that comes of a crossing fact, and messages that only answer it.
+//! Analyses for the echo rewrite: the key of a crossing fact, and the messages that only respond to that fact.
 //!
-//! A *key column* of the event that crosses is one whose value stands, unchanged, in every atom and every head of the
-//! role's own in every rule of the cone. An *echo* is a message that nobody sends unless triggered by a message with the
-//! same key that the cone sends, or by another echo: so it cannot arrive before what it answers has crossed.
+//! A *key column* of the crossing event is a column whose value appears unchanged in every atom and every local head of
+//! the cone's rules. An *echo* is a message that is only triggered by a message with the same key that the cone sends,
+//! or by another echo. So an echo cannot arrive before the fact that caused it has crossed.
 
 use super::against::Against;
 use super::cone::Cone;
@@ -12,18 +12,18 @@ use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{Head, Hole, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where one key column stands in each relation of the cone, in echoes, and in what the cone sends.
+/// The position of one key column in each relation of the cone, in echoes, and in the messages that the cone sends.
 pub type Places = BTreeMap<RelId, usize>;
 
-/// One thing that a rule reads, as far as its columns hold variables.
+/// An atom or head, with the variable in each column that has one.
 struct Seen {
     rel: RelId,
     args: Vec<Option<String>>,
     place: Place,
 }
 
-/// The rules that are held together: those of the cone and those that write its relations, which would otherwise stir a
-/// key before its fact has crossed. `forget` rules may do as they like.
+/// The rules that must preserve the key: those of the cone, and those that write its relations, which could otherwise
+/// change a key's state before its fact has crossed. `forget` rules are exempt.
 pub fn bound_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let writes = |id: &RuleId| local_head(s.p, s.rule(*id)).is_some_and(|h| cone.relations.contains(&h));
@@ -82,7 +82,7 @@ pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result
             timers.remove(&timer);
         }
         if open.is_empty() && timers.is_empty() {
-            // Once more, since places were found on the way.
+            // Check all rules again, with the positions that were found later.
             return again(s, &rules, at, lost);
         }
         if before == (open.len(), timers.len()) {
@@ -113,7 +113,7 @@ fn again(
     Ok(at)
 }
 
-/// Where facts of two keys meet although each relation holds the key: under a key of its own, which that is not part of.
+/// Finds a relation in which facts of two keys could conflict, because its own key does not include the key column.
 pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Against> {
     let beside = |(rel, column): &(&RelId, &usize)| {
         **rel != event && s.relation(**rel).key.is_some_and(|key| **column >= key)
@@ -131,7 +131,7 @@ pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Against> {
     )
 }
 
-/// What a rule writes of the role's own.
+/// The local head of a rule.
 fn written(s: &Sides<'_>, id: RuleId) -> Option<Seen> {
     let rule = s.rule(id);
     let args = match &rule.head {
@@ -192,7 +192,7 @@ pub fn stirring(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
     }
 }
 
-/// A rule by which the macro-step of the crossing fact may have a second tick. Echoes and timers come after that step.
+/// A rule that may give the crossing fact's macro-step a second tick. Echoes and timers come after that step.
 pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
     let mut found = stirring(s, cone);
     found.insert(event);
@@ -217,13 +217,13 @@ pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
     }
 }
 
-/// The look-ups of the cone: their keys are expressions, so they are not followed.
+/// Finds a look-up in these rules. The analysis cannot follow a look-up's key, which is an expression.
 pub fn lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
     let all = rules.iter().flat_map(|id| walk::mentions(s.rule(*id)));
     all.filter(|m| m.form == Form::Lookup && !s.is_static(m.rel)).map(|m| m.place).next()
 }
 
-/// Whether a message is an echo, with the key columns at the places given for each of them.
+/// Checks that a message is an echo. `keys` has the positions of each key column.
 pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Result<(), Against> {
     fn go(
         s: &Sides<'_>,
@@ -234,7 +234,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
         seen: &mut BTreeSet<(RelId, Vec<usize>)>,
         top: RelId,
     ) -> Result<(), Against> {
-        // No rule sends the answer to a call, or that a client has gone, and it comes all the same.
+        // No rule sends a call's result or a `gone` notice, so they may arrive without any trigger.
         if s.relation(message).call.is_some() {
             let text = format!("`{}` may arrive before the message that it responds to", s.name(message));
             return Err(Against::new("echo", s.relation(message).place, text)
@@ -260,7 +260,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
             let vars: Option<Vec<&String>> = at.iter().map(|i| args[*i].var.as_ref()).collect();
             let Some(vars) = vars else { return Err(why) };
             if cone.rules.contains(&id) || cone.timed.contains(&id) {
-                // The part asks: under the key itself, not under whatever stands there.
+                // The part sends the initial message, which must carry the key itself in these columns.
                 let read = self::seen(s, walk::mentions(rule));
                 if keys.iter().zip(&vars).all(|(key, v)| known(&read, key).as_ref() == Some(*v)) {
                     continue;
@@ -280,7 +280,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
                 let Some(places) = vars.iter().map(place).collect::<Option<Vec<usize>>>() else {
                     return false;
                 };
-                // What was taken for granted on a way that fails counts no more.
+                // Discard the hypotheses of a branch that fails.
                 let mut further = seen.clone();
                 let found = go(s, cone, t.rel, &places, keys, &mut further, top).is_ok();
                 if found {

@@ -1,11 +1,18 @@
-//! What becomes of the parts when one of them crashes.
+//! Decides whether the parts of a split share fate, and which crossing facts are logged.
 //!
-//! Parts may restart apart if nothing volatile is lost that the other half would still remember: no volatile table, no
-//! machine without durable state, no call, no rule that reads `start` or `gone`, and no `after` timer whose rows stay when they have fired (they fire once more after a restart of the whole). Otherwise
-//! they share fate, and so they do if a rule notes that a disk is lost, or if both go on for further ticks and the sender's are durable. Facts that end in a durable table are logged until they are durable there. Where durable and
-//! volatile tables mix, what is logged must not meet emptied tables.
+//! Parts may restart independently if a crash loses no volatile state whose effects the other part would remember. They
+//! share fate if any of these holds:
 //!
-//! Not here: the exception for a part without tables whose feeder keeps each event until all of it is acknowledged.
+//! - The role has a volatile table, a state machine without durable state, or a call.
+//! - A rule reads `start` or `gone`, or records the loss of a disk.
+//! - An `after` timer keeps rows that have fired, which fire again after the original restarts.
+//! - Both parts continue for further ticks, and the sender's ticks write durable state.
+//!
+//! Facts that lead to a durable table are logged until they are durable there. If durable and volatile tables are
+//! mixed, a logged fact must not be joined with tables that a crash has emptied.
+//!
+//! Not implemented: the exception for a part without tables whose sender keeps each event until it is fully
+//! acknowledged.
 
 use super::against::Against;
 use super::sides::{Crossing, Side, Sides, Way};
@@ -16,12 +23,12 @@ use anabranch_lang::ir::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a cut asks of crashes.
+/// How the parts of a cut must handle crashes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fate {
     /// The parts restart together.
     pub shared: bool,
-    /// In words, why.
+    /// The reason, as text.
     pub because: String,
     /// Crossings (by number) whose facts are logged.
     pub logged: BTreeSet<usize>,
@@ -30,7 +37,7 @@ pub struct Fate {
 }
 
 impl Fate {
-    /// Restarting together, with nothing logged.
+    /// Shared fate, with nothing logged.
     pub fn shared(because: &str) -> Fate {
         Fate { shared: true, because: because.into(), logged: BTreeSet::new(), durable: BTreeSet::new() }
     }
@@ -40,12 +47,12 @@ impl Fate {
 pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     let (shared, because) = match lost(s.p, s.role, |r| s.is_static(r)) {
         Some(what) => (true, format!("{what}, so the parts share fate")),
-        // Who lost a disk says so in one part; the others must have lost theirs, and no more than that.
+        // Only one part records a lost disk. The other parts must then have lost their disks too, and nothing more.
         None if s.p.role(s.role).replaced.is_some() => (
             true,
             "a rule records the loss of a disk, so the parts share fate and lose their disks together".into(),
         ),
-        // Whoever splits off a stream has its ends share fate.
+        // The caller makes both ends of a stream share fate.
         None if s.streamed => {
             (false, "a stream restarts with each incarnation, so the parts share fate".into())
         }
@@ -117,7 +124,8 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     Ok(out)
 }
 
-/// All parts of a role that share fate lose their disks together. So where a disk may be lost, none may join others that share fate already.
+/// All parts of a role that share fate lose their disks together. So if a disk may be lost, this refuses a step that
+/// adds a part to others that already share fate.
 pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
     let all = || before.roles.iter().zip((0..).map(RoleId));
     let shares = |name: &str| after.roles.iter().any(|role| role.name == name && role.shares_fate);
@@ -137,8 +145,8 @@ pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
     Ok(())
 }
 
-/// Something that a crash of one node of a role takes, and that the other nodes would remember: what is in volatile tables
-/// and machines, calls and clients that wait, and which rows of `after` timers have fired.
+/// Describes state that a crash of one node of a role loses, and whose effects other nodes would remember: volatile
+/// tables and state machines, pending calls and clients, and which rows of `after` timers have fired.
 pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Option<String> {
     let own = (0..p.relations.len() as u32).map(RelId).filter(|r| p.relation(*r).role == Some(role));
     let own: Vec<RelId> = own.filter(|r| !harmless(*r)).collect();
@@ -170,8 +178,9 @@ pub fn lost(p: &Protocol, role: RoleId, harmless: impl Fn(RelId) -> bool) -> Opt
         })
 }
 
-/// Whether a row of a timer always ends when it fires, so that no crash can have it fire again: the timer waits on rows of one table, a rule deletes
-/// these whenever it fires, and none keeps them by `<+` or puts them back by itself.
+/// Whether a timer's row always disappears when it fires, so that it cannot fire again after a crash. The timer must
+/// wait on the rows of one table, a rule must delete the row at every firing, and no rule may keep the row with `<+` or
+/// restore it without an event.
 fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
     let [Literal::Atom(rows)] = timer.parts().0 else { return false };
     let name = |pattern: &Pattern| match pattern {
@@ -184,7 +193,7 @@ fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
         else {
             return false;
         };
-        // By variable of the rule: the column of the table whose value it has.
+        // For each variable of the rule, the table column whose value it has.
         let mut columns: BTreeMap<String, Option<usize>> = BTreeMap::new();
         let mut matches = |pattern: &Pattern, column: Option<usize>| match name(pattern) {
             Some(v) => columns.insert(v, column).is_none_or(|before| before == column && column.is_some()),
@@ -206,8 +215,8 @@ fn is_spent(p: &Protocol, rel: RelId, timer: &Timer) -> bool {
     !rows.negated && writers.iter().any(deletes) && !writers.iter().any(|rule| keeps(p, rule))
 }
 
-/// Whether a table is empty at the end of each macro-step, as that of the module `turns` is: while it has rows, some of them are new in a view, and a
-/// rule deletes these, which causes another tick.
+/// Whether a table is empty at the end of each macro-step, like the table of the module `turns`. While it has rows,
+/// some of them are new in a view, and a rule deletes these, which causes another tick.
 pub fn drains(p: &Protocol, table: RelId) -> bool {
     let writers = |rel: RelId| walk::writers(p, rel).into_iter().map(|id| &p.rules[id.index()]);
     let deletes = |rule: &Rule| {
@@ -219,7 +228,7 @@ pub fn drains(p: &Protocol, table: RelId) -> bool {
                 return edge;
             }
             let [only] = writers(from.rel).collect::<Vec<_>>()[..] else { return false };
-            // What is new once must be deleted then, so only views may leave rows out.
+            // A row is new only once and must be deleted then, so only views may omit rows.
             let all = p.relation(from.rel).kind == RelationKind::Event && !walk::aggregates(only);
             if !matches!(only.head, Head::Now { .. })
                 || !all && p.relation(from.rel).kind != RelationKind::View
@@ -235,7 +244,7 @@ pub fn drains(p: &Protocol, table: RelId) -> bool {
         && writers(table).filter(|rule| matches!(rule.head, Head::Delete { forget: false, .. })).any(deletes)
 }
 
-/// The atom of a rule that gives all its rows as they are, or of each group the one with the least or greatest value.
+/// The atom whose rows a rule copies unchanged: either all rows, or each group's row with the least or greatest value.
 fn selects<'p>(p: &Protocol, rule: &'p Rule) -> Option<&'p Atom> {
     let [Literal::Atom(from), rest @ ..] = &rule.body[..] else { return None };
     let is_empty =
@@ -254,7 +263,7 @@ fn selects<'p>(p: &Protocol, rule: &'p Rule) -> Option<&'p Atom> {
     (plain && !merges && whole && from.args.iter().zip(&head).all(same)).then_some(from)
 }
 
-/// Whether a rule keeps a row that is deleted, or puts it back by itself.
+/// Whether a rule can keep a row that is being deleted, or restore it without an event.
 fn keeps(p: &Protocol, rule: &Rule) -> bool {
     matches!(rule.head, Head::Next { .. }) || !walk::is_driven(p, rule)
 }
@@ -266,7 +275,7 @@ enum Durability {
     Mixed,
 }
 
-/// What is stored of the state that a relation is, or is a view of.
+/// The stored relations behind a relation: the relation itself or, for a view, the state that it reads.
 pub(crate) fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
     let (mut seen, mut todo, mut out) = (BTreeSet::new(), vec![rel], Vec::new());
     while let Some(rel) = todo.pop() {
@@ -284,7 +293,8 @@ pub(crate) fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
     out
 }
 
-/// Durable state is sent when it is new, and what a crash has left is not new: so it must be new in the tick that makes it durable.
+/// Durable state is sent when it is `new`, and rows that survive a crash are not `new`. So this checks that a row is
+/// `new` in the tick that makes it durable.
 fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     let writers = stored(s, crossing.rel).into_iter().flat_map(|rel| walk::writers(s.p, rel));
     let Some(defers) = writers.map(|id| s.rule(id)).find(|rule| matches!(rule.head, Head::Next { .. }))
@@ -315,7 +325,7 @@ fn durability(s: &Sides<'_>, rel: RelId) -> Durability {
     }
 }
 
-/// What the facts of a crossing come to on the other side: relations, and rules with a durable head.
+/// The relations that depend on a crossing on the receiving side, and the dependent rules with a durable head.
 fn reached(s: &Sides<'_>, crossing: &Crossing) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
     reached_from(s, crossing.to, crossing.rel)
 }
@@ -346,8 +356,9 @@ fn reached_from(s: &Sides<'_>, there: Side, from: RelId) -> (BTreeSet<RelId>, BT
     }
 }
 
-/// A rule that a fact sets off in a later tick, and a place where its sender makes something last in a later tick: by a durable head, or
-/// by a crossing that is `logged`. A crash between two ticks of the sender prevents only the second.
+/// Finds a rule that a crossing fact triggers in a later tick, and a location where its sender makes something durable
+/// in a later tick, by a durable head or a `logged` crossing. A crash between two ticks of the sender prevents only the
+/// latter.
 fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> Option<(RuleId, Place)> {
     let deferred = |rules: &mut dyn Iterator<Item = &RuleId>| -> BTreeSet<RelId> {
         let written = rules.filter_map(|id| match s.rule(*id).head {
@@ -372,7 +383,8 @@ fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> O
     Some((ahead, writes.map(|id| s.rule(*id).place).or(sends.map(|other| other.place))?))
 }
 
-/// A logged fact is not sent again once the tick that took it is durable: so what it leads to must be durable with that tick.
+/// A logged fact is not resent once the tick that received it is durable. So this checks that its durable effects
+/// happen in that tick.
 fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     let there: Vec<RuleId> = s.rules_on(crossing.to).collect();
     let led = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
@@ -396,7 +408,7 @@ fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     Ok(())
 }
 
-/// What a logged fact leads to is durable throughout.
+/// Checks that the effects of a logged fact involve only durable state.
 fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     let (relations, durable) = reached(s, crossing);
     let lost = |rel: RelId| {
@@ -411,7 +423,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             }
     };
     let name = s.name(crossing.rel);
-    // What leads to a durable head counts like its rule.
+    // A rule that leads to a durable head is treated like a rule with that head.
     let leads = |id: &RuleId| {
         let changed = walk::changes(s.p, s.rule(*id))
             .into_iter()
@@ -432,7 +444,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             .help(format!("make `{}` durable", s.name(m.rel))));
         }
     }
-    // A crash ends all that is under way between nodes that share fate.
+    // A crash drops all messages in flight between nodes that share fate.
     let shares_fate = |role: RoleId| s.p.role(role).shares_fate && s.p.family(role) == s.p.family(s.role);
     let to_fellow = |id: &RuleId| {
         matches!(s.rule(*id).head, Head::Send { rel, .. } if s.relation(rel).role.is_some_and(shares_fate))
@@ -445,7 +457,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
             .help("keep this rule in the part that stays"));
     }
     let written = relations.iter().find(|r| **r != crossing.rel && s.relation(**r).is_table() && lost(**r));
-    // A row that volatile ones have derived before the crash would be new once more after it.
+    // A row that was derived from volatile rows before the crash would be `new` again after it.
     let view = relations.iter().find(|r| s.relation(**r).kind == RelationKind::View && lost(**r));
     if let (None, Some(view)) = (written, view) {
         let message =

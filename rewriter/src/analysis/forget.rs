@@ -1,12 +1,12 @@
-//! Deletions that take nothing away which could still matter.
+//! Finds harmless deletions, which only remove rows that can no longer matter. There are two patterns.
 //!
-//! *Spent*: `r(k, ..) <- new d(k)`, d an insert-only table of keys alone that everything read from r ends in. Once `d(k)` holds, the
-//! rows of r for k lead to nothing new, whenever they arrive.
+//! *Spent*: `r(k, ..) <- new d(k)`, where `d` is an insert-only table of keys, and everything derived from `r` ends in
+//! `d`. Once `d(k)` holds, rows of `r` for `k` derive nothing new, whenever they arrive.
 //!
-//! *Answered*: a view joins r with what settles it and negates a tombstone; its edges answer, raise the tombstone and
-//! delete the row of r. Each k is answered once, in whatever order its halves arrive.
+//! *Answered*: a view joins `r` with its result, and negates a tombstone. The view's edges send the response, write the
+//! tombstone and delete the row of `r`. Each `k` is answered once, in whichever order the two sides of the join arrive.
 //!
-//! Not here: a timer that reads r as well.
+//! Not supported: a timer that also reads `r`.
 
 use super::accumulate::{Growing, grows, keeps_key};
 use super::against::Against;
@@ -18,16 +18,16 @@ use anabranch_lang::ir::{Atom, Expr, Head, Literal, Pattern, RelId, RelationKind
 use anabranch_lang::keys::{Keys, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A relation whose rows a deletion may take.
+/// Describes a relation whose rows may be deleted harmlessly.
 #[derive(Clone, Debug)]
 pub struct Spent {
-    /// What spends the rows, or marks them as answered.
+    /// The table that marks rows as spent or answered.
     pub by: RelId,
     /// The columns of the relation that are the key.
     pub key: Vec<usize>,
     /// The columns of `by` that hold the key, in the same order.
     pub by_key: Vec<usize>,
-    /// It matters which row of a key comes first: that one is answered.
+    /// Whether the order of a key's rows matters, because only the first row is answered.
     pub picky: bool,
 }
 
@@ -38,15 +38,15 @@ pub struct Forgetting {
     pub rules: BTreeSet<RuleId>,
     /// Relations with spent rows.
     pub spent: BTreeMap<RelId, Spent>,
-    /// Views that answer: each of their rows comes once, for a while.
+    /// Views that trigger responses. Each of their rows appears once, and later disappears.
     pub answers: BTreeSet<RelId>,
-    /// What must be assumed.
+    /// The assumptions that these deletions need.
     pub assumptions: Vec<Assumption>,
     /// Why other deletions are not harmless.
     pub against: BTreeMap<RuleId, Against>,
 }
 
-/// Looks at all deletions from relations of the cone.
+/// Classifies all deletions from relations of the cone.
 pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
     let mut out = Forgetting::default();
     let deletions: Vec<(RuleId, RelId)> = s
@@ -57,7 +57,7 @@ pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
             _ => None,
         })
         .collect();
-    // Those spent by one table are judged together: each may read what another one deletes.
+    // Deletions with the same trigger are checked together, since each may read rows that another deletes.
     let candidates: Vec<(RuleId, RelId, RelId)> =
         deletions.iter().filter_map(|(id, rel)| Some((*id, *rel, trigger(s, *id)?.rel))).collect();
     for (id, rel) in &deletions {
@@ -93,7 +93,7 @@ pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
             }
         }
     }
-    // Each was judged on the word of the others.
+    // Each check assumed that the other deletions with the same trigger are harmless.
     for (id, _, by) in &candidates {
         let mut others = candidates.iter().filter(|(_, _, other)| other == by);
         if let Some(why) = others.find_map(|(other, ..)| out.against.get(other)).cloned()
@@ -129,8 +129,8 @@ fn var(pattern: &Pattern) -> Option<&str> {
     }
 }
 
-/// The columns of the deleted relation that the trigger fixes, with the trigger's columns; every other column is deleted
-/// whatever it holds.
+/// The columns of the deleted relation that the trigger fixes, and the matching columns of the trigger. The deletion
+/// must match any value in the other columns.
 fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<usize>), Against> {
     let rule = s.rule(id);
     let Head::Delete { rel, args, .. } = &rule.head else { unreachable!("a deletion") };
@@ -157,7 +157,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
                 key.push(i);
                 by_key.push(j);
             }
-            // Bound by the row itself: whatever stands there.
+            // Bound by the deleted row itself, so it matches any value.
             None if own.is_some_and(|a| var(&a.args[i]) == Some(name)) => {}
             None => return Err(vague(e)),
         }
@@ -180,7 +180,8 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
 
 fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec<Assumption>) {
     let relation = s.relation(rel);
-    // One row per key, ever: a table that keeps its rows and has that key, or what a request determines.
+    // No assumption is needed if a key provably has one row ever: in an insert-only table with that key, or because a
+    // request determines the row.
     if !Keys::of(s.p).keyed(rel, key, Span::Life) {
         let columns = key.iter().map(|i| relation.columns[*i].name.clone()).collect();
         out.push(Assumption::Key {
@@ -192,7 +193,8 @@ fn assume(s: &Sides<'_>, rel: RelId, key: &[usize], because: &str, out: &mut Vec
     }
 }
 
-/// Whether a relation can be a tombstone: a set whose rows stay as they are. One with a lattice grows, and its rows do not stay.
+/// Whether a relation can be a tombstone: a set whose rows never change. A lattice column grows, and so changes its
+/// rows.
 fn stays(s: &Sides<'_>, rel: RelId) -> bool {
     let relation = s.relation(rel);
     relation.is_table() && grows(s.p, rel) && relation.columns.iter().all(|column| column.lattice.is_none())
@@ -236,7 +238,7 @@ fn spent(
         );
         return Err(not(trigger.place, message));
     }
-    // Where the key stands in whatever is derived from the relation.
+    // The position of the key in each relation that is derived from `rel`.
     let mut at: BTreeMap<RelId, Vec<usize>> = BTreeMap::from([(rel, key.clone())]);
     let mut todo = vec![rel];
     let components = anabranch_lang::strata::Dependencies::of(s.p, s.role).strata().components;
@@ -272,7 +274,7 @@ fn spent(
                     ));
                 }
             };
-            // Rows meet here that the deletion kept apart, and some that the tombstone kept out.
+            // After the split, this rule may join rows that the deletion kept apart, or that the tombstone excluded.
             if let Some(e) = walk::exprs(rule).into_iter().find(|e| rust::may_stop(e)) {
                 return Err(not(
                     e.place,
@@ -318,7 +320,7 @@ fn spent(
     Ok((Spent { by, key, by_key, picky: false }, Vec::new(), Vec::new()))
 }
 
-/// Where the columns of a read relation stand unchanged in the head.
+/// The positions in the head at which the key columns of `read` appear unchanged.
 fn carried(rule: &Rule, read: RelId, key: &[usize]) -> Option<Vec<usize>> {
     let (Head::Now { args, .. } | Head::Next { args, .. }) = &rule.head else { return None };
     let atoms: Vec<&Atom> = walk::body_mentions(&rule.body)
@@ -327,7 +329,7 @@ fn carried(rule: &Rule, read: RelId, key: &[usize]) -> Option<Vec<usize>> {
         .map(|m| m.atom)
         .collect::<Option<_>>()?;
     let first = atoms.first()?;
-    // An edge may be what raises the table.
+    // An edge may be the trigger that writes the table of spent keys.
     let plain = |a: &&Atom| {
         !a.negated && (a.version == Version::Now || (a.version == Version::New && atoms.len() == 1))
     };
@@ -385,7 +387,7 @@ fn answered(
     let Some(names) = names.filter(|n| !n.is_empty()) else {
         return Err(not(tomb.place, format!("the columns of `{}` are not the key", s.name(done))));
     };
-    // Raised by the view's edge alone, for the key of its row.
+    // Only the view's edge may write the tombstone, with the key of the view's row.
     let column = |name: &str| args.iter().position(|e| e.var.as_deref() == Some(name));
     let view_key: Option<Vec<usize>> = names.iter().map(|n| column(n)).collect();
     let Some(view_key) = view_key else {
@@ -460,7 +462,7 @@ fn answered(
         }
         own_key = Some(key);
     }
-    // Rows of two answers meet, and so do those that come after theirs.
+    // Rows of two responses may coexist, and so may rows that arrive after their response.
     for (rel, columns) in [(rel, own_key.as_ref()), (view, Some(&view_key))] {
         if s.relation(rel)
             .key
@@ -469,7 +471,8 @@ fn answered(
             return Err(not(s.relation(rel).place, apart(s, rel)));
         }
     }
-    // But for its tombstone it is a join like any other. Its halves may go with the answer, and in no other way.
+    // Apart from the tombstone, this is an ordinary join. Its inputs may be deleted with the response, but in no other
+    // way.
     let mut growing = Growing::new(s);
     growing.harmless.extend(together);
     let mut halves = join.body.clone();
@@ -491,7 +494,7 @@ fn answered(
     for reader in walk::readers(s.p, view) {
         let r = s.rule(reader);
         let edge = walk::mentions(r).into_iter().filter(|m| m.rel == view).all(|m| {
-            // Rows come and go, so an edge that does not name the key may happen for each of them, or for several at once.
+            // Rows appear and disappear, so an edge without the key may fire for each row, or once for several.
             let names_key = m.atom.is_some_and(|atom| {
                 view_key.iter().all(|k| matches!(atom.args[*k], Pattern::Var(_) | Pattern::Value(_)))
             });

@@ -12,10 +12,10 @@ const LESS: u8 = 1;
 const EQUAL: u8 = 2;
 const GREATER: u8 = 4;
 
-/// What stands for column `n` of the chosen row is this prefix, then `n`.
+/// The prefix of the placeholder for a column of the chosen row. The column's index follows it.
 pub(crate) const COLUMN: &str = "__column";
 
-/// The orders that two values may have.
+/// A comparison of two values, as the set of orderings that it allows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Comparison {
     left: String,
@@ -45,7 +45,7 @@ struct Row {
     columns: Vec<Option<String>>,
 }
 
-/// What holds in every match of a body.
+/// The conditions that hold in every match of a body.
 #[derive(Default)]
 pub(crate) struct Guards {
     pub comparisons: Vec<Comparison>,

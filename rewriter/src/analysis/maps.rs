@@ -1,18 +1,18 @@
 //! Maps: rules that turn one fact into others, reading nothing else that changes.
 //!
-//! A map must not draw values: two equal facts that arrive in one tick of the new part draw once, where the original drew
-//! twice.
+//! A map must not generate values. Two equal facts that arrive in one tick of the new part would generate one value,
+//! where the original generated two.
 
 use super::against::Against;
 use super::sides::Sides;
 use super::walk::{self, Form};
 use anabranch_lang::ir::{Hole, RuleId, Version};
 
-/// Whether a rule is a map. Looks at the body and the head's expressions, not at what the head is.
+/// Checks that a rule is a map. Examines the body and the head's expressions, but not the kind of head.
 pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     pure(s, id)?;
-    // The literal with the fact that it maps, and where the fact stands.
+    // The index of the literal with the mapped fact, and that fact's source location.
     let mut found: Option<(usize, anabranch_lang::ir::Place)> = None;
     let second = |first: anabranch_lang::ir::Place, second: anabranch_lang::ir::Place, name: &str| {
         Against::new(
@@ -72,7 +72,7 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     }
 }
 
-/// No aggregates, nothing drawn, no clock.
+/// Checks that a rule has no aggregate, generates no value, and does not read the clock.
 pub fn pure(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     let rule = s.rule(id);
     for expr in walk::exprs(rule) {

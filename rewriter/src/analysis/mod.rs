@@ -1,9 +1,14 @@
-//! Facts about a role that rewrites rest on. Each answers with what establishes it, or with an [`Against`].
+//! Analyses of a role that rewrites depend on. Each returns its evidence, or an [`Against`] that says why it fails.
 //!
-//! [`sides`] says what a cut does to a role, [`cone`] what depends on what crosses, [`maps`] which rules
-//! follow one fact, [`accumulate`] what only grows, [`forget`] which deletions are harmless, [`echo`] which messages
-//! answer what has crossed,
-//! [`apart`] which deliveries concern different keys, [`units`] what may cross in units, [`fate`] what a crash of one part means.
+//! - [`sides`]: how a cut divides a role, and which facts cross.
+//! - [`cone`]: the rules and relations that depend on crossing facts.
+//! - [`maps`]: rules that read a single fact.
+//! - [`accumulate`]: relations that only grow.
+//! - [`forget`]: harmless deletions.
+//! - [`echo`]: messages that only respond to crossing facts.
+//! - [`apart`]: deliveries that concern different keys.
+//! - [`units`]: facts that may cross in the units of a stream.
+//! - [`fate`]: the consequences of a crash of one part.
 
 pub mod accumulate;
 mod against;

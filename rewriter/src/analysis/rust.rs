@@ -1,6 +1,7 @@
-//! What the Rust in a rule may do besides giving a value: call the user's functions, have no value, panic.
+//! Analyses the Rust expressions in rules: whether they call user functions, may have an arithmetic error, or may
+//! panic.
 //!
-//! Only names are seen. A method is known to be harmless, known to fail for some arguments, or unknown.
+//! The analysis sees only names. A method is known to be harmless, known to fail for some arguments, or unknown.
 
 use crate::routing::spaced;
 use anabranch_lang::ir::{Expr, Hole};
@@ -9,13 +10,13 @@ use anabranch_lang::token::cursor::{is_member, is_punct};
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
-/// Methods that have a value for all arguments.
+/// Methods that return for all arguments.
 const TOTAL: &str = "abs_diff after all and_then any as_bytes as_deref as_millis as_ref as_secs as_slice as_str at chain clone cloned \
     collect contains copied count ends_with enumerate filter filter_map find first flat_map flatten get into into_iter \
     is_empty is_err is_none is_none_or is_ok is_ok_and is_some is_some_and iter last len majority map map_or map_or_else max min \
     of ok ok_or or or_else position rev saturating_add saturating_mul saturating_sub skip starts_with \
     take then then_some to_owned to_string to_vec unwrap_or unwrap_or_default unwrap_or_else wrapping_add wrapping_mul wrapping_sub zip";
-/// In rules these have no value where Rust's would panic.
+/// Methods that cause an arithmetic error in rules where they would panic in Rust.
 const ARITHMETIC: &str = "abs div_ceil div_euclid next_multiple_of pow rem_euclid";
 /// Methods of the standard library, and of `Bytes`, that panic for some arguments.
 const PARTIAL: &str = "chunks chunks_exact clamp expect expect_err ilog ilog10 ilog2 isqrt next_power_of_two overflowing_div overflowing_rem \
@@ -66,7 +67,7 @@ pub(crate) fn has_bare_number(tokens: &TokenStream) -> bool {
     })
 }
 
-/// Whether one part is taken of a tuple that may have been made on the spot.
+/// Whether the tokens select one field of a tuple that may be constructed in the same expression.
 pub(crate) fn drops_a_part(tokens: &TokenStream) -> bool {
     let all = Vec::from_iter(tokens.clone());
     all.iter().enumerate().any(|(at, token)| {
@@ -76,7 +77,7 @@ pub(crate) fn drops_a_part(tokens: &TokenStream) -> bool {
     })
 }
 
-/// An expression and those inside of its look-ups and aggregates.
+/// Visits an expression, and the expressions inside its look-ups and aggregates.
 pub(crate) fn each<'e>(e: &'e Expr, see: &mut dyn FnMut(&'e Expr)) {
     see(e);
     for hole in &e.holes {
@@ -100,7 +101,7 @@ pub(crate) fn arguments(of: &syn::Macro) -> Vec<syn::Expr> {
     )
 }
 
-/// Shows an expression and all its parts, from the outside in, those in macros too.
+/// Visits an expression and all its subexpressions, outermost first, including those in macros.
 pub(crate) fn parts(e: &syn::Expr, see: &mut dyn FnMut(&syn::Expr)) {
     use syn::visit::Visit;
     struct Parts<'s>(&'s mut dyn FnMut(&syn::Expr));
@@ -119,11 +120,11 @@ pub(crate) fn parts(e: &syn::Expr, see: &mut dyn FnMut(&syn::Expr)) {
     Parts(see).visit_expr(e);
 }
 
-/// What is picked of all parts of an expression of a rule.
+/// Collects the results of `pick` for all subexpressions of a rule's expression.
 fn find<T>(e: &Expr, pick: impl Fn(&syn::Expr) -> Option<T>) -> Vec<T> {
     let mut found = Vec::new();
     each(e, &mut |e| {
-        // Most are variables, and parsing is what takes the time.
+        // Most expressions are plain variables, and parsing is slow.
         if e.var.is_none()
             && let Ok(parsed) = syn::parse2(e.tokens.0.clone())
         {
@@ -133,7 +134,7 @@ fn find<T>(e: &Expr, pick: impl Fn(&syn::Expr) -> Option<T>) -> Vec<T> {
     found
 }
 
-/// The function or macro of the user that this part of an expression calls.
+/// The user function or macro that this subexpression calls.
 pub(crate) fn called(e: &syn::Expr) -> Option<String> {
     let function = match e {
         syn::Expr::Call(call) => &call.func,
@@ -146,18 +147,18 @@ pub(crate) fn called(e: &syn::Expr) -> Option<String> {
     };
     let syn::Expr::Path(p) = function else { return None };
     let names: Vec<String> = p.path.segments.iter().map(|s| s.ident.to_string()).collect();
-    // Constructors, and what the types of every protocol offer.
+    // Constructors, and functions of the types that every protocol has.
     let known = names.last()?.starts_with(char::is_uppercase)
         || matches!(names[0].as_str(), "Bytes" | "String" | "Duration" | "Vec");
     (!known || is_partial(&p.path)).then(|| names.join("::"))
 }
 
-/// The functions of the user that an expression calls: they must be pure, which only their author knows.
+/// The user functions that an expression calls. They must be pure, which cannot be checked.
 pub(crate) fn functions(e: &Expr) -> BTreeSet<String> {
     find(e, called).into_iter().collect()
 }
 
-/// The methods that it calls, and that are not known to be harmless.
+/// The methods that an expression calls and that are not known to be harmless.
 pub(crate) fn unknown_methods(e: &Expr) -> Vec<String> {
     find(e, |e| match e {
         syn::Expr::MethodCall(m) if !is_harmless(&m.method) => Some(m.method.to_string()),
@@ -165,7 +166,7 @@ pub(crate) fn unknown_methods(e: &Expr) -> Vec<String> {
     })
 }
 
-/// Whether it may panic or, with other operands than the original's, take for ever.
+/// Whether an expression may panic or, with other operands than in the original, not terminate.
 pub(crate) fn may_stop(e: &Expr) -> bool {
     use syn::Expr::{Lit, Loop, Range, While};
     let loops = |e: &syn::Expr| match e {
@@ -175,7 +176,8 @@ pub(crate) fn may_stop(e: &Expr) -> bool {
     may_panic(e) || !find(e, |e| loops(e).then_some(())).is_empty()
 }
 
-/// What of an expression is known to have no value for some operands, or to panic: `100 / k`, `k - 1`, `o.unwrap()`.
+/// The first subexpression that is known to have an arithmetic error or to panic for some operands: `100 / k`, `k - 1`,
+/// `o.unwrap()`.
 pub(crate) fn fails(e: &Expr) -> Option<String> {
     use syn::BinOp::{Add, Div, Mul, Rem, Shl, Shr, Sub};
     let may_be_zero = |e: &syn::Expr| match e {
@@ -199,7 +201,7 @@ pub(crate) fn may_panic(e: &Expr) -> bool {
     may_panic_itself(e) || !functions(e).is_empty()
 }
 
-/// Whether it calls a method that is not known to take all values, or has an index that nobody looks after.
+/// Whether an expression calls a method that is not known to be total, or has an unchecked index.
 pub(crate) fn may_panic_itself(e: &Expr) -> bool {
     fn within(tokens: TokenStream, mut unwatched: bool) -> bool {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();

@@ -1,8 +1,8 @@
-//! What a cut does to a role: which rules, relations and inputs lie on which side, and what crosses.
+//! How a cut divides a role: the side of each rule, relation and input, and the facts that cross.
 //!
-//! Everything is derived from the rules that move. A relation lies where its rules are; what nothing in the role writes
-//! (messages, requests, timers, `start`) lies where it is read, and if both sides read it, upstream. Static relations,
-//! which never change, lie on both.
+//! Everything follows from the rules that move. A relation is on the side of the rules that write it. A relation that
+//! the role does not write (a message, request, timer or `start`) is on the side that reads it, or upstream if both do.
+//! Static relations, which never change, are on both sides.
 
 use super::against::Against;
 use super::walk::{self, Form, Mention, ids};
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One half of a role that is cut.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Side {
-    /// What keeps the role's name.
+    /// The remaining part, which keeps the role's name.
     Stays,
     /// The new part.
     Moves,
@@ -32,16 +32,16 @@ impl Side {
     }
 }
 
-/// In what way something crosses.
+/// The form in which a relation crosses the split.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Way {
-    /// A fact of a tick.
+    /// As an event, which lasts for one tick.
     Event,
     /// `new r(..)`, evaluated upstream; `true` marks the columns that the reader projects out.
     Edge(Vec<bool>),
-    /// `new (..)` over upstream relations alone, as it is written.
+    /// `new (..)` over upstream relations only, identified by its source text.
     Join(String),
-    /// State.
+    /// As state.
     Level,
 }
 
@@ -52,13 +52,13 @@ pub struct Crossing {
     pub rel: RelId,
     /// How it is read.
     pub way: Way,
-    /// Who reads it.
+    /// The side that reads it.
     pub to: Side,
     /// The rules that read it in this way.
     pub rules: BTreeSet<RuleId>,
     /// The timers whose rows read it.
     pub timers: BTreeSet<RelId>,
-    /// A place where it is read.
+    /// A source location where it is read.
     pub place: Place,
 }
 
@@ -69,23 +69,23 @@ pub struct Sides<'p> {
     pub p: &'p Protocol,
     /// The role that is cut.
     pub role: RoleId,
-    /// The side whose facts the other one may read.
+    /// The upstream side, whose facts the other side may read.
     pub up: Side,
     /// The role's rules.
     pub rules: BTreeMap<RuleId, Side>,
     /// The role's relations that are not static.
     pub relations: BTreeMap<RelId, Side>,
-    /// Relations that never change: instances, variables and tables that nothing writes, views over those.
+    /// Relations that never change: instances, unwritten variables and tables, and views over these.
     pub statics: BTreeSet<RelId>,
-    /// Unread tables without key and deletion: rules of both sides may write one of their own.
+    /// Unread tables without a key or deletions. Each side may write its own copy.
     pub unread: BTreeSet<RelId>,
     /// Messages, requests, timers and the like that rules of both sides read.
     pub shared: BTreeSet<RelId>,
-    /// What crosses, in the order of relations.
+    /// The crossings, ordered by relation.
     pub crossings: Vec<Crossing>,
-    /// The part has no inputs of its own: what only it reads is taken upstream, and crosses too.
+    /// The part has no inputs of its own: inputs that only the part reads are received upstream, and cross too.
     pub relayed: bool,
-    /// What crosses in a tick crosses as a unit of an `ordered` stream.
+    /// The facts that cross in one tick form one unit of an `ordered` stream.
     pub streamed: bool,
 }
 
@@ -95,14 +95,14 @@ impl<'p> Sides<'p> {
         Sides::cut(p, cut, up, false)
     }
 
-    /// The same, but all messages and requests of the role lie upstream.
+    /// Like [`Sides::of`], but facts cross in a stream, and the upstream side receives all messages and requests.
     pub fn relayed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
         let sides = Sides::cut(p, cut, up, true)?;
         Ok(Sides { streamed: true, ..sides })
     }
 
-    /// What crosses is a stream, and the half that feeds the other is the one that reads nothing of it: what stays if that
-    /// can be said of both.
+    /// Cuts a role so that facts cross in a stream. The upstream side is the one that reads nothing of the other, or
+    /// the remaining part if that holds for both.
     pub fn fed(p: &'p Protocol, cut: &Cut) -> Result<Sides<'p>, Against> {
         let one_way = |s: &Sides<'_>| s.crossings.iter().all(|c| c.to != s.up);
         let stays = Sides::cut(p, cut, Side::Stays, false)?;
@@ -115,7 +115,7 @@ impl<'p> Sides<'p> {
         Ok(Sides { streamed: true, ..sides })
     }
 
-    /// A role of which all stays, for what is asked of one side.
+    /// An uncut role, for analyses that examine a single side.
     pub fn whole(p: &'p Protocol, role: RoleId) -> Sides<'p> {
         Sides {
             p,
@@ -132,7 +132,7 @@ impl<'p> Sides<'p> {
         }
     }
 
-    /// Like [`Sides::of`], but what crosses is a stream. Kept for programs of release 9982fdd5.
+    /// Like [`Sides::of`], but facts cross in a stream. Kept for programs of release 9982fdd5.
     #[doc(hidden)]
     pub fn streamed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
         Ok(Sides { streamed: true, ..Sides::of(p, cut, up)? })
@@ -180,7 +180,7 @@ impl<'p> Sides<'p> {
     pub fn rules_on(&self, side: Side) -> impl Iterator<Item = RuleId> {
         self.rules.iter().filter(move |(_, s)| **s == side).map(|(id, _)| *id)
     }
-    /// Where a relation lies; `None` for static ones and those of other roles.
+    /// The side of a relation; `None` for static relations and those of other roles.
     pub fn side(&self, rel: RelId) -> Option<Side> {
         if self.statics.contains(&rel) { None } else { self.relations.get(&rel).copied() }
     }
@@ -192,23 +192,23 @@ impl<'p> Sides<'p> {
     pub fn written_at(&self, rel: RelId) -> Option<RuleId> {
         self.rules.keys().copied().find(|id| local_head(self.p, self.rule(*id)) == Some(rel))
     }
-    /// What a rule reads, static relations left out.
+    /// The non-static relations that a rule reads.
     pub fn reads(&self, id: RuleId) -> Vec<Mention<'p>> {
         self.moving(walk::mentions(self.rule(id)))
     }
-    /// What the rows of a timer read, static relations left out.
+    /// The non-static relations that the rows of a timer read.
     pub fn timer_reads(&self, timer: RelId) -> Vec<Mention<'p>> {
         self.moving(walk::timer_mentions(self.p, timer))
     }
     fn moving(&self, all: Vec<Mention<'p>>) -> Vec<Mention<'p>> {
         all.into_iter().filter(|m| !self.statics.contains(&m.rel)).collect()
     }
-    /// The crossing under which a side reads a relation in any way.
+    /// A crossing by which a side reads a relation, in any form.
     pub fn crossing(&self, rel: RelId, to: Side) -> Option<&Crossing> {
         self.crossings.iter().find(|c| c.rel == rel && c.to == to)
     }
 
-    /// The first relation and the text of a `new (..)` all of whose relations lie on the other side.
+    /// The first relation and the text of a `new (..)` whose relations are all on the other side.
     pub fn crossing_join(&self, literal: &Literal, side: Side) -> Option<(RelId, String)> {
         let Literal::NewJoin(body, _) = literal else { return None };
         let inside = self.moving(walk::body_mentions(std::slice::from_ref(literal)));
@@ -222,7 +222,7 @@ impl<'p> Sides<'p> {
         (0..self.p.relations.len()).map(|i| RelId(i as u32)).filter(own).collect()
     }
 
-    /// The relations that lie together: those of one machine.
+    /// The relations that must be on the same side as `rel`: those of its state machine.
     fn bundle(&self, rel: RelId) -> Vec<RelId> {
         let machine = self.p.machines.iter().find(|m| m.has(rel));
         machine.map_or_else(|| vec![rel], |m| m.relations())
@@ -251,7 +251,7 @@ impl<'p> Sides<'p> {
                 }
             }
         }
-        // Timers before what only they read.
+        // Assign timers first, since a relation that only timers read follows them.
         open.sort_by_key(|rel| !matches!(self.relation(*rel).kind, RelationKind::Timer(_)));
         for rel in open {
             let bundle = self.bundle(rel);
@@ -342,7 +342,8 @@ impl<'p> Sides<'p> {
     }
 }
 
-/// In what way a mention of something from the other side crosses; `new (..)` as a whole aside.
+/// The form in which a mention of the other side's relation crosses. Does not cover a `new (..)` that crosses as a
+/// whole.
 pub fn way(p: &Protocol, m: &Mention<'_>) -> Way {
     if p.relation(m.rel).is_event() {
         return Way::Event;
@@ -445,7 +446,7 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
             .filter(|rel| !out.contains(rel) && matches!(p.relation(*rel).kind, RelationKind::View))
             .filter(|rel| {
                 let rules = walk::writers(p, *rel);
-                // What does all or nothing with other rules cannot be copied by itself.
+                // A rule of an all-or-nothing block cannot be copied by itself.
                 let fixed = |id: &RuleId| {
                     let rule = &p.rules[id.index()];
                     walk::mentions(rule).iter().all(|m| out.contains(&m.rel))
@@ -461,7 +462,8 @@ pub fn statics(p: &Protocol) -> BTreeSet<RelId> {
     }
 }
 
-/// Relations that may have rows before a new node's first tick: instances, variables, where a machine stands, and views of such.
+/// Relations that may have rows before a new node's first tick: instances, variables, the positions of state machines,
+/// and views over these.
 pub fn given(p: &Protocol) -> BTreeSet<RelId> {
     let has = |rel: &RelId| {
         matches!(
@@ -473,14 +475,15 @@ pub fn given(p: &Protocol) -> BTreeSet<RelId> {
     without_input(p, first, |rel| p.relation(rel).kind == RelationKind::View)
 }
 
-/// Relations that may have rows when a node has taken nothing: those, what is durable, and what follows from such.
+/// Relations that may have rows before a node takes any input: those of [`given`], durable state, and relations derived
+/// from these.
 pub fn initial(p: &Protocol) -> BTreeSet<RelId> {
     let kept = |rel: &RelId| p.relation(*rel).durable && !p.relation(*rel).is_event();
     let first = (0..p.relations.len() as u32).map(RelId).filter(kept).chain(given(p)).collect();
     without_input(p, first, |_| true)
 }
 
-/// Adds those of some relations that get rows from others without an event.
+/// Extends `out` with the relations that satisfy `some` and are derived from `out` without an event.
 fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) -> bool) -> BTreeSet<RelId> {
     while let Some(rel) = p
         .rules
@@ -493,13 +496,14 @@ fn without_input(p: &Protocol, mut out: BTreeSet<RelId>, some: impl Fn(RelId) ->
     out
 }
 
-/// What a rule writes, if it has no event and needs rows of these relations only.
+/// The relation that a rule writes, if the rule has no event and needs only rows of `initial`.
 pub fn unprompted(p: &Protocol, rule: &Rule, initial: &BTreeSet<RelId>) -> Option<RelId> {
     let Head::Now { rel, .. } = &rule.head else { return None };
     walk::mentions(rule).iter().all(|m| !m.drives(p) && m.may_hold(initial)).then_some(*rel)
 }
 
-/// Relations that may change in a node's first tick though it takes nothing: tables with such rules, and what holds as long as their rows do.
+/// Relations that may change in a node's first tick without any input: tables with [`unprompted`] rules, and relations
+/// derived from them without an event.
 pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
     let mut out = BTreeSet::new();
     loop {
@@ -515,7 +519,7 @@ pub fn spontaneous(p: &Protocol, initial: &BTreeSet<RelId>) -> BTreeSet<RelId> {
     }
 }
 
-/// Whether the inputs of a tick can only add to what a rule matches in it.
+/// Whether the inputs of a tick can only add matches of a rule in that tick.
 pub fn only_gains(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool {
     let (mut open, mut seen) = (vec![rule], BTreeSet::new());
     while let Some(rule) = open.pop() {
@@ -537,7 +541,7 @@ pub fn only_gains(p: &Protocol, rule: &Rule, statics: &BTreeSet<RelId>) -> bool 
     true
 }
 
-/// Tables that nothing reads, without key and deletion.
+/// Tables that nothing reads, and that have neither a key nor deletions.
 fn unread(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     let all = (0..p.relations.len()).map(|i| RelId(i as u32));
     all.filter(|rel| {

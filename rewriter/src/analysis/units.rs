@@ -1,4 +1,5 @@
-//! What the rewrites whose facts cross in units (state machine, asymmetric) ask of a role. What to say of it is theirs.
+//! Checks shared by the rewrites whose facts cross in units (state machine, asymmetric). Each rewrite supplies its own
+//! advice.
 
 use super::accumulate::Growing;
 use super::against::Against;
@@ -30,13 +31,13 @@ pub fn streams(s: &Sides<'_>, id: RuleId, help: &str) -> Result<(), Against> {
     }
 }
 
-/// What a rule writes, if a restart finds it again; a `logged` message is such too.
+/// The relation that a rule writes, if it survives a restart. A `logged` message counts too.
 pub fn durable_head(s: &Sides<'_>, id: RuleId) -> Option<RelId> {
     if let Head::Send { rel, .. } = s.rule(id).head {
         return Some(rel).filter(|rel| s.relation(*rel).delivery.logged);
     }
     let head = local_head(s.p, s.rule(id))?;
-    // What is asked of a machine by `save` changes nothing of it.
+    // `save` only reads a state machine.
     let machine = s.p.machines.iter().any(|m| m.durable && m.writes().contains(&head));
     let table = s.relation(head).durable && !s.relation(head).ghost;
     (machine || table).then_some(head)
@@ -49,8 +50,8 @@ pub fn driven(p: &Protocol, events: &BTreeSet<RelId>, id: RuleId) -> bool {
         && walk::mentions(rule).iter().any(|m| m.drives(p) && events.contains(&m.rel))
 }
 
-/// Events that hold only in the first tick of a macro-step: inputs, timers, and those of which each rule is `right`, given
-/// the events known so far.
+/// Events that hold only in the first tick of a macro-step: inputs, timers, and events whose rules all satisfy `right`,
+/// given the events found so far.
 pub fn first_tick(
     p: &Protocol,
     role: RoleId,
@@ -79,22 +80,22 @@ pub fn first_tick(
     }
 }
 
-/// The events of [`first_tick`], with those that come of edges.
+/// The events of [`first_tick`], including those derived from edges.
 pub fn first_events(s: &Sides<'_>) -> BTreeSet<RelId> {
     first_tick(s.p, s.role, |events, id| {
         matches!(s.rule(id).head, Head::Now { .. }) && comes_first(s, events, id)
     })
 }
 
-/// Whether a rule has one of these events of a first tick, or an edge that they bring.
+/// Whether a rule is triggered by one of these first-tick events, or by an edge that only they cause.
 pub fn comes_first(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId) -> bool {
     let rule = s.rule(id);
     walk::mentions(rule).iter().any(|m| m.drives(s.p) && events.contains(&m.rel))
         || rule.body.iter().any(|l| first_edge(s, events, id, std::slice::from_ref(l)))
 }
 
-/// An edge that only first ticks can bring. What it reads grows in first ticks alone: deletions make nothing true that
-/// holds of more and more rows.
+/// Whether an edge can fire only in the first tick of a macro-step. The relations that it reads must grow only in first
+/// ticks. Deletions do not matter, since they cannot make a monotone condition true.
 pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: &[Literal]) -> bool {
     let mut growing = Growing::new(s);
     growing.harmless =

@@ -1,4 +1,4 @@
-//! Questions about the rules of a whole protocol. Those about one rule are answered by `anabranch_lang::ir`.
+//! Queries over the rules of a whole protocol. Queries about a single rule are in `anabranch_lang::ir`.
 
 use anabranch_lang::ir::summary::has_event;
 use anabranch_lang::ir::visit::{Rename, VisitMut};
@@ -10,7 +10,7 @@ pub use anabranch_lang::ir::query::{
 };
 pub use anabranch_lang::ir::summary::{Form, Mention, body_mentions, mentions, timer_mentions};
 
-/// The aggregate that an expression is, with nothing computed from it.
+/// The aggregate that forms the whole expression, if any.
 pub fn aggregate(expr: &Expr) -> Option<&Aggregate> {
     match &expr.holes[..] {
         [Hole::Aggregate(a)] if expr.tokens.0.to_string() == "__hole0" => Some(a),
@@ -46,8 +46,8 @@ pub fn is_driven(p: &Protocol, rule: &Rule) -> bool {
     has_event(p, &rule.body)
 }
 
-/// Those of some rules that a change of these relations sets off within its macro-step, at any distance: by an event or an edge, or since they
-/// need no event.
+/// The rules in `among` that a change of these relations triggers within its macro-step, transitively: through an event
+/// or an edge, or because they need no event.
 pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
     let mut out = BTreeSet::new();
     loop {
@@ -63,7 +63,8 @@ pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> 
     }
 }
 
-/// What a rule changes at its node: its head and, if that goes into a machine, what comes out of it.
+/// The relations that a rule changes at its node: its head and, if the head feeds a state machine, that machine's
+/// outputs.
 pub fn changes(p: &Protocol, rule: &Rule) -> Vec<RelId> {
     let Some(head) = super::local_head(p, rule) else { return Vec::new() };
     let machine = p.machines.iter().filter(|machine| machine.has(head));
@@ -75,7 +76,7 @@ pub fn observed(p: &Protocol, rel: RelId) -> bool {
     p.invariants.iter().any(|i| body_mentions(&i.body).iter().any(|m| m.rel == rel))
 }
 
-/// All rules' numbers.
+/// The ids of all rules.
 pub fn ids(p: &Protocol) -> impl Iterator<Item = RuleId> + use<> {
     (0..p.rules.len()).map(|i| RuleId(i as u32))
 }

@@ -154,11 +154,11 @@ struct Builder<'a> {
     role: String,
     /// The relations of the module `keys`, as arguments: `away, returned`, and the rest.
     shared: [String; 2],
-    /// What follows each `use module`.
+    /// The text that follows each `use module`.
     uses: Vec<String>,
 }
 
-/// The result. `p` has its routings and [`install`].
+/// Builds the result. `p` already has its routings, and the rules of [`install`].
 pub(super) fn build(
     mut p: Protocol,
     original: &Protocol,

@@ -18,7 +18,7 @@ pub(super) struct Visit {
     pub tables: BTreeSet<RelId>,
 }
 
-/// What is carried in a role, and what waits for it.
+/// The carried tables of a role, and the inputs that use them.
 pub(super) struct Carried {
     pub visits: Vec<Visit>,
     /// The inputs with one key that use carried tables, each with the column of that key.
@@ -173,7 +173,7 @@ fn can_move(p: &Protocol, table: RelId, place: Place) -> Result<(), Against> {
         .help(help))
 }
 
-/// Rows that arrive would look new.
+/// Refuses `new` and timers over carried state, since arriving rows would look new.
 fn is_unwatched(p: &Protocol, role: RoleId, state: &BTreeSet<RelId>) -> Result<(), Against> {
     let is_edge = |m: &walk::Mention<'_>| m.joined || m.atom.is_some_and(|atom| atom.version == Version::New);
     let edges = p.rules_of(role).flat_map(|(_, rule)| walk::mentions(rule)).filter(is_edge);

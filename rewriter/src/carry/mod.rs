@@ -6,7 +6,7 @@
 //!
 //! **Precondition.** The rules that need no such input pass [co-hashing](crate::cohash), and all rules meet the common obligations.
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
 //! | `two-keys` | the keys of an input are at most two of its columns, and all keys of carried tables have one type |
 //! | `one-row` | each table that such an input uses has one row for a key, and holds no `Req` |
@@ -39,13 +39,14 @@ use anabranch_lang::ir::{Protocol, RelId, RoleId, Routing};
 use check::Carried;
 use std::collections::BTreeSet;
 
-/// The rewrite's name in items and plans.
+/// The rewrite's name in precondition items and plans.
 pub const NAME: &str = "carry";
 
-/// What the key of a [`Rewrite::Cohash`] begins with if the step is `carry`. A new variant would break programs that match on that type.
+/// The prefix that marks the key of a [`Rewrite::Cohash`] as a `carry` step. A new variant would break programs that
+/// match on that type.
 const MARK: &str = "carry: ";
 
-/// The step of a plan.
+/// Creates a `carry` step for a plan.
 pub fn step(role: &str, key: &str, assume: Assume) -> Rewrite {
     Rewrite::Cohash { role: role.into(), key: format!("{MARK}{key}"), assume }
 }
