@@ -1,4 +1,4 @@
-//! Accesses to rows: loops over an index, filters, bindings.
+//! Generates the code that reads rows: loops over an index, filters and variable bindings.
 
 use super::context::{Cx, slot};
 use super::storage::{Door, Kind, Physical, Shape, chain_field, event_field, field, group_columns, tuple};
@@ -6,12 +6,12 @@ use anabranch_lang::plan::{Access, Class, Col, IndexIx, RelIx, Variable, Version
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
-/// Candidate rows: how to loop over them, and where their columns are.
+/// The rows that may match an access: the loop over them, and an expression for each column.
 pub struct Candidates {
     kind: Loop,
     /// A reference to each column.
     pub columns: Vec<TokenStream>,
-    /// Columns that are equal to what was asked for by construction.
+    /// Columns that the loop already guarantees to have the requested values.
     covered: Vec<usize>,
 }
 
@@ -20,14 +20,14 @@ enum Loop {
     For { pattern: TokenStream, rows: TokenStream, prelude: TokenStream },
     /// `if let Some(pattern) = row`.
     IfLet { prelude: TokenStream, pattern: TokenStream, row: TokenStream },
-    /// `for item in rows`, after something whose locals the body may use.
+    /// `for item in rows`, after a prelude whose locals the body may use.
     Around { prelude: TokenStream, item: TokenStream, rows: TokenStream },
     /// `if condition`.
     If { prelude: TokenStream, condition: TokenStream },
 }
 
 impl Candidates {
-    /// The loop around something.
+    /// Wraps `inner` in the loop.
     pub fn open(&self, inner: TokenStream) -> TokenStream {
         match &self.kind {
             Loop::For { pattern, rows, prelude } => quote!(for #pattern in #rows { #prelude #inner }),
@@ -38,7 +38,7 @@ impl Candidates {
             Loop::If { prelude, condition } => quote!({ #prelude if #condition { #inner } }),
         }
     }
-    /// Comparisons that the loop leaves open, around something.
+    /// Wraps `inner` in comparisons for the `known` columns that the loop does not cover.
     pub fn filtered(&self, known: &[(usize, TokenStream)], inner: TokenStream) -> TokenStream {
         known.iter().filter(|(c, _)| !self.covered.contains(c)).fold(inner, |inner, (c, value)| {
             let column = &self.columns[*c];
@@ -48,7 +48,7 @@ impl Candidates {
 }
 
 impl Cx<'_> {
-    /// Rows of a relation with known columns.
+    /// The candidate rows of a relation, given values for the `known` columns.
     pub fn candidates(
         &self,
         rel: RelIx,
@@ -131,7 +131,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Rows of a state relation through a door.
+    /// The candidate rows of a state relation, read through the access path `door`.
     pub fn door(&self, rel: RelIx, door: Door<'_>, known: &[(usize, TokenStream)], work: bool) -> Candidates {
         let relation = self.rel(rel);
         let arity = relation.columns.len();
@@ -174,7 +174,7 @@ impl Cx<'_> {
                         let copy = if self.direct.get() { quote!(.cloned()) } else { quote!() };
                         Loop::IfLet { prelude, pattern: quote!(#s), row: quote!(#storage.get(&#k) #copy) }
                     }
-                    // All columns known: one look instead of a loop.
+                    // All columns are known, so one lookup replaces the loop.
                     Kind::Multi | Kind::Ranges if p.rest.iter().all(|c| known.iter().any(|x| x.0 == *c)) => {
                         let rest = key_of(known, &p.rest);
                         return Candidates {
@@ -272,7 +272,7 @@ impl Cx<'_> {
                     unreachable!("only aggregated views have groups")
                 };
                 let plain = spec.plain.as_ref().expect("plain");
-                // Group variables in their own order.
+                // The columns of the group variables, in the order of the group.
                 let columns: Vec<usize> = (0..spec.group.len())
                     .map(|g| plain.iter().position(|&s| s == g).expect("each stands in a column"))
                     .collect();
@@ -302,7 +302,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Rows as of *before*: those of now that were not added since, and those that were removed.
+    /// The rows as of *before*: the current rows, minus those added since, plus those removed since.
     fn old_rows(&self, rel: RelIx, index: IndexIx, known: &[(usize, TokenStream)]) -> Candidates {
         let net = field("o", rel);
         let (olds, t) = (self.fresh("olds"), self.fresh("t"));
@@ -333,7 +333,7 @@ impl Cx<'_> {
         };
         let fill = quote!(#first for __gone in self.#net.#disappeared { #push });
         let prelude = if known.is_empty() {
-            // They are the same for every row of the pipeline: the first one that gets here collects them.
+            // The old rows are the same for every row of the pipeline, so collect them on first use.
             let filled = self.fresh("filled");
             self.hoisted.borrow_mut().extend(quote!(#declare let mut #filled = false;));
             quote!(if !::core::mem::replace(&mut #filled, true) { #fill })
@@ -347,7 +347,7 @@ impl Cx<'_> {
         }
     }
 
-    /// An access around something; `start` is the row that the pipeline started from.
+    /// Wraps `inner` in an access. `start` is the row that the pipeline started from.
     pub fn access(
         &self,
         vars: &[Variable],
@@ -382,7 +382,7 @@ impl Cx<'_> {
         quote!({ #prelude #looped })
     }
 
-    /// Whether an access has a match, as an expression.
+    /// Generates an expression that is true if the access has a match.
     pub fn exists(&self, vars: &[Variable], access: &Access, start: &[TokenStream]) -> TokenStream {
         let label = self.label();
         // Nothing is inserted while the row is borrowed, so it need not be copied.
@@ -392,7 +392,7 @@ impl Cx<'_> {
         quote!(#label: { #looped false })
     }
 
-    /// Binds and compares columns, from left to right, around something.
+    /// Wraps `inner` in code that binds and compares columns, from left to right.
     pub fn bind(
         &self,
         vars: &[Variable],
@@ -418,7 +418,7 @@ impl Cx<'_> {
                 }
                 Col::Match(pattern, slots) => {
                     let (tokens, names) = super::context::distinct(pattern);
-                    // The pattern's own names end with its arm: further on they might hide a function.
+                    // Confine the pattern's names to its arm, or they could shadow a function later.
                     let parts: Vec<Ident> = names.iter().map(|_| self.fresh("p")).collect();
                     let binds = parts.iter().zip(slots).filter(|(_, s)| s.1).map(|(part, (s, _))| {
                         let (local, ty) = (slot(*s), super::context::sure_type(vars, *s).map(|ty| quote!(: &#ty)));
@@ -447,7 +447,7 @@ pub fn field_ref(name: &Ident, position: usize) -> TokenStream {
     quote!(&#name.#position)
 }
 
-/// A key tuple from known columns.
+/// Builds a key tuple from the known columns.
 fn key_of(known: &[(usize, TokenStream)], columns: &[usize]) -> TokenStream {
     tuple(columns.iter().map(|c| {
         let value = &known.iter().find(|k| k.0 == *c).expect("every column of a prefix is known").1;

@@ -1,4 +1,4 @@
-//! Aggregates: accumulators, contributions and results.
+//! Generates the code for aggregates: accumulators, contributions and results.
 
 use super::context::{ARGUMENT, Cx};
 use super::pipeline::slot_values;
@@ -21,7 +21,7 @@ impl Cx<'_> {
     fn argument(&self, function: &AggregateColumn, i: usize) -> TokenStream {
         self.known(function.args.get(i).and_then(|t| t.as_ref()), ARGUMENT)
     }
-    /// Types of the group and of the accumulators.
+    /// The types of the group key and of the accumulators.
     pub fn aggregate_types(&self, rel: RelIx) -> (TokenStream, TokenStream) {
         let spec = self.aggregate(rel);
         let group = tuple(spec.group.iter().map(|(name, ty)| self.known(ty.as_ref(), &format!("`{name}`"))));
@@ -50,7 +50,7 @@ impl Cx<'_> {
                     let (b, v) = (arg(0), arg(1));
                     quote!(__core::store::fold::Bag<(#b, #v)>)
                 }
-                // Groups are mostly small, and a tree for each would not be.
+                // Only without grouping: most groups are small, and a tree for each would waste memory.
                 F::Min | F::Max if spec.group.is_empty() && arg(0).to_string() == "u64" => {
                     quote!(__core::store::fold::Ends)
                 }
@@ -119,11 +119,12 @@ impl Cx<'_> {
                 let x = &args[0];
                 quote!(__acc.#j.add(#x, #weight);)
             }
-            // Numbered when the event is finished.
+            // Numbers are assigned later, in `finish`.
             F::Index | F::IndexBy => quote!(),
         }
     }
-    /// The result of accumulator `j` of `__acc`. `lost` leaves the place where it stands if it is beyond its type.
+    /// The result of accumulator `j` of `__acc`. If the result overflows its type, the code runs `lost`, which must
+    /// exit the enclosing block.
     pub fn result_of(&self, f: &AggregateColumn, j: usize, lost: &TokenStream) -> TokenStream {
         let j = syn::Index::from(j);
         let some = quote!(.expect("a group has members"));
@@ -193,7 +194,7 @@ impl Cx<'_> {
             });
             return quote!(for (__group, __acc) in self.#groups.iter() { #body });
         }
-        // `index()` numbers all of the tick's bindings, whatever the group.
+        // `index()` numbers all bindings of the tick, across all groups.
         let list = field("en", rel);
         let mut orders = Vec::new();
         let mut numbers = Vec::new();
@@ -214,7 +215,7 @@ impl Cx<'_> {
             numbers.push(quote!(let #number = #all[__at];));
         }
         let body = match &spec.plain {
-            // Nothing needs the group afterwards.
+            // The group is not needed afterwards, so its values can be moved.
             Some(slots)
                 if only_numbers(spec) && slots.iter().collect::<BTreeSet<_>>().len() == slots.len() =>
             {
@@ -248,7 +249,7 @@ impl Cx<'_> {
                 }
             }),
         };
-        // Rows that ascend need not be hashed, here and wherever they lead to.
+        // Rows in ascending order need no hashing, either here or in the relations derived from them.
         let sort = spec.functions.iter().all(|f| f.function != F::Index);
         let sort =
             sort.then(|| quote!(__list.sort_unstable_by(|__a, __b| ::core::cmp::Ord::cmp(&__a.1, &__b.1));));
@@ -271,13 +272,13 @@ impl Cx<'_> {
     }
 }
 
-/// Whether all that a head aggregates is `index`, for which nothing is accumulated.
+/// Whether a head's only aggregates are `index`, which needs no accumulator.
 pub fn only_numbers(spec: &AggregateSpec) -> bool {
     spec.functions.iter().all(|f| matches!(f.function, F::Index | F::IndexBy))
 }
 
-/// A tuple of any length that has the traits of one: Rust gives them to twelve fields at most. Tuples within a tuple are ordered
-/// and hashed like the flat one.
+/// Builds a tuple of any length, nested as needed, because Rust implements traits only for tuples of up to twelve
+/// fields. The nested tuple is ordered and hashed like the flat one.
 pub fn nested(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
     const WIDEST: usize = 12;
     let mut items: Vec<TokenStream> = items.into_iter().collect();
@@ -287,7 +288,7 @@ pub fn nested(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
     tuple(items)
 }
 
-/// What `index` orders a contribution by: one element per `index` of the head.
+/// The sort key of a contribution, with one element for each `index` in the head.
 pub fn enumerated(spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
     tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
         F::Index => Some(nested(slot_values(binding))),

@@ -1,8 +1,7 @@
-//! Arithmetic in the user's expressions, with a look before each operation whether it has a value: see
-//! `anabranch_core::arith`.
+//! Inserts a check for arithmetic errors before each operation in the user's expressions. See `anabranch_core::arith`.
 //!
-//! No types are needed here. The operation itself stays as it was written, with its span, so that rustc infers and complains
-//! as it would without the look.
+//! The checks need no type information. Each operation stays as written, with its span, so that rustc infers the same
+//! types and reports the same errors as without the check.
 
 use super::context::begin;
 use anabranch_lang::expr::{METHODS, calculates, may_fail};
@@ -13,8 +12,8 @@ use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
 use syn::{BinOp, Expr};
 
-/// An expression that notes in the local `__fault` what has no value. `exit` leaves the place where the expression stands, for
-/// what nothing can take the place of. `None` if everything in it has a value.
+/// Adds checks to an expression, which record arithmetic errors in the local `__fault`. `exit` leaves the enclosing
+/// block, and is used where no placeholder value can be substituted. Returns `None` if the expression cannot fail.
 pub fn guarded(tokens: &TokenStream, exit: &TokenStream) -> Option<TokenStream> {
     if !may_fail(tokens) {
         return None;
@@ -31,18 +30,18 @@ pub fn guarded(tokens: &TokenStream, exit: &TokenStream) -> Option<TokenStream> 
 
 struct Guards<'a> {
     exit: &'a TokenStream,
-    /// How many closures are around: nothing leaves them.
+    /// The number of enclosing closures. `exit` cannot jump out of a closure.
     closures: usize,
-    /// Something is called, which must not be given what stands in for a missing value.
+    /// The expression calls a function, which must not receive a placeholder value.
     calls: bool,
-    /// Places may be written, or borrowed for longer than a statement.
+    /// Place expressions may be written, or borrowed for longer than a statement.
     keeps: bool,
-    /// Something is mutable.
+    /// The expression contains `mut` or a name that ends in `_mut`.
     writes: bool,
     found: bool,
 }
 
-/// What rustc looks after, since it is the same in every run.
+/// Whether an expression is constant, in which case rustc checks it.
 fn constant(expr: &Expr) -> bool {
     match expr {
         Expr::Lit(_) => true,
@@ -55,12 +54,12 @@ fn constant(expr: &Expr) -> bool {
     }
 }
 
-/// A local that stands for an operand: what is wrong with it is shown there.
+/// A local for the operand `of`. It has the operand's span, so that errors point there.
 fn local(name: &str, of: &impl ToTokens) -> Ident {
     Ident::new(name, begin(&of.to_token_stream()))
 }
 
-/// Whether an expression is a place that may be named twice.
+/// Whether an expression is a place expression that can safely be evaluated twice.
 fn is_place(expr: &Expr) -> bool {
     match expr {
         Expr::Path(_) => true,
@@ -73,7 +72,7 @@ fn is_place(expr: &Expr) -> bool {
 }
 
 impl Guards<'_> {
-    /// The end of a statement that looks at operands.
+    /// Generates the end of a statement that checks operands with `method`.
     fn look(&mut self, method: &str) -> TokenStream {
         self.found = true;
         let (method, exit) = (quote::format_ident!("{method}"), self.exit);
@@ -81,7 +80,7 @@ impl Guards<'_> {
         quote!(#method(__fault); #leaves)
     }
 
-    /// Expressions with this sign between them.
+    /// Adds checks to a list of expressions separated by `P`.
     fn list<P: syn::parse::Parse + ToTokens>(&mut self, tokens: &TokenStream) -> Option<TokenStream> {
         let mut all = Punctuated::<Expr, P>::parse_terminated.parse2(tokens.clone()).ok()?;
         all.iter_mut().for_each(|e| self.visit_expr_mut(e));
@@ -143,7 +142,7 @@ impl Guards<'_> {
         }
     }
 
-    /// `named`: what is indexed may be named twice. It then stays a place that can be written.
+    /// `named` means that the base can be evaluated twice. The result then remains a writable place.
     fn index(&mut self, e: &syn::ExprIndex, named: bool) -> Option<TokenStream> {
         if self.closures > 0 || self.exit.is_empty() || !named && self.keeps {
             return None;
@@ -184,7 +183,7 @@ impl VisitMut for Guards<'_> {
             return;
         }
         let named = matches!(expr, Expr::Index(e) if is_place(&e.expr));
-        // The indexes of a place are looked at before it is borrowed to be written.
+        // Check the indexes of a place before it is borrowed mutably.
         let place =
             writes(expr).filter(|place| self.writes && is_place(place) && may_fail(&place.to_token_stream()));
         let before = place.filter(|_| self.closures == 0).map(|place| {
@@ -193,7 +192,7 @@ impl VisitMut for Guards<'_> {
             read
         });
         visit_mut::visit_expr_mut(self, expr);
-        // Nothing leaves a closure, and with the operand that stands in for a missing value a loop might never end.
+        // `exit` cannot leave a closure, and a loop might never end with a placeholder operand.
         let head = match expr {
             Expr::While(e) => Some((
                 &mut e.body,
@@ -207,7 +206,7 @@ impl VisitMut for Guards<'_> {
         if let Some((body, first)) = head {
             body.stmts.insert(0, syn::parse2(first).expect("a statement"));
         }
-        // What is assigned comes first, and may change the place.
+        // Evaluate the assigned value first, because it may change the place.
         let assigned = match expr {
             Expr::Assign(syn::ExprAssign { right, .. }) | Expr::Binary(syn::ExprBinary { right, .. })
                 if before.is_some() =>
@@ -290,7 +289,7 @@ impl VisitMut for Guards<'_> {
     }
 }
 
-/// Whether an expression may be an iterator that borrows, or that calculates as it goes.
+/// Whether an expression may be an iterator that borrows or is evaluated lazily.
 pub fn is_lazy(tokens: &TokenStream) -> bool {
     fn lazy(expr: &Expr) -> bool {
         match expr {
@@ -304,12 +303,12 @@ pub fn is_lazy(tokens: &TokenStream) -> bool {
     syn::parse2(tokens.clone()).is_ok_and(|expr| lazy(&expr))
 }
 
-/// The items of such an expression.
+/// Collects the items of a lazy iterator into a `Vec`.
 pub fn collected(tokens: TokenStream) -> TokenStream {
     quote_spanned!(begin(&tokens)=> <::std::vec::Vec<_> as ::core::iter::FromIterator<_>>::from_iter(#tokens))
 }
 
-/// A block in which an expression may note a fault: `value` is there if there was none, otherwise `lost` leaves it.
+/// Wraps `value` in a block that declares `__fault`. After an arithmetic error the block runs `lost`, which exits it.
 pub fn watched(value: TokenStream, place: Span, lost: &TokenStream) -> TokenStream {
     quote_spanned! {place=> {
         let __fault = &__core::arith::Fault::default();
@@ -333,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_looked_at_and_nothing_else() {
+    fn only_fallible_operations_are_checked() {
         assert_eq!(count("a + b * 2 - c.0"), (3, 0));
         assert_eq!(count("-x"), (1, 0));
         assert_eq!(count("x.map_or(0, |(_, n)| n + 1)"), (1, 0));
@@ -346,7 +345,7 @@ mod tests {
         assert_eq!(count("std::vec![m - 1]"), (1, 0));
         assert_eq!(count("vec![a - 1; 2]"), (1, 0));
         assert_eq!(count("match z { v if 9 / v > 1 => matches!(v, w if w - 1 > 0), _ => false }"), (2, 0));
-        // Nothing leaves a closure.
+        // Indexes inside a closure are not checked.
         assert_eq!(count("ys.iter().map(|i| xs[i])"), (0, 0));
         for fine in
             ["a < b && !c", "f(x, -1)", "2 * 3", "x.y", "[0u8; N + 1]", "*x", "Vec::<u64>::new()", "[1, 2]"]

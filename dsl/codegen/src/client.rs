@@ -1,11 +1,11 @@
-//! The typed client: one async method per request over the runtime's client.
+//! Generates the typed client, which wraps the runtime's client with one async method per request.
 
 use super::context::ident;
 use anabranch_lang::ir::{Protocol, RelId, RelationKind};
 use proc_macro2::TokenStream;
 use quote::quote;
 
-/// `Client` with its methods.
+/// Generates the `Client` struct and its methods.
 pub fn client(protocol: &Protocol) -> TokenStream {
     let methods = protocol.relations.iter().enumerate().filter_map(|(i, r)| {
         let RelationKind::Request(request) = &r.kind else { return None };
@@ -42,13 +42,14 @@ pub fn client(protocol: &Protocol) -> TokenStream {
             }
         })
     });
-    // A request of the same name goes first: `client.0` has these, too.
+    // A request with the same name takes precedence. The helper stays available on `client.0`.
     let is_free = |name: &str| {
         !protocol.relations.iter().any(|r| r.name == name && matches!(r.kind, RelationKind::Request(_)))
     };
     let at = is_free("at").then(|| {
         quote! {
-            /// A client over the same connections that asks the instance with this number, unless a key chooses one.
+            /// A client that shares these connections and sends requests to the given instance, unless a key selects
+            /// one.
             pub fn at(&self, __instance: u32) -> Client {
                 Client(self.0.clone().at(__instance))
             }
@@ -56,14 +57,14 @@ pub fn client(protocol: &Protocol) -> TokenStream {
     });
     let with_timeout = is_free("with_timeout").then(|| {
         quote! {
-            /// A client over the same connections whose calls wait for so long.
+            /// A client that shares these connections and uses the given timeout for its calls.
             pub fn with_timeout(&self, __timeout: ::core::time::Duration) -> Client {
                 Client(self.0.clone().with_timeout(__timeout))
             }
         }
     });
     quote! {
-        /// A typed client: each request's outcome is an answer, a refusal, or unknown.
+        /// A typed client. The outcome of each request is a reply, a refusal, or unknown.
         #[derive(Clone)]
         pub struct Client(pub ::anabranch::client::Client);
         impl Client {

@@ -1,4 +1,4 @@
-//! What all parts of the generator of one role share.
+//! The context and helpers that all parts of the generator share while generating one role.
 
 use super::storage::{Shape, Stored, tuple};
 use super::uses::Uses;
@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use syn::visit_mut::{self, VisitMut};
 
-/// How messages call what has no name.
+/// The name that diagnostics use for an aggregate's argument, which has no name of its own.
 pub const ARGUMENT: &str = "an aggregate's argument";
 
 /// A labelled block around the code of a match.
@@ -31,37 +31,37 @@ pub struct Cx<'a> {
     pub uses: Uses<'a>,
     /// Storage by relation.
     pub stored: Vec<Stored>,
-    /// By map that tables share: those tables.
+    /// For each shared map, the tables stored in it.
     pub joints: Vec<Vec<RelIx>>,
-    /// Chains over events that the function under construction probes.
+    /// The event indexes (chains) that the current function probes.
     pub chains: RefCell<BTreeSet<(RelIx, IndexIx)>>,
-    /// Mistakes that only show here.
+    /// Errors that are only detected during code generation.
     pub errors: RefCell<Vec<Diagnostic>>,
-    /// Further fields of the node: name, type.
+    /// Additional fields of the node struct, as name and type.
     pub fields: RefCell<BTreeMap<String, TokenStream>>,
-    /// Whether rows for tables may be put there at once: nothing around borrows the node.
+    /// Whether rows can be inserted into tables directly, because no enclosing code borrows the node.
     pub direct: Cell<bool>,
-    /// Whether the code under construction follows a change, with the weight `__w`.
+    /// Whether the current code handles a change, which has the weight `__w`.
     pub weighted: Cell<bool>,
-    /// The event whose list the pipeline under construction goes over.
+    /// The event whose rows the current pipeline iterates over.
     pub start: Cell<Option<RelIx>>,
-    /// How the code under construction gives its match up, and whose match it is.
+    /// The enclosing labelled blocks, innermost last. The current code abandons its match by breaking out of the last.
     pub exits: RefCell<Vec<Exit>>,
-    /// The rule whose code is under construction.
+    /// The rule for which code is being generated.
     pub blamed: Cell<Option<ir::RuleId>>,
-    /// Tables whose buffers the code under construction fills.
+    /// The tables whose buffers the current code fills.
     pub buffered: RefCell<BTreeSet<RelIx>>,
-    /// Locals that stand before the outermost loop of the pipeline at hand.
+    /// Locals to declare before the outermost loop of the current pipeline.
     pub hoisted: RefCell<TokenStream>,
     /// Present if the code is generated with probes.
     pub probes: Option<&'a super::probes::Written>,
-    /// The views that hold the rows of timers that tables carry.
+    /// The row views of attached timers, whose handles are stored in table rows.
     attached_views: BTreeSet<RelIx>,
     next: Cell<usize>,
 }
 
 impl<'a> Cx<'a> {
-    /// For a role.
+    /// Creates the context for the role of `plan`.
     pub fn new(protocol: &'a ir::Protocol, plan: &'a RolePlan) -> Cx<'a> {
         let integer = |ty: &ir::Tokens| is_integer(protocol, ty);
         let uses = Uses::of(plan);
@@ -95,15 +95,16 @@ impl<'a> Cx<'a> {
             next: Cell::new(0),
         }
     }
-    /// A relation.
+    /// The plan's relation `ix`.
     pub fn rel(&self, ix: RelIx) -> &'a Relation {
         self.plan.relation(ix)
     }
-    /// Its storage.
+    /// The storage of relation `ix`.
     pub fn store(&self, ix: RelIx) -> &Stored {
         &self.stored[ix.index()]
     }
-    /// The table, its first index and the place among its handles of a timer whose rows a table carries.
+    /// If `timer` is attached to a table: the table, its first index, and the timer's position among the index's
+    /// handles.
     pub fn attached(&self, timer: RelIx) -> Option<(RelIx, &super::storage::Physical, usize)> {
         self.all().find_map(|rel| match &self.store(rel).shape {
             Shape::State { indexes, .. } => {
@@ -114,7 +115,7 @@ impl<'a> Cx<'a> {
             _ => None,
         })
     }
-    /// Whether a view is the rows of such a timer.
+    /// Whether `view` holds the rows of an attached timer.
     pub fn is_attached(&self, view: RelIx) -> bool {
         self.attached_views.contains(&view)
     }
@@ -126,7 +127,7 @@ impl<'a> Cx<'a> {
             || is_integer(self.protocol, ty)
             || self.protocol.roles.iter().any(|r| r.name == name)
     }
-    /// Whether an event is there for those only who look on.
+    /// Whether no rule reads an event, so that it is needed only for tracing.
     pub fn unread(&self, rel: RelIx) -> bool {
         let relation = self.rel(rel);
         matches!(relation.class, anabranch_lang::plan::Class::Event { aggregate: None })
@@ -138,21 +139,21 @@ impl<'a> Cx<'a> {
     pub fn all(&self) -> impl Iterator<Item = RelIx> + use<> {
         (0..self.plan.relations.len() as u32).map(RelIx)
     }
-    /// Code for one match, which ends where an expression in it has no value.
+    /// Generates the code for one match in a block that is exited on an arithmetic error.
     pub fn attempt(&self, code: impl FnOnce() -> TokenStream) -> TokenStream {
         self.exits.borrow_mut().push(Exit { label: self.label(), used: false });
         let code = code();
         let Exit { label, used } = self.exits.borrow_mut().pop().expect("it was pushed");
         if used { quote!(#label: { #code }) } else { code }
     }
-    /// The same for a row of a view that comes or goes.
+    /// Like `attempt`, for a view row that is inserted or deleted with `weight`.
     pub fn attempt_row(&self, weight: i64, code: impl FnOnce() -> TokenStream) -> TokenStream {
         let before = self.weighted.replace(true);
         let code = self.attempt(code);
         self.weighted.set(before);
         quote!(let __w = #weight; #code)
     }
-    /// Gives the match up, and says so if it is `counted`. Nothing where there is none.
+    /// Generates code that abandons the current match, and records the error if `counted`. Empty outside a match.
     pub fn give_up(&self, counted: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
         let count = counted.then(|| match self.weighted.get() {
@@ -168,7 +169,7 @@ impl<'a> Cx<'a> {
             }
         }
     }
-    /// A new name.
+    /// Returns a fresh identifier.
     pub fn fresh(&self, prefix: &str) -> Ident {
         let n = self.next.get();
         self.next.set(n + 1);
@@ -176,17 +177,17 @@ impl<'a> Cx<'a> {
     }
     /// A column's type.
     pub fn ty(&self, column: &Column) -> TokenStream {
-        // The user has not named an aggregate's result.
+        // An aggregate's result has no name in the user's source.
         let what =
             if column.name.starts_with("__result") { ARGUMENT.into() } else { format!("`{}`", column.name) };
         self.known(column.ty.as_ref(), &what)
     }
-    /// A type that lowering could tell, or a report that it could not.
+    /// Returns the type that lowering inferred, or reports an error if there is none.
     pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {
         match ty {
             Some(ty) => ty.0.clone(),
             None => {
-                let span = self.whose(what);
+                let span = self.unknown_type_span(what);
                 let message = format!("the type of {what} cannot be told from any column");
                 let help = format!(
                     "cast it, as in `(a - b) as u64`, or give it a column of its own: declare `event e(x: Type, ..);` (a `view`, if this rule has no event), derive `e({}, ..) <= ..` here, and go on from `e`",
@@ -197,8 +198,8 @@ impl<'a> Cx<'a> {
             }
         }
     }
-    /// Where a variable without known type is bound, or the aggregate over an expression of unknown type.
-    fn whose(&self, name: &str) -> Span {
+    /// The span for an `unknown-type` error: where the variable is bound, or the aggregate's untyped argument.
+    fn unknown_type_span(&self, name: &str) -> Span {
         let within = |body: &[ir::Literal], name: &str| {
             body_vars(body).into_iter().find(|var| var.name == name).map(|var| var.place.0)
         };
@@ -228,7 +229,7 @@ impl<'a> Cx<'a> {
     pub fn row_ty(&self, ix: RelIx) -> TokenStream {
         tuple(self.rel(ix).columns.iter().map(|c| self.ty(c)))
     }
-    /// How messages name a rule.
+    /// The text that identifies a rule in runtime messages: its file and line.
     pub fn rule_text(&self, rule: Option<ir::RuleId>) -> TokenStream {
         match rule {
             Some(id) => {
@@ -238,7 +239,7 @@ impl<'a> Cx<'a> {
             None => quote!("a rule of the language's own"),
         }
     }
-    /// A name in the program for messages.
+    /// The name of a relation, for messages.
     pub fn name(&self, ix: RelIx) -> &'a str {
         &self.rel(ix).name
     }
@@ -253,24 +254,24 @@ pub fn slot(slot: Slot) -> Ident {
     format_ident!("__v{}", slot.0)
 }
 
-/// The type of a variable, if it is to be written down.
+/// The type of a variable, if it is certain enough to be annotated.
 pub fn sure_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
     vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| &ty.0)
 }
 
-/// The place to blame for a slot.
+/// The span at which errors about a slot are reported.
 pub fn slot_span(vars: &[Variable], slot: Slot) -> Span {
     vars.get(slot.index()).map_or_else(Span::call_site, |v| v.place.0)
 }
 
-/// Where tokens begin: what is wrong with them as a whole is shown there. (Joining spans is not stable.) Names are
-/// looked up as in generated code.
+/// The span of the first token, at which errors about all of `tokens` are reported (joining spans is not stable). It
+/// resolves names as generated code does.
 pub fn begin(tokens: &TokenStream) -> Span {
     let here = Span::call_site();
     tokens.clone().into_iter().next().map_or(here, |token| token.span().resolved_at(here))
 }
 
-/// The place of a type: its name, without the path before it and the arguments behind.
+/// The span of a type's name, without its path and generic arguments.
 pub fn name_of(ty: &TokenStream) -> Span {
     let here = Span::call_site();
     let path = ty.clone().into_iter().take_while(|t| !matches!(t, TokenTree::Punct(p) if p.as_char() == '<'));
@@ -278,7 +279,7 @@ pub fn name_of(ty: &TokenStream) -> Span {
     names.last().map_or_else(|| begin(ty), |name| name.span().resolved_at(here))
 }
 
-/// Generated tokens, all blamed on one place of the user's.
+/// Gives all `tokens` the span `span`, so that errors in them point at the user's code.
 pub fn blamed(tokens: TokenStream, span: Span) -> TokenStream {
     tokens
         .into_iter()
@@ -296,20 +297,20 @@ pub fn blamed(tokens: TokenStream, span: Span) -> TokenStream {
         .collect()
 }
 
-/// A block that as a whole is blamed on one place; what is in it keeps its places.
+/// Wraps `tokens` in a block with the span `span`. The tokens keep their own spans.
 pub fn block(tokens: TokenStream, span: Span) -> TokenStream {
     let mut block = Group::new(proc_macro2::Delimiter::Brace, tokens);
     block.set_span(span);
     TokenTree::Group(block).into()
 }
 
-/// A pattern in which every variable occurs once, and the names of its variables by occurrence: Rust binds none
-/// twice.
+/// Renames repeated variables in a pattern, because Rust cannot bind a name twice. Also returns the name of each
+/// occurrence.
 pub fn distinct(pattern: &ir::NestedPattern) -> (TokenStream, Vec<Ident>) {
     #[derive(Default)]
     struct Rename {
         names: Vec<Ident>,
-        /// How often each has been bound. All alternatives of `a | b` count from the same number.
+        /// How often each variable has been bound. All alternatives of `a | b` start from the same count.
         seen: std::collections::BTreeMap<String, usize>,
     }
     impl VisitMut for Rename {
@@ -349,7 +350,7 @@ pub fn ident(name: &str) -> Ident {
     syn::parse_str::<Ident>(name).unwrap_or_else(|_| Ident::new_raw(name, Span::call_site()))
 }
 
-/// Whether a type is an integer, through the program's own aliases.
+/// Whether a type is an integer type, after resolving the protocol's aliases.
 fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
     let mut text = ty.0.to_string();
     for _ in 0..8 {

@@ -1,4 +1,4 @@
-//! The protocol's descriptor: what runtime, tools and tests see of it.
+//! Generates the protocol's descriptor, through which the runtime, tools and tests inspect the protocol.
 
 use super::context::ident;
 use super::node::struct_name;
@@ -44,7 +44,7 @@ fn sharded(protocol: &Protocol) -> Option<(TokenStream, TokenStream)> {
     protocol.is_sharded().then_some((methods, check))
 }
 
-/// Addresses and aliases, for the module's top.
+/// Generates the address types and type aliases at the top of the module.
 pub fn types(protocol: &Protocol) -> TokenStream {
     let addresses = protocol.roles.iter().enumerate().map(|(i, role)| {
         let (name, text, number) =
@@ -75,7 +75,7 @@ pub fn types(protocol: &Protocol) -> TokenStream {
     quote!(#(#addresses)* #(#aliases)*)
 }
 
-/// The struct of parameters.
+/// Generates the struct that holds the parameters.
 pub fn params(protocol: &Protocol) -> TokenStream {
     let names: Vec<_> = protocol.params.iter().map(|p| ident(&p.name)).collect();
     let texts: Vec<_> = protocol.params.iter().map(|p| &p.name).collect();
@@ -129,7 +129,7 @@ fn entry(number: usize, relation: &ir::Relation) -> Option<TokenStream> {
     Some(quote!((#name, #tag, #role, #columns)))
 }
 
-/// The descriptor and `protocol()`.
+/// Generates the descriptor and `protocol()`.
 pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     let name = &protocol.name;
     let roles = protocol.roles.iter().map(|r| &r.name);
@@ -271,7 +271,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             if !__holds { __problems.push(::std::format!("the protocol requires `{}`", #text)); }
         }}
     });
-    // A first value belongs to no match that could be given up.
+    // An initial value belongs to no match that could be abandoned, so check it in advance.
     let firsts = protocol.relations.iter().filter_map(|r| {
         let (RelationKind::Var(Some(first)), Some(role)) = (&r.kind, r.role) else { return None };
         let (name, leaf, role) = (&r.name, first.leaf.0, role.0 as u16);
@@ -342,7 +342,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     }
 }
 
-/// The texts of rules, for messages.
+/// Generates `__rules`, which gives the file and line of each rule for messages.
 pub fn rule_texts(protocol: &Protocol) -> TokenStream {
     let lines = protocol.rules.iter().map(|r| {
         let line = r.place.0.start().line;

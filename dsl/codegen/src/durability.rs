@@ -1,7 +1,8 @@
-//! Log records, snapshots and recovery.
+//! Generates the code for WAL records, snapshots and recovery.
 //!
-//! A record is a list of entries: the table's number and the operation, then the row (of deletions from keyed
-//! tables the key suffices). A snapshot is a record too: all rows, the images of machines, and the commands that came early.
+//! A record is a list of entries. Each has the table's number, the operation and the row (only the key, for a deletion
+//! from a keyed table). A snapshot is a record too, with all rows, the snapshots of state machines, and their buffered
+//! commands.
 
 use super::context::{Cx, blamed, name_of};
 use super::storage::{Kind, Place, Shape, tuple};
@@ -15,11 +16,11 @@ impl Cx<'_> {
     pub fn durable(&self) -> Vec<RelIx> {
         self.all().filter(|&r| self.is_table(r) && self.rel(r).durable).collect()
     }
-    /// Durable machines that the plan runs.
+    /// The durable state machines of this role.
     fn durable_machines(&self) -> Vec<(ir::MachineId, &ir::Machine)> {
         self.machines().into_iter().filter(|(_, m)| m.durable).collect()
     }
-    /// Machines of this role.
+    /// The state machines of this role.
     pub fn machines(&self) -> Vec<(ir::MachineId, &ir::Machine)> {
         let all = self.protocol.machines.iter().enumerate();
         all.filter(|(_, m)| m.role == self.plan.role).map(|(i, m)| (ir::MachineId(i as u32), m)).collect()
@@ -28,7 +29,7 @@ impl Cx<'_> {
         u64::from(self.rel(rel).source.expect("durable tables are declared").0)
     }
 
-    /// Logs the change of the row `__r`.
+    /// Generates code that appends the insertion or deletion of the row `__r` to the WAL record.
     pub fn log_entry(&self, rel: RelIx, put: bool) -> TokenStream {
         let relation = self.rel(rel);
         let tag = self.tag(rel);
@@ -42,8 +43,9 @@ impl Cx<'_> {
         quote!(__core::code::log(&mut self.__log, #tag, __core::code::#operation); #(#fields)*)
     }
 
-    /// Logs the variables whose first values come from the deployment: else one that has not changed would change with that. Not on a
-    /// node that was replaced, which is told so until its rules have written something.
+    /// Logs the variables whose initial values depend on the deployment. Otherwise an unmodified variable would change
+    /// with the deployment. A replaced node skips this, because `replaced()` must recur until its rules write something
+    /// durable.
     pub fn log_firsts(&self) -> TokenStream {
         let all = self.durable().into_iter().filter_map(|rel| {
             let Class::Var(Some(PExpr::Rust(first))) = &self.rel(rel).class else { return None };
@@ -65,7 +67,7 @@ impl Cx<'_> {
         }))
     }
 
-    /// Puts a restored row in the place of whatever its key has.
+    /// Inserts a restored row, replacing any row with the same key.
     fn restore_row(&self, rel: RelIx) -> TokenStream {
         let (delete, add) = (self.remove_by_key(rel, quote!(__row)), format_ident!("__add{}", rel.0));
         let absent = self.holds(rel, &format_ident!("__row"));
@@ -113,16 +115,17 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether a relation's rows are calls of functions outside.
+    /// Whether a relation's rows are calls of external functions.
     fn is_called(&self, rel: RelIx) -> bool {
         self.rel(rel).source.is_some_and(|id| self.protocol.relation(id).call == Some(ir::Call::Made))
     }
-    /// Durable events and calls: rows for the application.
+    /// The durable events and calls, whose rows are output to the application.
     fn told(&self) -> Vec<RelIx> {
         let event = |r: &RelIx| matches!(self.rel(*r).class, Class::Event { .. });
         self.all().filter(|r| event(r) && self.rel(*r).durable).collect()
     }
-    /// Hands the tick's durable events to the application, by way of the log, and its calls without: a crash forgets them.
+    /// Generates code that outputs the tick's durable events and calls. Events are also written to the WAL. Calls are
+    /// not, so a crash loses them.
     pub fn tell(&self) -> TokenStream {
         let all = self.told().into_iter().map(|rel| {
             let (rows, tag) = (self.slice(rel), self.tag(rel));
@@ -157,7 +160,7 @@ impl Cx<'_> {
         }
     }
 
-    /// `snapshot` and `replay`.
+    /// Generates the `Node` methods for snapshots and WAL replay.
     pub fn durability(&self) -> TokenStream {
         let mut save = quote!();
         let mut entries = quote!();
@@ -236,7 +239,7 @@ impl Cx<'_> {
             ));
             images.push(jump);
             loads.push(blamed(quote!(self.#runner.load_part(__part)), place));
-            // As in the tick, commands that waited are applied after all of its jumps.
+            // As in a tick, buffered commands are applied after all snapshot loads of the record.
             runs.extend(blamed(quote!(self.#runner.run(|_, _| {});), place));
             coming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.coming()), place)));
         }
@@ -282,7 +285,7 @@ impl Cx<'_> {
         }
     }
 
-    /// After recovery: what machines resumed at is their `next`.
+    /// Generates code that sets each state machine's `next` to the slot at which it resumes after recovery.
     pub fn resume_machines(&self) -> TokenStream {
         let resumed = self.machines().into_iter().filter_map(|(id, machine)| {
             let next = self.plan.of.get(&machine.next)?;

@@ -1,4 +1,4 @@
-//! What the macro does: read, check, plan, generate; after a mistake, report it and leave a stub.
+//! The macro's entry point: parses, checks, plans and generates. On errors, it emits them together with a stub.
 
 use super::{Options, expand_with, probes, stub};
 use anabranch_lang::diag::{Diagnostic, Severity};
@@ -12,7 +12,7 @@ pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream
     code_or_errors(input, outcome, &Options::default(), probed)
 }
 
-/// Like [`protocol`], with options and without module files. Kept for programs of release 9982fdd5.
+/// Like [`protocol`], with options and without module files. Kept for backward compatibility.
 #[doc(hidden)]
 pub fn protocol_with(input: TokenStream, options: &Options) -> TokenStream {
     code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options, false)
@@ -42,7 +42,7 @@ fn code_or_errors(
     }
 }
 
-/// Plans and generates a checked protocol, in plain rules ([`anabranch_lang::expand`]).
+/// Expands a checked protocol to plain rules ([`anabranch_lang::expand`]), plans it and generates its code.
 pub fn generate(protocol: &ir::Protocol, options: &Options) -> Result<TokenStream, Vec<Diagnostic>> {
     generate_with(protocol, options, false)
 }
@@ -53,7 +53,7 @@ fn generate_with(
     probed: bool,
 ) -> Result<TokenStream, Vec<Diagnostic>> {
     let (mut plain, origins) = anabranch_lang::expand::expand_traced(protocol)?;
-    // Expansion prints and parses the rules, so their places must be restored for error messages.
+    // Expansion prints and parses the rules, so their spans must be restored for error messages.
     for (id, rule) in (0..).map(ir::RuleId).zip(&mut plain.rules) {
         if let Some(written) = origins.of(id) {
             rule.place = protocol.rules[written.index()].place;
@@ -73,10 +73,10 @@ fn generate_with(
     )
 }
 
-/// A role with the one that it is a part of.
+/// The name of a role, and of the role that it is a part of.
 type RoleName = (String, Option<String>);
 
-/// The names in `protocol NAME;` and `role NAME of WHOLE;`, however wrong the rest is.
+/// Extracts the names in `protocol NAME;` and `role NAME of WHOLE;`, even if the rest does not parse.
 fn names(input: TokenStream) -> (Option<String>, Vec<RoleName>) {
     let trees: Vec<TokenTree> = input.into_iter().collect();
     let (mut name, mut roles) = (None, Vec::new());

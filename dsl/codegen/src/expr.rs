@@ -1,6 +1,6 @@
-//! Expressions: the user's tokens in a block that binds what they mention.
+//! Generates expressions: the user's tokens, in a block that binds the variables that they use.
 //!
-//! A slot is a local `__v3: &T`. The user's tokens keep their spans, so that type errors land on them.
+//! A slot is a local such as `__v3: &T`. The user's tokens keep their spans, so that type errors point at them.
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot, slot_span};
@@ -47,14 +47,14 @@ impl Cx<'_> {
         });
         if slots.len() == 1 { quote!(#(#values)*) } else { quote!((#(#values),*)) }
     }
-    /// What a look-up gives inside `Some`.
+    /// The type `V` of a lookup's result `Option<V>`.
     pub fn value_ty(&self, rel: RelIx) -> TokenStream {
         let relation = self.rel(rel);
         let key = relation.key.or(relation.checked_key).expect("look-ups are keyed");
         let types: Vec<_> = relation.columns[key..].iter().map(|c| self.ty(c)).collect();
         if let [one] = &types[..] { one.clone() } else { quote!((#(#types),*)) }
     }
-    /// A reference to the value of an expression, and what must stand before it.
+    /// Returns the statements that evaluate an expression, and a reference to its value.
     pub fn reference(&self, vars: &[Variable], expr: &PExpr) -> (TokenStream, TokenStream) {
         match expr {
             PExpr::Var(s) => {
@@ -78,7 +78,7 @@ impl Cx<'_> {
         }
     }
 
-    /// What a `for` goes through. An iterator may borrow what ends with its expression, so it is gone through there.
+    /// The items of a `for`. A lazy iterator is collected at once, because it may borrow locals of its expression.
     pub fn items(&self, vars: &[Variable], expr: &PExpr) -> TokenStream {
         match expr {
             PExpr::Rust(rust) => self.rust(vars, rust, arith::is_lazy(&rust.expr.tokens.0)),
@@ -111,10 +111,10 @@ impl Cx<'_> {
         });
         let holes: Vec<_> = holes.collect();
         let place = begin(&expr.tokens.0);
-        // First values of variables belong to no match: they are constants.
+        // Initial values of variables are constants, and belong to no match.
         let lost = if may_fail(&tokens) { self.give_up(!early) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
-        // The holes first: their own look-ups may use names which the tokens shadow.
+        // Evaluate holes first, because their lookups may use names that the bindings shadow.
         let value = |tokens: TokenStream| {
             let tokens = if collect { arith::collected(tokens) } else { tokens };
             block(quote!(#(#holes)* #params #(#binds)* #tokens), place)
@@ -156,14 +156,14 @@ impl Cx<'_> {
                 if *fresh {
                     return quote!(self.__minter.unique(#leaf, #number, #route, #feed));
                 }
-                // The binding may come up again in this tick, and then has the same id.
+                // The binding may recur in this tick, and must then get the same id.
                 quote!(self.__minter.unique_again(#leaf, #number, #route, #feed))
             }
             Hole::Lookup { rel, index, key } => self.lookup(vars, *rel, *index, key),
         }
     }
 
-    /// `r[k]` in event rules.
+    /// Generates the lookup `r[k]` in an event rule.
     fn lookup(&self, vars: &[Variable], rel: RelIx, index: IndexIx, key: &[PExpr]) -> TokenStream {
         let relation = self.rel(rel);
         let n = relation.key.or(relation.checked_key).expect("look-ups are keyed");
@@ -208,7 +208,8 @@ impl Cx<'_> {
     }
 }
 
-/// An expression that may end a block. There Rust would take `match x { … } && y` for a statement, and what follows it.
+/// Parenthesises an expression if it needs that at the end of a block. There, Rust would parse `match x { … } && y` as
+/// a statement followed by `&& y`.
 pub fn whole(tokens: &TokenStream) -> TokenStream {
     let begins_so = match tokens.clone().into_iter().next() {
         Some(TokenTree::Ident(word)) => word == "if" || word == "match",
@@ -217,10 +218,11 @@ pub fn whole(tokens: &TokenStream) -> TokenStream {
     if begins_so { quote_spanned!(begin(tokens)=> (#tokens)) } else { tokens.clone() }
 }
 
-/// Statements that clone the params which an expression consumes: it runs for many rows, and others after it.
+/// Generates statements that clone the params that an expression consumes, since it runs for many rows and later
+/// expressions need them too.
 pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
     fn consumes(tokens: &TokenStream, name: &str) -> bool {
-        // Of other methods nothing is known, and a copy for each row may be dear.
+        // Other methods are assumed to borrow, because a clone for each row may be expensive.
         const TAKE: [&str; 5] = ["into", "unwrap", "map", "and_then", "is_some_and"];
         let all = Vec::from_iter(tokens.clone());
         let compares = |at: usize| is_pair(&all, at, ['=', '=']) || is_pair(&all, at, ['!', '=']);
@@ -243,7 +245,8 @@ pub fn copies(protocol: &ir::Protocol, tokens: &TokenStream) -> TokenStream {
     quote!(#(let #names = ::core::clone::Clone::clone(&#names);)*)
 }
 
-/// Whether these tokens, behind a variable, call a method that takes `&self` by convention: of the variable, or of a field of it.
+/// Whether the tokens after a variable call a method that takes `&self` by convention, on the variable or on one of its
+/// fields.
 fn only_reads(behind: &[TokenTree]) -> bool {
     const READ: [&str; 12] = [
         "as_ref",
@@ -271,8 +274,8 @@ fn only_reads(behind: &[TokenTree]) -> bool {
     }
 }
 
-/// The tokens without the `&` before a variable, if each use of it is an argument `&x` or [only reads](only_reads) it: then a reference to
-/// the value serves as well as a copy. `None` if some use is another one.
+/// If every use of the variable is an argument `&x` or [only reads](only_reads) it, a reference can replace the clone:
+/// returns the tokens without those `&`. Otherwise returns `None`.
 fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
     let is = |at: usize, sign: char| matches!(all.get(at), Some(TokenTree::Punct(p)) if p.as_char() == sign);
@@ -280,7 +283,7 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
     let mut at = 0;
     while let Some(token) = all.get(at) {
         match token {
-            // `f(&x)`, `(&x, ..)`: nothing else before it or behind.
+            // `f(&x)`, `(&x, ..)`: the argument is exactly `&x`.
             TokenTree::Punct(p) if p.as_char() == '&' => {
                 let alone = at == 0 || is(at - 1, ',');
                 let ends = at + 2 >= all.len() || is(at + 2, ',');
@@ -289,7 +292,7 @@ fn borrowed(tokens: &TokenStream, name: &str) -> Option<TokenStream> {
                 out.push(all[at].clone());
             }
             TokenTree::Ident(i) if i == name && !only_reads(&all[at + 1..]) => return None,
-            // Macros may make of it what they like.
+            // A macro may use the variable in any way.
             TokenTree::Ident(_)
                 if is(at + 1, '!') && matches!(all.get(at + 2), Some(TokenTree::Group(_))) =>
             {

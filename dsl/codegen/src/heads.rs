@@ -1,7 +1,7 @@
-//! Heads: what is done with each binding.
+//! Generates rule heads: the effect of each binding.
 //!
-//! Rows for tables go there at once where the loops around hold no reference into the node; otherwise, as everything
-//! that is scheduled, into buffers.
+//! A row is inserted into a table directly if the enclosing loops hold no reference into the node. Otherwise it is
+//! buffered, as all scheduled changes are.
 
 use super::context::Cx;
 use super::pipeline::slot_values;
@@ -17,7 +17,7 @@ use quote::{format_ident, quote};
 pub enum Mode {
     /// In a step of the tick.
     Step,
-    /// As a delta of a change, with the weight `__w`.
+    /// As the delta pipeline of a change, with the weight `__w`.
     Delta,
     /// In a recomputation.
     Work,
@@ -25,15 +25,15 @@ pub enum Mode {
     Fix,
 }
 
-/// The columns for which a deletion gives values: those of its index, and for keyed tables perhaps more.
+/// The columns for which a deletion gives values: the columns of its index, and possibly more for a keyed table.
 pub fn given(args: &[Option<PExpr>]) -> Vec<usize> {
     (0..args.len()).filter(|&c| args[c].is_some()).collect()
 }
 
 impl Cx<'_> {
-    /// A head as statements.
+    /// Generates the statements of a head.
     ///
-    /// `distinct`: no two bindings give equal heads.
+    /// `distinct` means that no two bindings give equal heads.
     pub fn emit(&self, vars: &[Variable], tail: &Tail, mode: Mode, distinct: bool) -> TokenStream {
         let rule = tail.rule.map_or(u32::MAX, |r| r.0);
         match &tail.emit {
@@ -59,7 +59,7 @@ impl Cx<'_> {
                 if !self.rel(*rel).ghost {
                     return quote!(self.#next.push((#row, #rule)););
                 }
-                // What only invariants read is kept for those who check them. The row first: it may draw an id.
+                // Ghost rows are kept only for tracing or checking. Build the row anyway: it may generate an id.
                 let row_ty = self.row_ty(*rel);
                 quote!({ let __row: #row_ty = #row; if self.__trace || self.__ghosts { self.#next.push((__row, #rule)); } })
             }
@@ -142,7 +142,7 @@ impl Cx<'_> {
         }
     }
 
-    /// A condition that is true once per different answer, if equal ones may come about.
+    /// Generates a condition that is true once for each distinct response, if the rules can derive duplicates.
     fn answer_once(&self, rel: ir::RelId, kind: &str, ty: &TokenStream) -> TokenStream {
         match self.plan.answers.get(&rel) {
             None | Some(Dedup::Never) => quote!(true),
@@ -154,7 +154,7 @@ impl Cx<'_> {
         }
     }
 
-    /// A row for an event, a table or a view.
+    /// Generates code that adds a row to an event, a table or a view.
     pub fn emit_row(&self, rel: RelIx, row: TokenStream, rule: u32, mode: Mode) -> TokenStream {
         let relation = self.rel(rel);
         match (&self.store(rel).shape, &relation.class) {
@@ -196,10 +196,10 @@ impl Cx<'_> {
             },
             _ if mode == Mode::Step && self.direct.get() => {
                 let put = format_ident!("__put{}", rel.0);
-                // The row first: it may draw an id.
+                // Build the row first, because it may generate an id.
                 let row_ty = self.row_ty(rel);
                 let put = quote!({ let __row: #row_ty = #row; self.#put(__row, #rule)?; });
-                // What only invariants read is kept for those who check them.
+                // Ghost rows are kept only for tracing or for checking properties.
                 if relation.ghost { quote!(if self.__trace || self.__ghosts { #put }) } else { put }
             }
             _ => {
@@ -295,12 +295,12 @@ impl Cx<'_> {
         }}
     }
 
-    /// Whether equal messages of a kind, which is `once`, might be sent within a tick.
+    /// Whether a message needs deduplication: it is declared `once`, and a tick might derive it twice.
     pub fn compared(&self, rel: ir::RelId) -> bool {
         self.plan.sends.get(&rel).is_some_and(|d| *d != Dedup::Never)
     }
 
-    /// One message to all instances of its role; one that is not compared.
+    /// Generates a broadcast to all instances of the receiving role. The message must not need deduplication.
     pub fn send_all(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr]) -> TokenStream {
         let role = self.protocol.relation(rel).role.expect("messages reach a role");
         let route = format_ident!("__route_{}", role.index());
@@ -317,7 +317,8 @@ impl Cx<'_> {
         }}
     }
 
-    /// Encodes a message's columns into `__b`, and what must be evaluated before: variables are not cloned.
+    /// Returns the statements that evaluate a message's columns, and those that encode them into `__b`. Variables are
+    /// not cloned.
     fn encode_args(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr]) -> (TokenStream, TokenStream) {
         let (mut before, mut encode) = (quote!(), quote!());
         for (i, (arg, column)) in args.iter().zip(&self.protocol.relation(rel).columns).enumerate() {

@@ -1,12 +1,14 @@
-//! Which tables share one map.
+//! Decides which tables share one map.
 //!
-//! Tables whose rows a rule reaches by the same variables in the same step (it looks one up, and puts a row into
-//! another or deletes from it) lie in one map from that key to what each of them has under it: one look-up finds
-//! all. The key is the columns by which the tables are kept; a table that is kept by more columns, which begin with
-//! those, holds the rest of its rows under the key.
+//! If a rule accesses several tables by the same variables in one step (it looks up one, and inserts into or deletes
+//! from another), they are stored in one map, so that a single lookup finds the rows of all. The map's key is the
+//! prefix of the tables' first indexes. A table with a longer prefix that starts with this key is *split*: its
+//! remaining columns are stored under the key.
 //!
-//! Not joined are tables that some rule scans, since the scan would go over the others' rows, and tables of which only
-//! one ever loses rows: the rows of the other may be many more. Nor are wide ones: each key has room for a row of each table.
+//! Tables do not share a map if:
+//! - a rule scans one of them, since the scan would also visit the other tables' rows;
+//! - only one of them ever loses rows, since the other may have many more;
+//! - one of them is wide, since each key reserves space for a row of every table.
 
 use super::context::Cx;
 use super::storage::{Accumulator, Door, Kind, Physical, Place, Shape, Stored, tuple};
@@ -17,18 +19,18 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many tables one map holds at most (`core::store::joint::MOST`).
+/// The maximum number of tables in one map (`core::store::joint::MOST`).
 const MOST: usize = 6;
-/// How many columns a key that is split may have (`core::store::joint::LONGEST`).
+/// The maximum number of columns in a split key (`core::store::joint::LONGEST`).
 const LONGEST: usize = 4;
 
-/// How many columns a table may have beside those by which it is kept.
+/// The maximum number of columns outside a table's index prefix.
 const WIDEST: usize = 3;
 
-/// By column of a table: the variable that a rule reaches it by.
+/// For each column of a table, the variable by which a rule accesses it.
 type Reach = Vec<Option<Slot>>;
 
-/// Tables that may be joined with others. No pipeline goes over all their rows.
+/// The tables that may share a map. No pipeline scans them.
 fn candidates(plan: &RolePlan, stored: &[Stored]) -> BTreeSet<RelIx> {
     let all = (0..plan.relations.len() as u32).map(RelIx);
     let fitting = all.filter(|&rel| {
@@ -86,7 +88,7 @@ fn operations(p: &Pipeline) -> impl Iterator<Item = &Access> {
     })
 }
 
-/// The tables that a pipeline reaches, and how.
+/// The relations that a pipeline accesses, with the variables that it uses.
 fn reached(p: &Pipeline) -> Vec<(RelIx, Reach)> {
     let var = |e: &PExpr| match e {
         PExpr::Var(s) => Some(*s),
@@ -115,10 +117,11 @@ fn reached(p: &Pipeline) -> Vec<(RelIx, Reach)> {
     out
 }
 
-/// The tables with one map: for each the number of its columns that are the map's key.
+/// The tables that share one map, each with the number of its columns that form the map's key.
 type Family = BTreeMap<RelIx, usize>;
 
-/// Decides which tables share maps, and gives those places in them. By map: its tables, in order of their parts.
+/// Decides which tables share maps, and records their positions in `stored`. Returns the tables of each map, in the
+/// order of their parts.
 pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
     let candidates = candidates(plan, stored);
     let mut families: Vec<Family> = Vec::new();
@@ -137,7 +140,7 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
     for p in pipelines(plan) {
         let reached: Vec<_> = reached(p).into_iter().filter(|(rel, _)| candidates.contains(rel)).collect();
         for (a, by) in &reached {
-            // The key of `a` as a whole; the other's may be longer.
+            // Use the whole key of `a`. The other table's key may be longer.
             let n = first(*a).prefix.len();
             let Some(slots) = key(*a, by, n) else { continue };
             for (b, other) in &reached {
@@ -153,7 +156,7 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
             }
         }
     }
-    // A table that is also reached by the beginning of its key has a map of its own by that.
+    // A table that is also accessed by a prefix of its key gets its own map, keyed by that prefix.
     for &rel in &candidates {
         let Shape::State { indexes, .. } = &stored[rel.index()].shape else { continue };
         let begins = |p: &&Physical| p.kind == Kind::Multi && indexes[0].prefix.starts_with(&p.prefix);
@@ -169,7 +172,7 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
             let Shape::State { indexes, .. } = &mut stored[rel.index()].shape else { continue };
             let split = indexes[0].prefix.len() > key;
             indexes[0].place = Some(Place { joint, part, key, split });
-            // The map has the rows by its key already.
+            // The map already indexes the rows by its key.
             let by_key = indexes[0].prefix[..key].to_vec();
             indexes.retain(|index| !split || index.kind != Kind::Multi || index.prefix != by_key);
         }
@@ -177,12 +180,12 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
     families.into_iter().map(|family| family.into_keys().collect()).collect()
 }
 
-/// Whether the rows of an index can lie under the beginning of its key.
+/// Whether an index can be split, so that its rows are stored under a prefix of its key.
 fn splits(p: &Physical) -> bool {
     matches!(p.kind, Kind::Set | Kind::Map) && p.prefix.len() <= LONGEST
 }
 
-/// Puts two tables into one family by the first `n` columns of their keys, unless they are in families by other ones.
+/// Merges two tables into one family keyed by their first `n` key columns, unless a family of theirs has another key.
 fn unite(families: &mut Vec<Family>, a: RelIx, b: RelIx, n: usize) {
     let of = |families: &[Family], rel| families.iter().position(|f| f.contains_key(&rel));
     let (x, y) = (of(families, a), of(families, b));
@@ -204,11 +207,11 @@ fn unite(families: &mut Vec<Family>, a: RelIx, b: RelIx, n: usize) {
 }
 
 impl Physical {
-    /// Where the index is, to be read.
+    /// An expression for read access to the index.
     pub fn read(&self) -> TokenStream {
         self.reach(false)
     }
-    /// Where the index is, to be changed.
+    /// An expression for write access to the index.
     pub fn write(&self) -> TokenStream {
         self.reach(true)
     }
@@ -227,7 +230,7 @@ impl Physical {
         let (joint, part) = (joint_field(place.joint), place.part);
         quote!(self.#joint.#door::<#part>())
     }
-    /// What stands for the index: tables with one map have one.
+    /// The field that stores the index. Tables that share a map have the same field.
     pub fn whole(&self) -> Ident {
         self.place.as_ref().map_or_else(|| self.field.clone(), |p| joint_field(p.joint))
     }
@@ -257,7 +260,7 @@ impl Cx<'_> {
             .collect()
     }
 
-    /// The type of what a table has under a joint key.
+    /// The type of a table's entry in a shared map.
     fn part_ty(&self, rel: RelIx, p: &Physical, place: &Place) -> TokenStream {
         let columns = &self.rel(rel).columns;
         let rest = p.rest.iter().map(|&c| self.ty(&columns[c]));
@@ -315,18 +318,18 @@ mod tests {
         assert!(
             joint(&format!("{two} s(x, y) <= d(x, y), k(x, _); out(x) @ me <~ d(_, _), k(x, _);")).is_empty()
         );
-        // One is wide.
+        // One table is wide.
         let wide = "table k(x: u64 => a: u64, b: u64, c: u64, e: u64); k(x, y, y, y, y) <= m(x, y); k(x, ..) <- d(x, _);
             table s(x: u64, y: u64); s(x, y) <- d(x, y); s(x, y) <= d(x, y), k(x, ..);";
         assert!(joint(wide).is_empty());
-        // The other never loses a row.
+        // One table never loses a row.
         let kept = "table k(x: u64 => y: u64); k(x, y) <= m(x, y);
             table s(x: u64, y: u64); s(x, y) <- d(x, y); s(x, y) <= d(x, y), k(x, _);";
         assert!(joint(kept).is_empty());
     }
 
     #[test]
-    fn a_table_is_kept_once_for_its_key_and_the_beginning_of_that() {
+    fn one_map_serves_a_key_and_its_prefix() {
         let table = "table t(x: u64, b: bool => y: u64); t(x, true, y) <= m(x, y);";
         assert_eq!(joint(&format!("{table} out(y) @ me <~ d(x, _), t(x, _, y);")), [["t"]]);
         assert!(joint(&format!("{table} out(y) @ me <~ d(x, _), t(x, true, y);")).is_empty());

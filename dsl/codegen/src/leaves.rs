@@ -1,7 +1,7 @@
-//! Thunks: every Rust expression and pattern of the program as a function over erased values.
+//! Generates thunks: each Rust expression and pattern of the protocol becomes a function over type-erased values.
 //!
-//! A macro sees no types, so a variable's type is named by what binds it: its column, or the expression of its
-//! `let` in a closure that is never called (`pin`).
+//! A macro cannot see types, so a variable gets its type from a *witness*, a closure that is never called (see `pin`).
+//! The witness names the type of the variable's column, or repeats the expression of its `let`.
 
 use super::arith;
 use super::context::{begin, blamed, block, ident, name_of};
@@ -22,19 +22,20 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Walk<'a> {
     protocol: &'a Protocol,
     role: Option<RoleId>,
-    /// A closure body of type `Option<T>` for each variable.
+    /// The witness of each variable: a closure body of type `Option<T>`.
     scope: BTreeMap<String, TokenStream>,
-    /// Types of its variables.
+    /// The types of the current rule's variables.
     types: Vars,
     /// Types of the arguments of aggregates, as the plan has them.
     args: BTreeMap<LeafId, Tokens>,
-    /// The same as closure bodies, for those of properties: their variables are not in `scope` behind them.
+    /// Witnesses for the arguments of aggregates in properties, whose variables leave `scope` after the aggregate.
     inner: BTreeMap<LeafId, TokenStream>,
-    /// Statements that compile if each variable of a property has one type. Those of rules meet in the node's code.
+    /// Statements that compile only if each variable of a property has one type. For rules, the node's code checks
+    /// this.
     joins: Vec<TokenStream>,
-    /// Bodies of thunks, each with its expressions: most have many.
+    /// The bodies of thunks, each with the leaves that share it. Most bodies are shared by many leaves.
     evals: Vec<(Vec<u32>, TokenStream)>,
-    /// Places in `evals`, by the text of the body.
+    /// Positions in `evals`, by the text of the body.
     known: BTreeMap<String, usize>,
     matches: Vec<TokenStream>,
     done: BTreeSet<u32>,
@@ -42,7 +43,7 @@ struct Walk<'a> {
     routes: bool,
 }
 
-/// The module `__leaves`.
+/// Generates the module `__leaves`.
 pub fn leaves(protocol: &Protocol) -> TokenStream {
     let typed = typed(protocol);
     let mut walk = Walk {
@@ -85,7 +86,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
     }
     for (rule, types) in protocol.rules.iter().zip(typed.rules) {
         (walk.role, walk.types) = (Some(rule.role), types);
-        // The plan writes down the type of what it aggregates.
+        // The plan annotates the types of aggregated variables, so treat them as certain.
         for name in arguments(&rule.head).into_iter().filter_map(|arg| arg.var.as_ref()) {
             walk.types
                 .get_mut(name)
@@ -105,7 +106,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
         invariant.args.iter().for_each(|e| walk.expr(e, None));
     }
     let Walk { evals, matches, joins, .. } = &walk;
-    // One function for each: optimising a single large one takes far longer.
+    // One function per thunk, because a single large function takes far longer to optimise.
     let evals = evals.iter().map(|(leaves, body)| {
         quote!(#(#leaves)|* => {
             #[inline(never)]
@@ -153,7 +154,7 @@ pub fn leaves(protocol: &Protocol) -> TokenStream {
     }
 }
 
-/// One of `__values`, with the type of a witness. Most witnesses are `None::<T>`, and need no closure.
+/// Converts `__values[at]` to the type of `witness`. Most witnesses are `None::<T>`, and need no closure.
 fn pinned(witness: &TokenStream, at: usize) -> TokenStream {
     let mut tokens = witness.clone().into_iter();
     match tokens.next().is_some_and(|first| matches!(first, TokenTree::Ident(name) if name == "None")) {
@@ -163,7 +164,7 @@ fn pinned(witness: &TokenStream, at: usize) -> TokenStream {
 }
 
 impl Walk<'_> {
-    /// Locals from the environment that some tokens mention.
+    /// Declares the locals that `tokens` use from the environment: `me`, `partition`, parameters and roles.
     fn environment(&self, tokens: &TokenStream) -> TokenStream {
         let mut used = BTreeSet::new();
         idents(tokens, &mut used);
@@ -208,7 +209,7 @@ impl Walk<'_> {
         });
         quote!({ #environment #(#holes)* #(#vars)* Some({ #tokens }) })
     }
-    /// The type of an aggregate's argument, if it is an integer: by itself, rustc might make an `i32` of it.
+    /// The type of an aggregate's argument, if it is an integer type. Without an annotation, rustc might infer `i32`.
     fn integer(&self, arg: &Expr) -> Option<TokenStream> {
         self.args
             .get(&arg.leaf)
@@ -246,9 +247,10 @@ impl Walk<'_> {
     fn expr(&mut self, e: &Expr, expected: Option<TokenStream>) {
         self.expr_with(e, expected, false, None);
     }
-    /// `items`: it is gone through by a `for`. `fits`: statements that tell the type of `__value`, which is its value or an item.
+    /// Registers an expression. `items` means that a `for` iterates over it. `fits` holds statements that constrain the
+    /// type of `__value`, which is the expression's value or one of its items.
     fn expr_with(&mut self, e: &Expr, expected: Option<TokenStream>, items: bool, fits: Option<TokenStream>) {
-        // What an aggregate gives as it is has the type of its place, which rustc may need: `min(r.and(Err(e)))`.
+        // A bare aggregate has the expected type, which rustc may need, as in `min(r.and(Err(e)))`.
         let given = expected.as_ref().filter(|_| e.tokens.0.to_string() == "__hole0");
         let mut witnessed = None;
         for hole in &e.holes {
@@ -329,7 +331,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The type of a variable, if it is to be written down: as the node has it.
+    /// The type of a variable, if it is certain enough to be annotated, as in the node's code.
     fn sure(&self, name: &str) -> Option<&TokenStream> {
         self.types.get(name).filter(|told| told.known == Known::Sure).map(|told| &told.ty.0)
     }
@@ -352,7 +354,7 @@ impl Walk<'_> {
 
     fn bind(&mut self, pattern: &NestedPattern, witness: &TokenStream, var: &Var) {
         let ((tokens, _), local) = (super::context::distinct(pattern), ident(&var.name));
-        // A variable that is bound already compares: its type is known.
+        // A variable that is already bound is only compared, and keeps its type.
         let entry = quote!({ #[allow(unreachable_patterns)] match (|| #witness)()? { #tokens => Some(#local), _ => None } });
         self.name(var, entry);
     }
@@ -411,7 +413,7 @@ impl Walk<'_> {
     }
 
     fn body(&mut self, body: &[Literal]) {
-        // Atoms bind whatever their order, expressions use what stands before them.
+        // Atoms bind in any order. An expression uses the variables bound to its left.
         for literal in body {
             match literal {
                 Literal::Atom(atom) => self.atom(atom),

@@ -1,12 +1,12 @@
-//! Code generation: a protocol's plans as Rust tokens.
+//! Code generation: translates a protocol's plans into Rust tokens.
 //!
-//! The result is one module: address types, a descriptor, a typed client, and in `__nodes` a struct for each
-//! role that implements the runtime's `Node`. Names of the generator begin with `__`, so that they cannot
-//! collide with the user's. The user's expressions keep their spans.
+//! The result is one module with address types, a descriptor, a typed client and, in `__nodes`, a struct for each role
+//! that implements the runtime's `Node`. Generated names begin with `__`, so that they cannot collide with the user's.
+//! The user's expressions keep their spans.
 //!
-//! Generated code and the plan executor carry out the same plan; what may differ is only how. Read
-//! [`storage`] first (which container holds what), then [`state`] (changes), [`steps`] (a tick's phase C),
-//! [`node`] (phases A and B, timers, the trait).
+//! Generated code and the plan executor run the same plan, and differ only in implementation. Read [`storage`] first
+//! (the choice of containers), then [`state`] (inserting and deleting rows), [`steps`] (phase C of a tick) and [`node`]
+//! (phases A and B, timers, the trait).
 
 mod access;
 mod aggregate;
@@ -40,12 +40,12 @@ use context::{Cx, ident};
 use proc_macro2::TokenStream;
 use quote::quote;
 
-/// What to generate.
+/// Options for code generation.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The path of the core crate as seen from the generated code.
     pub core: TokenStream,
-    /// Whether there is a runtime for a typed client.
+    /// Whether to generate a typed client, which needs the runtime crate.
     pub client: bool,
 }
 
@@ -55,7 +55,7 @@ impl Default for Options {
     }
 }
 
-/// The module of a protocol; `text` is its canonical text.
+/// Generates the module of a protocol. `text` is the protocol's canonical text.
 pub fn expand(
     protocol: &Protocol,
     plans: &[RolePlan],
@@ -126,8 +126,8 @@ fn expand_with(
     })
 }
 
-/// What stands in the place of a program with mistakes: its public names, so that whoever uses them gets no
-/// further errors. `roles`: each with the one that it is a part of.
+/// Generates a stub for a protocol that has errors. The stub declares the public names, so that code which uses them
+/// causes no follow-on errors. `roles` pairs each role with the role that it is a part of, if any.
 pub fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -> TokenStream {
     let core = &options.core;
     let name = ident(name);
@@ -160,7 +160,7 @@ pub fn stub(name: &str, roles: &[(String, Option<String>)], options: &Options) -
     }
 }
 
-/// The relations that a pipeline probes, look-ups included.
+/// The relations that a pipeline probes, including lookups.
 fn accesses(p: &Pipeline) -> impl Iterator<Item = RelIx> + '_ {
     let ops = || p.ops.iter().chain(p.tails.iter().flat_map(|t| &t.ops));
     let probed = ops().filter_map(|op| match op {
@@ -191,7 +191,7 @@ fn accesses(p: &Pipeline) -> impl Iterator<Item = RelIx> + '_ {
     out.into_iter()
 }
 
-/// The relations that expressions look up when they are evaluated.
+/// The relations that evaluating `exprs` looks up.
 fn looked_up<'e>(exprs: impl IntoIterator<Item = &'e PExpr>) -> Vec<RelIx> {
     let mut out = Vec::new();
     let mut open: Vec<&PExpr> = exprs.into_iter().collect();

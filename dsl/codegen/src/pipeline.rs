@@ -1,4 +1,4 @@
-//! Pipelines: nested loops around heads.
+//! Generates pipelines, which are nested loops around rule heads.
 
 use super::access::field_ref;
 use super::context::{Cx, begin, slot, slot_span, sure_type};
@@ -22,7 +22,7 @@ impl Cx<'_> {
         });
         self.weighted.set(mode == Mode::Delta);
         let mut p = p.clone();
-        // A pipeline with one head has all its operations in one place.
+        // With a single head, move all operations into its tail.
         if let [tail] = &mut p.tails[..] {
             tail.ops.splice(0..0, p.ops.drain(..));
         }
@@ -35,8 +35,8 @@ impl Cx<'_> {
         quote!(#hoisted #out)
     }
 
-    /// Whether a pipeline inserts into tables, and does so while nothing borrows the node: what it starts from can be
-    /// set aside, and what it probes is either a question of yes or no, or gives one row that is copied easily.
+    /// Whether a pipeline inserts into tables while nothing borrows the node. This holds if its start rows can be moved
+    /// out of the node, and each probe either tests for existence or yields one row that is cheap to copy.
     fn puts_directly(&self, p: &Pipeline) -> bool {
         let puts =
             |t: &&anabranch_lang::plan::Tail| matches!(&t.emit, Emit::Row { rel, .. } if self.is_table(*rel));
@@ -102,7 +102,7 @@ impl Cx<'_> {
             Start::Unit => quote!({ #body }),
             Start::Rows { rel, source, cols } => {
                 let cols: Vec<(usize, &Col)> = cols.iter().enumerate().collect();
-                // What is bound comes first: comparisons may use it.
+                // Bind variables first, because the comparisons may use them.
                 let (checks, binds): (Vec<_>, Vec<_>) =
                     cols.into_iter().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
                 let body = self.bind(&p.vars, &checks, &columns, body);
@@ -112,9 +112,8 @@ impl Cx<'_> {
         }
     }
 
-    /// A pass over the rows of a start that only looks up what the pipeline will insert or look up by columns of the
-    /// row, if that is in large tables: the look-ups of many rows then wait for memory together, which those of whole
-    /// rules hardly do.
+    /// Generates a prefetch pass over the start rows. It looks up the keys that the pipeline will insert or probe in
+    /// large tables. The cache misses of many rows then overlap, which they rarely do when whole rules run.
     fn warm(&self, p: &Pipeline, row: &Ident, list: &TokenStream) -> TokenStream {
         let Start::Rows { cols, .. } = &p.start else { return quote!() };
         let column =
@@ -200,7 +199,7 @@ impl Cx<'_> {
                 quote!(for #row in #slice { #body })
             }
             (Source::All, _) => {
-                // A scan of state: rows are put together from an index.
+                // A scan of state reassembles the rows from an index.
                 let known = [];
                 let rows = match &stored.shape {
                     Shape::Instances(_) => self.candidates(rel, Version::Now, IndexIx(0), &known),
@@ -214,14 +213,14 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether a tail gives different rows: it does if the lists that it starts from and probes hold none twice.
+    /// Whether a tail emits distinct rows. This requires that the event lists that it reads have no duplicates.
     fn gives_distinct(&self, p: &Pipeline, tail: &Tail, depth: usize) -> bool {
         let lists = anabranch_lang::plan::facts::distinct::events(self.plan, p, tail);
         tail.distinct
             && !matches!(p.start, Start::Rows { source: Source::Change, .. })
             && lists.into_iter().all(|rel| self.rows_distinct(rel, depth))
     }
-    /// Whether a relation's list holds no row twice. (The plan may leave repetitions that nobody notices.)
+    /// Whether a relation's list has no duplicates. The plan may leave duplicates that have no observable effect.
     fn rows_distinct(&self, rel: RelIx, depth: usize) -> bool {
         use anabranch_lang::plan::InputKind as I;
         match (&self.store(rel).shape, &self.rel(rel).class) {
@@ -243,7 +242,8 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether the row `key` of a computed view holds: the rule's filters over the size of its group.
+    /// Generates a test of whether a computed view has the row `key`, by applying the rule's filters to the size of its
+    /// group.
     pub fn computed(&self, view: RelIx, key: &Ident) -> TokenStream {
         let (of, p) = super::storage::only_delta(self.plan, view).expect("a computed view has one rule");
         let Start::Rows { cols, .. } = &p.start else { unreachable!("a delta starts from a row") };
@@ -294,7 +294,7 @@ impl Cx<'_> {
         })
     }
 
-    /// Operations around something.
+    /// Wraps `inner` in the operations `ops`.
     fn ops(&self, vars: &[Variable], ops: &[Op], start: &[TokenStream], inner: TokenStream) -> TokenStream {
         ops.iter().rev().fold(inner, |inner, op| self.attempt(|| self.op(vars, op, start, inner)))
     }
@@ -330,7 +330,7 @@ impl Cx<'_> {
             }
             Op::For(col, e) => {
                 let (mut name, value) = (self.fresh("x"), self.items(vars, e));
-                // What cannot be iterated over is the user's.
+                // If the value is not iterable, the error must point at the user's code.
                 let place = match e {
                     PExpr::Rust(e) => begin(&e.expr.tokens.0),
                     PExpr::Var(s) => slot_span(vars, *s),
@@ -349,7 +349,7 @@ impl Cx<'_> {
         }
     }
 
-    /// A message to all instances that says the same to each: encoded once.
+    /// If a tail sends the same message to all instances, generates a broadcast that encodes it once.
     fn broadcast(
         &self,
         p: &Pipeline,
@@ -364,7 +364,7 @@ impl Cx<'_> {
         let (last, before) = tail.ops.split_last()?;
         let Op::Probe(Access { rel: instances, cols, exclude_start: false, .. }) = last else { return None };
         let Class::Instances(role) = &self.rel(*instances).class else { return None };
-        // A part has the instances of its whole.
+        // A part has the instances of the role that it was split from.
         let family = |role: anabranch_lang::ir::RoleId| self.protocol.family(role);
         let receiver = self.protocol.relation(*rel).role.map(family);
         if !matches!(&cols[..], [Col::Bind(s)] if s == to) || Some(family(*role)) != receiver {
@@ -388,8 +388,9 @@ impl Cx<'_> {
     }
 }
 
-/// Takes the accesses out of a pipeline that give the same for each row of its start, and one match at most: `next(n)` of a variable,
-/// `!leader(_)`. They are made once, around the loop. None passes an expression, which may have something to report or to draw.
+/// Removes and returns the loop-invariant accesses that have at most one match, such as `next(n)` on a variable or
+/// `!leader(_)`. They run once, outside the loop. No access moves past an expression, which may report an error or
+/// generate a value.
 fn take_invariant(plan: &RolePlan, p: &mut Pipeline) -> Vec<Op> {
     let is_plain =
         |cols: &[Col]| !cols.iter().any(|col| matches!(col, Col::Check(e) if !matches!(e, PExpr::Var(_))));
@@ -399,13 +400,13 @@ fn take_invariant(plan: &RolePlan, p: &mut Pipeline) -> Vec<Op> {
     let ops = if let [tail] = &mut p.tails[..] { &mut tail.ops } else { &mut p.ops };
     let plain =
         ops.iter().take_while(|op| matches!(op, Op::Probe(a) | Op::Absent(a) if is_plain(&a.cols))).count();
-    // Old rows are collected, all of them: that waits until some row asks.
+    // Reading old rows collects all of them, so defer that until a row needs them.
     let is_free = |a: &Access| {
         (a.unique || a.version == Version::Now)
             && a.cols.iter().all(|col| matches!(col, Col::Skip | Col::Bind(_)))
     };
     let is_invariant = |op: &mut Op| match op {
-        // The list of an event may hold its one row twice.
+        // An event's list may hold its only row twice.
         Op::Probe(a) => (a.once || a.unique && !is_event(&plan.relation(a.rel).class)) && is_free(a),
         Op::Absent(a) => is_free(a),
         Op::If(_) | Op::Let(..) | Op::For(..) => false,
@@ -432,7 +433,7 @@ pub fn slots(e: &PExpr) -> Vec<anabranch_lang::plan::Slot> {
     }
 }
 
-/// Slots as references, for tuples of bindings.
+/// Expressions that clone the values of `slots`, for building a tuple of a binding.
 pub fn slot_values(slots: &[anabranch_lang::plan::Slot]) -> Vec<TokenStream> {
     slots
         .iter()

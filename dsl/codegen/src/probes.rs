@@ -19,7 +19,7 @@ pub fn requested(input: &TokenStream) -> Option<TokenStream> {
 }
 
 impl Cx<'_> {
-    /// Notes that a rule derives something. Traces need only a flag, which costs next to nothing.
+    /// Generates code that records that a rule fired. Traces need only a flag, which is nearly free.
     pub fn fired(&self, tail: &Tail) -> Option<TokenStream> {
         let rule = tail.rule?.index();
         let written = self.probes.and_then(|written| written[rule]).map(RuleId::index).into_iter();
@@ -52,7 +52,7 @@ impl Cx<'_> {
         quote!({ let __timed = ::anabranch_scale_worker::probe::Timed::start(&[#(#rules),*]); #code })
     }
 
-    /// Shows the events of a tick to the probe that samples inputs.
+    /// Passes the events of a tick to the probe that samples inputs.
     pub fn sampled(&self) -> Option<TokenStream> {
         self.probes.map(|_| {
             quote!(::anabranch_scale_worker::probe::sample(|| __core::store::erased::facts(

@@ -1,4 +1,4 @@
-//! Which partition takes what is sent, asked for, or kept: `routed ..` as Rust.
+//! Generates the code for `routed ..`, which selects the partition of a message, a request or a table row.
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot};
@@ -9,7 +9,7 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, format_ident, quote};
 use std::collections::BTreeSet;
 
-/// What stands before a call that sends, the function that it calls, and a further argument.
+/// The parts of a send: the statements before the call, the function to call, and its extra argument.
 type Call = (TokenStream, Ident, TokenStream);
 
 /// References to the columns of `__row`.
@@ -22,7 +22,7 @@ pub fn row_columns(n: usize) -> Vec<TokenStream> {
         .collect()
 }
 
-/// References to the columns of a message that is encoded without being made a row.
+/// References to the columns of a message that is encoded without building a row.
 pub fn sent_columns(args: &[PExpr]) -> Vec<TokenStream> {
     args.iter()
         .enumerate()
@@ -40,11 +40,11 @@ pub fn sent_columns(args: &[PExpr]) -> Vec<TokenStream> {
 }
 
 impl Cx<'_> {
-    /// How a message is sent to one instance.
+    /// The call that sends a message to one instance.
     pub fn one(&self, rel: RelId, columns: &[TokenStream]) -> Call {
         self.call(rel, columns, ["send", "send_routed", "send_every"])
     }
-    /// How a message is sent to all instances.
+    /// The call that sends a message to all instances.
     pub fn every(&self, rel: RelId, columns: &[TokenStream]) -> Call {
         self.call(rel, columns, ["broadcast", "broadcast_routed", "broadcast_every"])
     }
@@ -64,7 +64,7 @@ impl Cx<'_> {
     }
 }
 
-/// What a row routes by, as `u64`, given references to its columns. `check` may look at a computed key, `__value`.
+/// The routing value of a row as `u64`, given references to its columns. `check` may inspect a computed key, `__value`.
 fn value(
     routing: &Routing,
     relation: &Relation,
@@ -86,7 +86,7 @@ fn value(
             let (name, ty) = (ident(&c.name), &c.ty.0);
             quote!(let #name: #ty = <#ty as ::core::clone::Clone>::clone(#at);)
         });
-    // What has no value routes by 0, wherever that is asked.
+    // An arithmetic error routes by 0, wherever the routing is computed.
     let lost = quote!(break '__by 0;);
     let tokens = match arith::guarded(&e.tokens.0, &lost) {
         Some(tokens) => {
@@ -103,8 +103,8 @@ fn value(
     }
 }
 
-/// A tuple whose parts work on copies of the columns that later parts name. The rewriter joins expressions so, of which each
-/// may consume its variables.
+/// Gives each field of a tuple expression its own clones of the columns that later fields also use. The rewriter builds
+/// such tuples from expressions that may each consume their variables.
 pub fn apart(tokens: &TokenStream, columns: &[String]) -> TokenStream {
     let Ok(syn::Expr::Tuple(tuple)) = syn::parse2::<syn::Expr>(tokens.clone()) else {
         return tokens.clone();

@@ -1,5 +1,5 @@
-//! What need not be done since nothing else can happen: deletions that wait in the events which ask for them, losses that
-//! nobody notices.
+//! Optimisations for deletions. A *late* deletion reads its keys directly from the event that requests it, without a
+//! buffer. Deletions that no rule observes are not propagated.
 
 use super::context::Cx;
 use super::heads::given;
@@ -11,20 +11,20 @@ use anabranch_lang::plan::{
 use proc_macro2::TokenStream;
 use quote::quote;
 
-/// A pipeline that deletes what the rows of an event say.
+/// A late deletion: a pipeline that only deletes the table rows named by an event's rows.
 pub struct Late {
-    /// The event.
+    /// The event that requests the deletions.
     pub event: RelIx,
-    /// By column for which a value is given: the event's column.
+    /// For each table column that is given a value, the event's column that supplies it.
     pub from: Vec<usize>,
-    /// The table.
+    /// The table to delete from.
     pub table: RelIx,
     /// The index, and the columns for which values are given.
     pub by: (u32, Vec<usize>),
 }
 
-/// Whether an operation asks no more than whether there is a row to delete.
-fn asks_for_itself(op: &Op, table: RelIx, args: &[Option<PExpr>]) -> bool {
+/// Whether an operation only tests that the row to delete exists.
+fn tests_deleted_row(op: &Op, table: RelIx, args: &[Option<PExpr>]) -> bool {
     let Op::Probe(access) = op else { return false };
     let given = |(col, arg): (&Col, &Option<PExpr>)| match (col, arg) {
         (Col::Skip | Col::Bind(_), _) => true,
@@ -38,8 +38,8 @@ fn asks_for_itself(op: &Op, table: RelIx, args: &[Option<PExpr>]) -> bool {
 }
 
 impl Cx<'_> {
-    /// Whether a pipeline only deletes, what the rows of an event say: the rows then wait where they are. (A table only
-    /// grows until then, so that there is no need to ask before.)
+    /// Returns the late deletion that a pipeline amounts to, if any. The keys then stay in the event until deletions
+    /// are applied. The table only grows until then, so no earlier existence test is needed.
     pub fn deletes_late(&self, p: &Pipeline) -> Option<Late> {
         let (Start::Rows { rel: event, source: Source::All, cols }, [tail]) = (&p.start, &p.tails[..]) else {
             return None;
@@ -47,7 +47,7 @@ impl Cx<'_> {
         let Emit::Delete { rel: table, index, args, forget: false } = &tail.emit else { return None };
         let listed = matches!(self.store(*event).shape, Shape::Event { .. }) && !self.in_fixpoint(*event);
         let plain = cols.iter().all(|c| matches!(c, Col::Bind(_) | Col::Skip));
-        let all = p.ops.iter().chain(&tail.ops).all(|op| asks_for_itself(op, *table, args));
+        let all = p.ops.iter().chain(&tail.ops).all(|op| tests_deleted_row(op, *table, args));
         if !listed || !plain || !all || self.scheduled(*table) {
             return None;
         }
@@ -60,12 +60,12 @@ impl Cx<'_> {
         let at_once = self.whole_rows(*table, &columns) || self.delete_groups(*table, &columns).is_some();
         at_once.then_some(Late { event: *event, from, table: *table, by: (index.0, columns) })
     }
-    /// Whether columns are all that a table has, without a key that would do.
+    /// Whether `columns` are all columns of a table that has no key.
     pub fn whole_rows(&self, table: RelIx, columns: &[usize]) -> bool {
         let relation = self.rel(table);
         columns.len() == relation.columns.len() && relation.key.is_none()
     }
-    /// `__again`: the rows that a table will have by `<+`, which a deletion therefore leaves where they are.
+    /// Declares `__again`: the rows that `<+` will insert into a table, which a deletion must therefore keep.
     pub fn scheduled_rows(&self, table: RelIx) -> TokenStream {
         let (relation, next, row_ty) = (self.rel(table), field("x", table), self.row_ty(table));
         let mut rows = quote!(self.#next.iter().map(|__x| ::core::clone::Clone::clone(&__x.0)));
@@ -86,7 +86,7 @@ impl Cx<'_> {
         }
         quote!(let mut __again: __core::store::EventSet<#row_ty> = #rows.collect();)
     }
-    /// All such pipelines.
+    /// All late deletions of the plan.
     pub fn late_deletions(&self) -> Vec<Late> {
         let run = self.plan.steps.iter().filter_map(|step| match step {
             Step::Run(pipelines) => Some(pipelines),
@@ -94,7 +94,7 @@ impl Cx<'_> {
         });
         run.flatten().filter_map(|p| self.deletes_late(p)).collect()
     }
-    /// `each` for each row of the event, with what it gives as `name`.
+    /// Runs `each` for every row of the event, with the key to delete bound to `name`.
     pub fn for_late(&self, late: &Late, name: &TokenStream, each: &TokenStream) -> TokenStream {
         let events = event_field(late.event);
         let slice = match self.store(late.event).shape {
@@ -116,9 +116,9 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether nobody but an onlooker notices that a view loses rows while a tick's deletions are made: nothing
-    /// is kept of it, what it leads to does not notice either, and nothing in that phase gives it rows, which a loss
-    /// might have to take back.
+    /// Whether only tracing can observe that a view loses rows while a tick's deletions are applied. This holds if the
+    /// view stores no rows, the same is true of the views derived from it, and it gains no rows in that phase that a
+    /// deletion might have to retract.
     pub fn loses_unnoticed(&self, view: RelIx) -> bool {
         let relation = self.rel(view);
         let kept = match &self.store(view).shape {
@@ -149,8 +149,8 @@ impl Cx<'_> {
             && !self.all().any(timed)
             && relation.deltas.iter().all(passes_on)
     }
-    /// Whether rows of a table are only ever deleted by whole groups of its first index: then sizes of groups
-    /// only ever fall to nothing while deletions are made.
+    /// Whether a table's rows are only ever deleted in whole groups of its first index. During deletions, the size of a
+    /// group can then only drop to zero.
     pub fn goes_by_groups(&self, table: RelIx) -> bool {
         let Shape::State { indexes, .. } = &self.store(table).shape else { return false };
         let Some(first) = indexes.first() else { return false };

@@ -1,4 +1,4 @@
-//! Changes of state: what happens when a row appears or disappears, and how views are released.
+//! Generates the code that inserts and deletes rows of state, and that releases the accumulated changes of views.
 
 use super::context::Cx;
 use super::heads::Mode;
@@ -36,7 +36,7 @@ impl Cx<'_> {
             }
         }
     }
-    /// The row that a full scan is at, owned.
+    /// Generates a full scan. `inner` receives an expression for a copy of the current row.
     pub fn scan_row(
         &self,
         rel: RelIx,
@@ -65,11 +65,11 @@ impl Cx<'_> {
         Some(rows.open(inner(&rows.columns)))
     }
 
-    /// `__deltas_r`: runs all delta pipelines of a relation for one row.
+    /// Generates `__deltas_r`, which runs all delta pipelines of a relation for one row.
     pub fn deltas(&self, rel: RelIx) -> Option<TokenStream> {
         let relation = self.rel(rel);
         let name = format_ident!("__deltas{}", rel.0);
-        // Views that are sizes of groups follow from the storage itself.
+        // Group-size views are updated by the storage itself.
         let to_sizes = |p: &Pipeline| {
             p.tails.iter().all(|t| match &t.emit {
                 anabranch_lang::plan::Emit::Contribute { rel, .. } => {
@@ -107,22 +107,22 @@ impl Cx<'_> {
         })
     }
 
-    /// Whether a delta pipeline is for those only who look on: it leads to a timer's rows that the table carries.
+    /// Whether a delta pipeline is needed only for tracing, because it only derives the rows of attached timers.
     fn only_traced(&self, p: &Pipeline) -> bool {
         p.tails.iter().all(|t| match &t.emit {
             anabranch_lang::plan::Emit::Row { rel, .. } => self.is_attached(*rel),
             _ => false,
         })
     }
-    /// Whether a view that is sizes of groups passes changes on as they come, instead of at its release: what its
-    /// delta pipelines read beside the row never changes, so that the order makes no difference.
+    /// Whether a group-size view propagates changes immediately, instead of at its release. This is safe if its delta
+    /// pipelines read only constant relations besides the changed row, so that order does not matter.
     fn sizes_at_once(&self, view: RelIx) -> bool {
         let fixed = |r: RelIx| matches!(self.rel(r).class, Class::Instances(_));
         !self.in_fixpoint(view)
             && !self.store(view).self_probed
             && self.rel(view).deltas.iter().all(|p| super::accesses(p).all(fixed))
     }
-    /// Notes that the size of a group changed, given the group and the sizes before and after.
+    /// Generates code that records that the size of `group` changed from `from` to `to`.
     fn sized(&self, view: RelIx, group: TokenStream, from: TokenStream, to: TokenStream) -> TokenStream {
         if self.sizes_at_once(view) {
             let sized = format_ident!("__sized{}", view.0);
@@ -131,11 +131,11 @@ impl Cx<'_> {
         let list = field("gs", view);
         quote!(self.#list.push((#group, #from, #to));)
     }
-    /// The view that is the sizes of this table's first index's groups.
+    /// The view that holds the group sizes of this table's first index.
     fn sizes_of(&self, rel: RelIx) -> Option<RelIx> {
         self.uses.counters(rel).iter().copied().find(|&view| self.accumulator(view) == Accumulator::Sizes)
     }
-    /// What the first index holds behind the key of a row, with new handles of timers.
+    /// The value that the first index stores under a row's key, including new timer handles.
     fn first_rest(&self, p: &Physical, row: &Ident) -> TokenStream {
         let rest = p.rest.iter().map(|&c| {
             let c = syn::Index::from(c);
@@ -147,11 +147,12 @@ impl Cx<'_> {
         });
         tuple(rest.chain(handles))
     }
-    /// Whether no row of a table comes back in the tick in which it goes: only what is scheduled or merged does.
+    /// Whether a deleted row of a table cannot return in the same tick. Only `<+` or a lattice merge could bring it
+    /// back.
     pub fn goes_for_good(&self, rel: RelIx) -> bool {
         !self.rel(rel).columns.iter().any(|c| c.lattice.is_some()) && !self.scheduled(rel)
     }
-    /// What becomes of the handles in a value of the first index that was taken out.
+    /// Releases the timer handles in a value that was removed from the first index.
     fn drop_handles(&self, rel: RelIx, p: &Physical, value: &TokenStream) -> TokenStream {
         let gone = if self.goes_for_good(rel) { quote!(cease) } else { quote!(minus) };
         let all = p.handles.iter().enumerate().map(|(i, a)| {
@@ -160,7 +161,7 @@ impl Cx<'_> {
         });
         quote!(#(#all)*)
     }
-    /// Puts a row into the first index, as a condition: whether it was not there.
+    /// Generates an expression that inserts a row into the first index, and is true if the row was absent.
     fn first_put(&self, rel: RelIx, row: &Ident) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!(true) };
         let Some(p) = indexes.first() else { return quote!(true) };
@@ -182,7 +183,7 @@ impl Cx<'_> {
             _ => quote!(#storage.insert(#key, #rest)),
         }
     }
-    /// Takes a row out of the first index, as a condition: whether it was there.
+    /// Generates an expression that removes a row from the first index, and is true if the row was present.
     fn first_take(&self, rel: RelIx, row: &Ident) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!(true) };
         let Some(p) = indexes.first() else { return quote!(true) };
@@ -207,8 +208,8 @@ impl Cx<'_> {
         }
     }
 
-    /// What happens when a visible row of a state relation appears or disappears:
-    /// `__stored_r` and `__dropped_r` do everything but the first index; `__add_r` and `__del_r` all of it.
+    /// Generates the methods that run when a visible row of a state relation appears or disappears. `__add_r` and
+    /// `__del_r` do all the work. `__stored_r` and `__dropped_r` do everything except updating the first index.
     pub fn changes(&self, rel: RelIx) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!() };
         let relation = self.rel(rel);
@@ -239,7 +240,7 @@ impl Cx<'_> {
         if relation.track.new {
             let net = field("n", rel);
             more_up.extend(quote!(self.#net.plus(__r);));
-            // What phase A takes away is not carried: it was never there.
+            // A row that phase A deletes is not carried over, so it is new if it returns.
             more_down.extend(quote!(if !self.__phase_a { self.#net.minus(__r); }));
         }
         if relation.track.old {
@@ -278,7 +279,7 @@ impl Cx<'_> {
                 let (log, unlog) = (format_ident!("__log{}", rel.0), format_ident!("__unlog{}", rel.0));
                 more_up.extend(quote!(if self.__logging { self.#log(__r); }));
                 more_down.extend(quote!(if self.__logging { self.#unlog(__r); }));
-                // Out of the way of nodes that do not log.
+                // Not inlined, to keep this off the hot path of nodes without a WAL.
                 logs = quote! {
                     #[inline(never)]
                     fn #log(&mut self, __r: &#row_ty) { #put }
@@ -292,7 +293,7 @@ impl Cx<'_> {
             more_up.extend(quote!(if self.__trace { self.#traced.insert(#columns); }));
             more_down.extend(quote!(if self.__trace { self.#traced.remove(#columns); }));
         }
-        // Two rows of a view under one key, when the fixpoint is reached: what the user declared does not hold.
+        // Two rows of a view with the same key at the fixpoint violate the declared key.
         if let Some(key) = relation.checked_key {
             let (counts, over) = (field("kc", rel), field("over", rel));
             let part = self.part(&row, &(0..key).collect::<Vec<_>>());
@@ -303,7 +304,7 @@ impl Cx<'_> {
             });
             more_down.extend(quote!(self.#counts.update_or_remove(&#part, |__n| { *__n -= 1; *__n > 0 });));
         }
-        // The rows of sizes pass in a hurry.
+        // Rows of a group-size view are short-lived, so always inline their handling.
         let sizes = self.accumulator(rel) == Accumulator::Sizes && relation.deltas.len() == 1;
         let inline = match () {
             _ if sizes => quote!(#[inline(always)]),
@@ -313,7 +314,7 @@ impl Cx<'_> {
         let (stored, dropped) = (format_ident!("__stored{}", rel.0), format_ident!("__dropped{}", rel.0));
         let (first_put, first_take) = (self.first_put(rel, &row), self.first_take(rel, &row));
         let delete = if self.store(rel).self_probed {
-            // The row must be seen by its own deltas.
+            // The row must still be visible while its own delta pipelines run.
             let holds = self.holds(rel, &row);
             quote! {
                 if !(#holds) { return false; }
@@ -359,7 +360,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Looks for views whose declared key does not hold at the fixpoint.
+    /// Generates the check that the declared keys of views hold at the fixpoint.
     pub fn check_keys(&self) -> TokenStream {
         let checks = self.all().filter(|&rel| self.rel(rel).checked_key.is_some()).map(|rel| {
             let (counts, over) = (field("kc", rel), field("over", rel));
@@ -375,7 +376,8 @@ impl Cx<'_> {
         quote!(#(#checks)*)
     }
 
-    /// A deleted row of a table makes rows of a standing rule worth looking at again.
+    /// When a table row is deleted, queues the matching rows of a standing rule (a `<=` rule without an event) for
+    /// reinsertion.
     fn watch(&self, standing: usize) -> TokenStream {
         let s = &self.plan.standing[standing];
         let pending = format_ident!("__stand{standing}");
@@ -392,7 +394,7 @@ impl Cx<'_> {
         rows.open(rows.filtered(&known, quote!(self.#pending.push(#row);)))
     }
 
-    /// The rules that write a relation with `<=`, as a slice of texts.
+    /// The source locations of the rules that write a relation with `<=` or `<+`, as a slice of strings.
     pub fn writers(&self, rel: RelIx) -> TokenStream {
         let Some(source) = self.rel(rel).source else { return quote!(&[]) };
         let rules = self.protocol.rules.iter().enumerate().filter_map(|(i, r)| match &r.head {
@@ -403,7 +405,7 @@ impl Cx<'_> {
         quote!(&[#(#rules),*])
     }
 
-    /// `__put_t`: inserts a row into a table as `<=` and `<+` do; says whether that changed anything.
+    /// Generates `__put_t`, which inserts a row into a table for `<=` and `<+`, and returns whether the table changed.
     pub fn put(&self, rel: RelIx) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!() };
         let relation = self.rel(rel);
@@ -511,8 +513,8 @@ impl Cx<'_> {
         }
     }
 
-    /// Whether a new row is moved into the first index after all else is done with it. That takes a second look-up in place of
-    /// a copy, and nothing that follows from the row at once may look for it.
+    /// Whether a new row is moved into the first index after all its other processing. This replaces a clone by a
+    /// second lookup, and requires that none of the row's delta pipelines looks for the row.
     fn moves_in(&self, rel: RelIx, first: &Physical) -> bool {
         let relation = self.rel(rel);
         let only_adds_up = |p: &Pipeline| {
@@ -523,7 +525,7 @@ impl Cx<'_> {
             && relation.deltas.iter().all(only_adds_up)
     }
 
-    /// Whether a row that leaves the first index of a table leaves no other trace.
+    /// Whether removing a row from a table's first index needs no other work.
     fn drops_silently(&self, rel: RelIx) -> bool {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return false };
         let relation = self.rel(rel);
@@ -538,8 +540,8 @@ impl Cx<'_> {
             && !self.all().any(waits)
     }
 
-    /// Deletes all rows under the keys of a list, where the first index is that of the keys: each group, or row, is
-    /// taken out as a whole. `None` if it is not.
+    /// Generates code that deletes all rows under `__key` in one operation. Returns `None` unless `columns` are the
+    /// prefix of the first index.
     pub fn delete_groups(&self, rel: RelIx, columns: &[usize]) -> Option<TokenStream> {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return None };
         let first = indexes.first().filter(|p| p.prefix == columns && !self.store(rel).self_probed)?;
@@ -560,7 +562,7 @@ impl Cx<'_> {
         };
         Some(match first.kind {
             Kind::Set | Kind::Map | Kind::One => {
-                // What was taken out need not be copied.
+                // The removed value can be moved instead of cloned.
                 let row = row(&|i: usize| {
                     let i = syn::Index::from(i);
                     quote!(__s.#i)
@@ -607,7 +609,7 @@ impl Cx<'_> {
         })
     }
 
-    /// Whether a table holds a row, as a condition over `__row`.
+    /// Generates a condition that is true if a table contains `row`.
     pub fn holds(&self, rel: RelIx, row: &Ident) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!(false) };
         let first = &indexes[0];
@@ -628,7 +630,7 @@ impl Cx<'_> {
         }
     }
 
-    /// `__release_u`: makes a unit's accumulated changes visible.
+    /// Generates `__release_u`, which makes a unit's accumulated changes visible.
     pub fn release(&self, unit: Unit) -> TokenStream {
         let name = release_name(unit);
         let mut method = quote!();
@@ -673,7 +675,7 @@ impl Cx<'_> {
                         };
                         let (lose, gain) =
                             (one(-1, quote!(self.#del(&__r);)), one(1, quote!(self.#add(&__r);)));
-                        // Change by change: each retracts the row before.
+                        // Each change retracts the row for the previous size.
                         let change = quote! {
                             if __from > 0 { let __size = __from; #lose }
                             if __to > 0 { let __size = __to; #gain }
@@ -701,7 +703,7 @@ impl Cx<'_> {
                     }
                     acc @ (Accumulator::Groups | Accumulator::GroupsCounted) => {
                         let spec = self.aggregate(rel);
-                        // A group whose sum is beyond its type has no row.
+                        // A group whose sum overflows has no row.
                         let place = self.rule_text(Some(spec.rule));
                         let lost = quote!({ __lost.add(#place); return None; });
                         let results =
@@ -753,7 +755,7 @@ impl Cx<'_> {
         }
     }
 
-    /// The head's row of a group with given results.
+    /// The head's row for a group, given the name of its results.
     fn group_row(&self, rel: RelIx, spec: &AggregateSpec, results: &str) -> TokenStream {
         self.blamed.set(Some(spec.rule));
         let results = format_ident!("{results}");
@@ -773,7 +775,7 @@ impl Cx<'_> {
         quote!({ #(#binds)* #(let _ = #unused;)* #row })
     }
 
-    /// Tables in which rows may be inserted.
+    /// Whether `rel` is a table or a variable, into which rules insert rows.
     pub fn is_table(&self, rel: RelIx) -> bool {
         matches!(self.rel(rel).class, Class::Table | Class::Var(_))
     }

@@ -1,4 +1,4 @@
-//! Phase C: the steps of a tick, recursive strata and recomputed views.
+//! Generates phase C: the steps of a tick, recursive strata and recomputed views.
 
 use super::context::{Cx, blamed, name_of};
 use super::heads::Mode;
@@ -10,7 +10,7 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 use std::collections::BTreeSet;
 
-/// A role with so many pipelines at most is small.
+/// The maximum number of pipelines of a small role, whose conditional code is generated inline.
 const SMALL: usize = 32;
 
 impl Cx<'_> {
@@ -19,7 +19,7 @@ impl Cx<'_> {
         self.uses.in_fixpoint.contains(&rel)
     }
 
-    /// A step as a method, and its name.
+    /// Generates the method for a step. Returns its name and its code.
     pub fn step(&self, number: usize, step: &Step) -> (Ident, TokenStream) {
         let name = format_ident!("__step{number}");
         self.chains.borrow_mut().clear();
@@ -40,7 +40,7 @@ impl Cx<'_> {
                             quote!(#chains #body)
                         }
                     },
-                    // Deletions that wait in their events need no step.
+                    // A late deletion reads its event after the steps, so only record that the rule fired.
                     Some(late) => {
                         let (events, fired) = (event_field(late.event), self.fired(&p.tails[0]));
                         quote!(if !self.#events.is_empty() { #fired })
@@ -53,7 +53,7 @@ impl Cx<'_> {
                 quote!(#(#bodies)* #flush #checks)
             }
             Step::Finish(rel) => {
-                // A key that shows the whole group has one row.
+                // If the key includes all group variables, it is unique and needs no check.
                 let (spec, key) = (self.aggregate(*rel), self.rel(*rel).key.unwrap_or(0));
                 let shown =
                     |i: usize| spec.head[..key].iter().any(|e| matches!(e, PExpr::Var(s) if s.index() == i));
@@ -89,7 +89,7 @@ impl Cx<'_> {
         (name, methods)
     }
 
-    /// Whether a pipeline has anything to start from, if that is an event or what is `new`.
+    /// For a pipeline that starts from an event or from `new` rows, a condition that is true if there are any.
     pub fn has_rows(&self, p: &Pipeline) -> Option<TokenStream> {
         let list = match p.start {
             Start::Rows { rel, source: Source::New, .. } => field("n", rel),
@@ -103,8 +103,9 @@ impl Cx<'_> {
         Some(quote!(!self.#list.is_empty()))
     }
 
-    /// Code that runs on a condition. In a large role it is added to `methods`: little of it has work in a tick, and the conditions then lie
-    /// close together. Code `of_step` has the tick's arguments and its outbox.
+    /// Generates `if condition { body }`. In a large role the body becomes a method in `methods`: most bodies are
+    /// skipped in a tick, and this keeps the conditions close together. With `of_step`, the body can use the tick's
+    /// arguments and outbox.
     pub fn when(
         &self,
         condition: TokenStream,
@@ -131,7 +132,7 @@ impl Cx<'_> {
         quote!(if #condition { self.#name(#given)?; })
     }
 
-    /// Completes the chains over events which the code since the last call probes.
+    /// Generates code that updates the event indexes probed by the code generated since the last call.
     fn fill_chains(&self) -> TokenStream {
         let chains = std::mem::take(&mut *self.chains.borrow_mut());
         self.fill(chains)
@@ -160,7 +161,7 @@ impl Cx<'_> {
 
     /// Inserts the rows that pipelines put into the buffers of tables and recursive events.
     ///
-    /// `buffered`: into which tables' buffers they did.
+    /// `buffered` says which tables' buffers were used.
     fn flush<'p>(
         &self,
         pipelines: impl Iterator<Item = &'p Pipeline>,
@@ -190,7 +191,7 @@ impl Cx<'_> {
     }
     fn flush_table(&self, rel: RelIx) -> TokenStream {
         let (buffer, put) = (field("b", rel), format_ident!("__put{}", rel.0));
-        // What only invariants read is kept for those who check them.
+        // Ghost rows are kept only for tracing or for checking properties.
         let ghost = match self.rel(rel).ghost {
             true => quote!(if !(self.__trace || self.__ghosts) { self.#buffer.clear(); }),
             false => quote!(),
@@ -205,7 +206,7 @@ impl Cx<'_> {
         }
     }
 
-    /// Two events under one key are a broken invariant.
+    /// Generates the key checks of the events that `pipelines` write. Two rows with the same key stop the node.
     fn keyed_events<'p>(&self, pipelines: impl Iterator<Item = &'p Pipeline>) -> TokenStream {
         let mut rels = BTreeSet::new();
         for emit in pipelines.flat_map(|p| &p.tails).map(|t| &t.emit) {
@@ -218,17 +219,17 @@ impl Cx<'_> {
         let checks = rels.into_iter().map(|rel| self.keyed_event(rel));
         quote!(#(#checks)*)
     }
-    /// The check of one event, if it has a key.
+    /// Generates the key check of one event, if it has a key.
     pub fn keyed_event(&self, rel: RelIx) -> TokenStream {
         let events = event_field(rel);
         match self.store(rel).shape {
-            Shape::Event { set: true } => self.one_for_a_key(rel, quote!(self.#events.as_slice())),
-            _ => self.one_for_a_key(rel, quote!(self.#events[..])),
+            Shape::Event { set: true } => self.unique_key_check(rel, quote!(self.#events.as_slice())),
+            _ => self.unique_key_check(rel, quote!(self.#events[..])),
         }
     }
-    /// The same for what `<+` has given it for the next tick.
+    /// Generates the key check for the rows that `<+` has scheduled for an event's next tick.
     pub fn keyed_next(&self, rel: RelIx) -> TokenStream {
-        let (next, check) = (field("x", rel), self.one_for_a_key(rel, quote!(__rows[..])));
+        let (next, check) = (field("x", rel), self.unique_key_check(rel, quote!(__rows[..])));
         if check.is_empty() {
             return check;
         }
@@ -237,7 +238,7 @@ impl Cx<'_> {
             #check
         })
     }
-    fn one_for_a_key(&self, rel: RelIx, slice: TokenStream) -> TokenStream {
+    fn unique_key_check(&self, rel: RelIx, slice: TokenStream) -> TokenStream {
         let Some(key) = self.rel(rel).key.filter(|key| *key < self.rel(rel).columns.len()) else {
             return quote!();
         };
@@ -344,7 +345,7 @@ impl Cx<'_> {
                 }
                 false => quote!(),
             };
-            // The machine takes the commands away if nobody else looks at them.
+            // The state machine can move the commands out of the event if no rule reads them.
             let alone = !self.uses.probed.contains(&feed)
                 && !matches!(self.store(feed).shape, Shape::Event { set: true });
             let (before, commands) = match alone {
@@ -384,11 +385,12 @@ impl Cx<'_> {
                 }
             });
         }
-        // A type that is no machine, or one of other commands, is the user's to mend.
+        // If the type is not a `Machine`, or has another command type, the error must point at it.
         blamed(out, name_of(&machine.implementation.0))
     }
 
-    /// What is asked about a machine's state: each question is answered once, however many rules gave it.
+    /// Generates a state machine's `save` and `ask` queries. Each distinct query runs once, however many rules derive
+    /// it.
     fn answers(&self, id: ir::MachineId) -> TokenStream {
         let machine = &self.protocol.machines[id.index()];
         let runner = format_ident!("__machine{}", id.0);
@@ -455,7 +457,7 @@ impl Cx<'_> {
         let everything = || f.seeds.iter().chain(f.deltas.iter().map(|d| &d.pipeline));
         let flush = self.flush(everything(), |_| true);
         let checks = self.keyed_events(everything());
-        // What lower strata took away must be gone before anything is derived from it.
+        // Apply deletions from lower strata first, so that nothing is derived from deleted rows.
         let first = f.units.iter().map(|u| release_name(*u));
         let start = quote!(#(self.#clear.clear();)* #(self.#first(__args);)* #(#seeds)* #flush);
         let seed_chains = self.fill_chains();
@@ -525,7 +527,7 @@ impl Cx<'_> {
         }
     }
 
-    /// A unit of recursive views.
+    /// Generates the release of a unit of recursive views.
     pub fn release_recursive(&self, i: usize) -> TokenStream {
         let unit = &self.plan.recursive[i];
         let row = format_ident!("__row");
@@ -636,7 +638,7 @@ impl Cx<'_> {
                 #(#deletes)*
                 #(#adds)*
                 #(#clear)*
-                // Its own changes are no reason to look again.
+                // The unit's own changes need no further recomputation.
                 self.#dirty = false;
             }
         }
@@ -650,7 +652,7 @@ impl Cx<'_> {
             .map(|p| (format_ident!("{}", p.field.to_string().replacen("__t", "__w", 1)), p.clone()))
             .collect()
     }
-    /// Units in their order of release.
+    /// Generates calls that release all units, in order.
     pub fn release_all(&self) -> TokenStream {
         let calls = self.plan.units.iter().map(|u: &Unit| {
             let name = release_name(*u);
@@ -667,7 +669,7 @@ fn part(row: &Ident, columns: &[usize]) -> TokenStream {
     }))
 }
 
-/// The same code over work storage instead of visible rows.
+/// Rewrites code to use the work storage instead of the visible rows.
 fn rename_work(tokens: TokenStream) -> TokenStream {
     use proc_macro2::{Group, TokenTree};
     tokens

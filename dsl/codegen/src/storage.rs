@@ -1,7 +1,8 @@
-//! Which containers hold which relation of a plan, and what their fields are called.
+//! Chooses the containers that store each relation of a plan, and names their fields.
 //!
-//! An event is a list, with chains of positions where it is probed. A state relation is a list of indexes,
-//! each a map from the indexed columns to the others. Views add an accumulator: counts, net changes or groups.
+//! An event is a list. If it is probed, it also has indexes, which are chains of positions in the list. A state
+//! relation is a list of indexes, each a map from the indexed columns to the others. A view also has an accumulator of
+//! counts, net changes or groups.
 
 use super::uses::Uses;
 use anabranch_lang::ir;
@@ -12,45 +13,45 @@ use anabranch_lang::plan::{
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
-/// How one index is kept.
+/// The physical layout of one index.
 #[derive(Clone, Debug)]
 pub struct Physical {
     /// The container.
     pub kind: Kind,
-    /// The prefix.
+    /// The indexed columns.
     pub prefix: Vec<usize>,
     /// The other columns, in order.
     pub rest: Vec<usize>,
     /// The field of the node.
     pub field: Ident,
-    /// Timers whose rows are those of the relation, one for one: their handles stand behind the other columns. Only
-    /// the first index has them.
+    /// The attached timers, whose rows correspond one-to-one to the relation's. Their handles are stored after the
+    /// other columns. Only the first index has them.
     pub handles: Vec<Attached>,
-    /// Its place in a map that tables share. Only the first index may have one.
+    /// The index's position in a shared map. Only the first index can have one.
     pub place: Option<Place>,
 }
 
-/// A place in a map that tables share.
+/// The position of an index in a map that tables share.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Which map.
+    /// The number of the map.
     pub joint: usize,
-    /// Which part of its entries.
+    /// The number of the table's part in each entry of the map.
     pub part: usize,
     /// The number of columns of the map's key.
     pub key: usize,
-    /// Whether the index has more: the rest of them is the key within the part.
+    /// Whether the index's prefix is longer than the map's key. The remaining columns are then the key within the part.
     pub split: bool,
 }
 
-/// A timer whose rows are those of a table.
+/// A timer whose rows correspond one-to-one to a table's rows.
 #[derive(Clone, Debug)]
 pub struct Attached {
     /// The timer.
     pub timer: RelIx,
     /// The view of its rows.
     pub view: RelIx,
-    /// By column of the view: the column of the table.
+    /// For each column of the view, the corresponding column of the table.
     pub columns: Vec<usize>,
 }
 
@@ -61,7 +62,7 @@ pub enum Kind {
     One,
     /// `Map<P, ()>`: the prefix is the row.
     Set,
-    /// `Map<P, S>`, or `Ring<S>` under a number: one row for each prefix.
+    /// `Map<P, S>`, or `Ring<S>` if the key is a number: one row for each prefix.
     Map,
     /// `Multi<P, S>`.
     Multi,
@@ -69,17 +70,17 @@ pub enum Kind {
     Ranges,
 }
 
-/// How a relation is kept.
+/// How a relation is stored.
 #[derive(Clone, Debug)]
 pub enum Shape {
-    /// A list of one tick's rows; `set` if equal ones must be looked for.
+    /// A list of one tick's rows.
     Event {
-        /// `EventSet` instead of `Vec`.
+        /// Whether rows need deduplication, with an `EventSet` instead of a `Vec`.
         set: bool,
     },
     /// The instances of a role: a counter.
     Instances(usize),
-    /// State.
+    /// A table, variable or view.
     State {
         /// Where changes are accumulated.
         accumulator: Accumulator,
@@ -88,7 +89,7 @@ pub enum Shape {
     },
 }
 
-/// Where the changes of a view wait for its release.
+/// The container that accumulates the changes of a view until its release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Accumulator {
     /// A table: changes are applied at once.
@@ -97,9 +98,9 @@ pub enum Accumulator {
     Counted,
     /// `Pending`.
     Pending,
-    /// Nothing waits: the rows of a timer that are those of a keyed table, one for one, go to its queue at once.
+    /// No accumulation: timer rows that correspond one-to-one to a keyed table's rows go directly to the timer's queue.
     Direct,
-    /// The size of a group of another relation's index: a list of changes.
+    /// A list of changes to the group sizes of another relation's index.
     Sizes,
     /// `Aggregated`, whose rows are applied directly.
     Groups,
@@ -111,12 +112,12 @@ pub enum Accumulator {
     Recomputed,
 }
 
-/// What an access to an index of a relation turns into.
+/// An access path: the physical operation that implements an access to a relation's index.
 #[derive(Clone, Debug)]
 pub enum Door<'a> {
-    /// An index.
+    /// A lookup in an index.
     Index(&'a Physical),
-    /// The rows that a table has under the key of the map that it shares, which is shorter than its own.
+    /// The rows of a split table under a key of its shared map. The number is the length of that key.
     Under(&'a Physical, usize),
     /// All rows of an index.
     Scan(&'a Physical),
@@ -124,7 +125,7 @@ pub enum Door<'a> {
     CountedRow,
     /// All rows of the counts.
     CountedScan,
-    /// Membership in a view that is computed when asked for.
+    /// Membership in a view that is computed on demand.
     Computed,
     /// A group of an aggregated view; gives the results.
     Group,
@@ -135,18 +136,18 @@ pub enum Door<'a> {
 /// A relation with its storage.
 #[derive(Clone, Debug)]
 pub struct Stored {
-    /// How it is kept.
+    /// How the relation is stored.
     pub shape: Shape,
     /// Whether the relation is probed by its own delta pipelines.
     pub self_probed: bool,
     /// Whether rows can be enumerated from storage.
     pub enumerable: bool,
-    /// Whether membership is computed when asked for: see [`computed`].
+    /// Whether membership is computed on demand: see [`computed`].
     pub computed: bool,
 }
 
 impl Stored {
-    /// Decides on a relation.
+    /// Chooses the storage of a relation.
     pub fn of(plan: &RolePlan, uses: &Uses<'_>, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> Stored {
         let relation = plan.relation(ix);
         let self_probed = relation.deltas.iter().any(|p| super::accesses(p).any(|a| a == ix));
@@ -179,16 +180,15 @@ impl Stored {
                         _ => Accumulator::Counted,
                     },
                 };
-                // What the plan calls probed may be no more than the acceptance of timer rows, which a timer's
-                // queue decides by itself.
+                // The plan also counts the validation of timer rows as a probe, but the timer's queue does that itself.
                 computed = self::computed(plan, ix, integer);
                 let probed = uses.probed.contains(&ix) && !computed;
                 let accumulator = match storage {
                     ViewStorage::Projection { rel, index, .. }
                         if !probed && plan.relation(*rel).indexes[index.index()].unique =>
                     {
-                        // The table never holds two rows with one key, so that no row has two derivations even
-                        // for a moment, and a queue can follow derivation by derivation.
+                        // The table never has two rows with one key, so no view row has two derivations, even
+                        // temporarily. A queue can therefore follow each derivation directly.
                         let table = matches!(plan.relation(*rel).class, Class::Table);
                         let alone = relation.source.is_none()
                             && relation.deltas.is_empty()
@@ -202,8 +202,8 @@ impl Stored {
                     }
                     ViewStorage::GroupSize { rel, index, lags: false, .. }
                         if !probed
-                            // It goes through every size on the way, and in the phase of deletions a row that comes
-                            // and goes again would stay new.
+                            // Such a view passes through every intermediate size, and a row that appears and disappears
+                            // during the deletion phase would stay new.
                             && !relation.track.new
                             && !relation.track.old
                             && sized(plan, ix, *rel, *index, integer)
@@ -256,7 +256,7 @@ impl Stored {
         Stored { shape, self_probed, enumerable, computed }
     }
 
-    /// Where an access by an index goes.
+    /// The access path for an access by `index`.
     pub fn door(&self, relation: &Relation, index: IndexIx) -> Door<'_> {
         let Shape::State { accumulator, indexes } = &self.shape else { unreachable!("only state has doors") };
         if self.computed {
@@ -283,7 +283,8 @@ impl Stored {
                 _ => {}
             }
         }
-        // An index whose prefix is part of what is known; the rest is compared, or looked up if all is known.
+        // Use an index whose prefix columns are all known. The other columns are compared, or looked up if all are
+        // known.
         let known = |prefix: &[usize]| prefix.iter().all(|c| columns.contains(c));
         let part = indexes.iter().filter(|p| known(&p.prefix)).max_by_key(|p| p.prefix.len());
         if let Some(first @ Physical { place: Some(Place { key, split: true, .. }), .. }) = indexes.first()
@@ -300,7 +301,7 @@ impl Stored {
         Door::Scan(indexes.first().expect("a probed relation has storage"))
     }
 
-    /// How all rows are enumerated.
+    /// The access path that enumerates all rows, if there is one.
     pub fn scan(&self) -> Option<Door<'_>> {
         let Shape::State { accumulator, indexes } = &self.shape else { return None };
         match (indexes.first(), accumulator) {
@@ -312,10 +313,10 @@ impl Stored {
     }
 }
 
-/// Lets tables carry the handles of timers whose rows are theirs.
+/// Attaches timers to the tables whose rows they mirror, so that the table rows store the timer handles.
 ///
-/// Such a view's columns are the key that decides the table's membership, so that a row of the table begins and
-/// ceases to be exactly when the timer's row does.
+/// The timer's view includes the table's whole key, so a table row appears and disappears exactly when the timer's row
+/// does.
 pub fn attach(plan: &RolePlan, stored: &mut [Stored]) {
     for (i, relation) in plan.relations.iter().enumerate() {
         let Class::Input(InputKind::Timer { rows: view }) = relation.class else { continue };
@@ -342,8 +343,8 @@ pub fn attach(plan: &RolePlan, stored: &mut [Stored]) {
     }
 }
 
-/// The keyed table, and its columns by column of the view, of a view whose rows are the table's, one for one: it names
-/// the whole key, and nothing else decides.
+/// If a view's rows correspond one-to-one to a keyed table's (it has the whole key, and no other condition), returns
+/// the table, and the table's column for each column of the view.
 fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
     let relation = plan.relation(view);
     let alone = relation.source.is_none()
@@ -363,7 +364,7 @@ fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
     if !matches!(table.class, Class::Table) || p.negated || !plain {
         return None;
     }
-    // A duration that a column gives has a name of its own.
+    // A duration that comes from a column is bound to an alias.
     let alias = |op: &Op| match op {
         Op::Let(Col::Bind(name), PExpr::Var(of)) => Some((*name, *of)),
         _ => None,
@@ -378,11 +379,12 @@ fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
     (0..table.key?).all(|c| columns.contains(&c)).then_some((rel, columns))
 }
 
-/// Whether a view's membership is better computed than stored: rows are asked for one by one, and whether one holds
-/// is a condition on the size of one group of a table, as in `enough(k) <= votes(k, n), if n >= 3`.
+/// Whether a view's membership is computed on demand instead of stored. This applies if rows are only tested one at a
+/// time, and membership is a condition on the size of one group of a table, as in
+/// `enough(k) <= votes(k, n), if n >= 3`.
 ///
-/// Only rules of a tick's ordinary steps ask, when the table is final, so that the view's rows are what the
-/// table says. Nothing asks for the view of before, and no other view reads it.
+/// Only rules in a tick's ordinary steps may test the view. The table is final then, so it determines the view's rows.
+/// No rule may read the view with `old`, and no other view may read it.
 fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> bool {
     let relation = plan.relation(ix);
     let stored =
@@ -408,7 +410,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
     let Start::Rows { cols, .. } = &p.start else { return false };
     let (Some(group), [tail]) = (group_columns(plan.relation(of)), &p.tails[..]) else { return false };
     let Emit::Row { args, .. } = &tail.emit else { return false };
-    // The row tells the group, and nothing else but the size decides.
+    // The row must determine the group, and membership must depend only on the group's size.
     let in_row = |c: &usize| matches!(&cols[*c], Col::Bind(s) if args.iter().any(|a| matches!(a, PExpr::Var(x) if x == s)));
     let plain_args = args.iter().all(|a| match a {
         PExpr::Var(s) => group.iter().any(|&c| matches!(&cols[c], Col::Bind(x) if x == s)),
@@ -426,7 +428,7 @@ fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -
         && sized(plan, of, *rel, *index, integer)
 }
 
-/// The one delta pipeline that leads to a view, and what it starts from.
+/// If exactly one delta pipeline writes a view, returns the relation that it starts from, and the pipeline.
 pub fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
     let mut all = plan.relations.iter().enumerate().flat_map(|(i, r)| {
         let leads = move |p: &&Pipeline| p.tails.iter().any(|t| t.emit.now() == Some(view));
@@ -436,7 +438,7 @@ pub fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
     all.next().is_none().then_some(first)
 }
 
-/// Whether a view is read at all, and only by look-ups of whole rows in ordinary steps.
+/// Returns `Some` if a view is read, and only by lookups of whole rows in ordinary steps.
 fn asked(plan: &RolePlan, view: RelIx) -> Option<()> {
     let width = plan.relation(view).columns.len();
     let mut found = None;
@@ -472,7 +474,7 @@ fn asked(plan: &RolePlan, view: RelIx) -> Option<()> {
                             }
                         }
                     }
-                    // Look-ups in expressions are of keyed relations, which this is not.
+                    // Lookups in expressions need a keyed relation, and this view has no key.
                     if super::accesses(p).filter(|r| *r == view).count() != here {
                         return None;
                     }
@@ -491,7 +493,7 @@ fn asked(plan: &RolePlan, view: RelIx) -> Option<()> {
     found
 }
 
-/// Whether an index of a table is the one that decides membership, and knows the sizes of its groups.
+/// Whether `index` is a table's first index, which decides membership, and tracks the group sizes that `view` needs.
 fn sized(
     plan: &RolePlan,
     view: RelIx,
@@ -522,12 +524,12 @@ fn sized(
     })
 }
 
-/// The columns of an aggregated view that are group variables, if the head is nothing but those and results.
+/// The columns of an aggregated view that are group variables, if the head has only group variables and results.
 pub fn group_columns(relation: &Relation) -> Option<Vec<usize>> {
     let Class::View { kind: ViewKind::Aggregate(spec), .. } = &relation.class else { return None };
     let plain = spec.plain.as_ref()?;
     let group = spec.group.len();
-    // Each group variable must stand in one column.
+    // Each group variable must appear in exactly one column.
     let columns: Vec<usize> = (0..plain.len()).filter(|&c| plain[c] < group).collect();
     (columns.len() == group && !spec.merges).then_some(columns)
 }
@@ -555,7 +557,7 @@ fn physical(
         let field = format_ident!("__t{}_{}", ix.0, out.len());
         out.push(Physical { kind, prefix: columns.to_vec(), rest, field, handles: vec![], place: None });
     };
-    // The first decides membership.
+    // The first index decides membership.
     let last = relation.columns.last();
     let ranges = relation.key.is_none()
         && matches!(relation.class, Class::Table)
@@ -574,7 +576,7 @@ fn physical(
         }
     }
     for index in &relation.indexes {
-        // Membership is answered by the first one, scans by any.
+        // The first index serves membership tests, and any index serves scans.
         let covered =
             (index.membership || index.columns.is_empty()) && (at_least_one || !needs(&index.columns));
         if !covered && needs(&index.columns) {
@@ -592,16 +594,16 @@ pub fn event_field(ix: RelIx) -> Ident {
 pub fn inbox_field(ix: RelIx) -> Ident {
     format_ident!("__in{}", ix.0)
 }
-/// The chains of an index of an event.
+/// The field that holds the chains of an event's index.
 pub fn chain_field(ix: RelIx, index: IndexIx) -> Ident {
     format_ident!("__e{}_{}", ix.0, index.0)
 }
-/// A field by kind and relation.
+/// The name of the field of a given kind for a relation.
 pub fn field(kind: &str, ix: RelIx) -> Ident {
     format_ident!("__{}{}", kind, ix.0)
 }
 
-/// A tuple of tokens, also of one or none.
+/// Builds a tuple of tokens, with any number of elements.
 pub fn tuple(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
     let items = items.into_iter();
     quote!((#(#items,)*))
@@ -613,7 +615,7 @@ mod tests {
     use crate::context::Cx;
     use anabranch_lang::plan::lower::lower;
 
-    /// Asks about a relation of a small program's first role.
+    /// Evaluates `question` on the relation `name` of a small protocol's first role.
     fn ask<T>(rules: &str, name: &str, question: impl FnOnce(&Cx<'_>, RelIx) -> T) -> T {
         let text = format!(
             "protocol p; role a; request r(x: u64) -> () at a; message m(x: u64, y: u64) to a; message d(x: u64) to a;
@@ -628,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_carry_handles_of_timers_over_their_own_rows_only() {
+    fn timers_attach_only_to_tables_with_the_same_rows() {
         let handles = |rules: &str| {
             let timer = format!("{rules} out(x) @ me <~ late(x);");
             ask(&timer, "late", |cx, late| cx.attached(late).is_some())
@@ -640,20 +642,20 @@ mod tests {
             "{keyed} timer late(y: u64, x: u64) after 10ms while k(x, y); out(x) @ me <~ late(_, x);"
         );
         assert!(ask(&timer, "late", |cx, late| cx.attached(late).is_some()));
-        // A row's timer ends when the row stays, is one of several, or is not the key.
+        // Not attached: the timer row can end while the table row stays, or stands for several, or lacks the key.
         assert!(!handles(&format!("{keyed} timer late(x: u64) after 10ms while k(x, y), if y > 3;")));
         assert!(!handles(&format!("{keyed} timer late(x: u64) after 10ms while k(x, 3);")));
         assert!(!handles(&format!("{keyed} timer late(y: u64) after 10ms while k(_, y);")));
         let set = "table t(x: u64, y: u64); t(x, y) <= m(x, y); t(x, y) <- m(y, x);";
         assert!(!handles(&format!("{set} timer late(x: u64) after 10ms while t(x, _);")));
-        // Another rule asks for the timer's rows.
+        // The timer's rows also depend on another table.
         assert!(!handles(&format!(
             "{keyed} table l(x: u64); l(x) <= d(x); timer late(x: u64) after 10ms while k(x, _), !l(x);"
         )));
     }
 
     #[test]
-    fn sizes_decide_membership_where_nothing_else_does() {
+    fn membership_is_computed_if_it_depends_only_on_group_size() {
         let computed = |rules: &str| {
             let votes = "table t(x: u64, y: u64); t(x, y) <= m(x, y); t(x, _) <- d(x);
                 view n(x => count(y)) <= t(x, y);";
@@ -662,14 +664,14 @@ mod tests {
         let enough = "view enough(x) <= n(x, c), if c >= 2;";
         assert!(computed(&format!("{enough} out(x) @ me <~ d(x), !enough(x);")));
         assert!(computed(&format!("{enough} out(x) @ me <~ new enough(x); out(x) @ me <~ d(x), enough(x);")));
-        // Read as it was before, as a whole, by another view, or not at all.
+        // Read with `old`, scanned, read by another view, or never probed.
         assert!(!computed(&format!("{enough} out(x) @ me <~ d(x), !old enough(x);")));
         assert!(!computed(&format!("{enough} out(x) @ me <~ d(_), enough(x);")));
         assert!(!computed(&format!(
             "{enough} view both(x) <= enough(x), t(_, x); out(x) @ me <~ d(x), enough(x), both(x);"
         )));
         assert!(!computed(&format!("{enough} out(x) @ me <~ new enough(x);")));
-        // More than the size decides, or there are two rules.
+        // Membership depends on more than the size, or the view has two rules.
         let out = "out(x) @ me <~ d(x), !enough(x);";
         assert!(!computed(&format!("view enough(x) <= n(x, c), t(x, 7), if c >= 2; {out}")));
         assert!(!computed(&format!("view enough(x) <= n(x, 2); {out}")));

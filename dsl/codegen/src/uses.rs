@@ -1,4 +1,4 @@
-//! How a plan uses each relation. It is collected once, because the generator asks about every relation.
+//! Records how a plan uses each relation. This is collected once, because the generator queries every relation.
 
 use anabranch_lang::plan::{
     Class, Emit, InputKind, Pipeline, RelIx, RolePlan, Source, Start, Step, ViewStorage,
@@ -10,20 +10,21 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Uses<'a> {
     /// The pipelines that are run in steps.
     pub pipelines: Vec<&'a Pipeline>,
-    /// The relations whose rows the host reads, or a pipeline other than as changes or news.
+    /// The relations whose stored rows are read by the host or by a pipeline. Reading only changes or `new` rows does
+    /// not count.
     pub probed: BTreeSet<RelIx>,
     /// The members of recursive strata.
     pub in_fixpoint: BTreeSet<RelIx>,
     /// The heads of the pipelines in steps, by the relation that they write with `<=`, `<+` or `<-`.
     heads: BTreeMap<RelIx, Vec<(&'a Pipeline, usize)>>,
-    /// By view, the timers whose rows it holds.
+    /// For each view, the timers whose rows it holds.
     timers: BTreeMap<RelIx, Vec<RelIx>>,
-    /// By table, the views that count its groups.
+    /// For each table, the views that count its groups.
     counters: BTreeMap<RelIx, Vec<RelIx>>,
 }
 
 impl<'a> Uses<'a> {
-    /// Goes through a plan.
+    /// Collects the uses in `plan`.
     pub fn of(plan: &'a RolePlan) -> Uses<'a> {
         let mut uses = Uses::default();
         for step in &plan.steps {

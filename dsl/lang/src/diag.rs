@@ -1,36 +1,36 @@
-//! Diagnostics: what was written, what was expected, what to do, with every rule involved.
+//! Diagnostics. Each states what was written, what was expected and how to fix it, and points at every rule involved.
 
 use proc_macro2::{Span, TokenStream};
 use quote::quote_spanned;
 
-/// How bad it is.
+/// The severity of a diagnostic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, PartialOrd, Ord)]
 pub enum Severity {
-    /// The program has no meaning.
+    /// The program is invalid.
     Error,
     /// The program may not mean what was intended.
     Warning,
 }
 
-/// A report on one mistake.
+/// One error or warning.
 #[derive(Clone, Debug)]
 pub struct Diagnostic {
-    /// How bad it is.
+    /// Whether this is an error or a warning.
     pub severity: Severity,
     /// A stable short name of the check, such as `unbound-variable`.
     pub code: &'static str,
     /// One sentence in the user's vocabulary.
     pub message: String,
-    /// The place to look first, with what is wrong there.
+    /// The primary span, with a label that describes the problem there.
     pub primary: (Span, String),
-    /// Other places involved.
+    /// Secondary spans, with their labels.
     pub labels: Vec<(Span, String)>,
-    /// What would help.
+    /// A suggested fix.
     pub help: Option<String>,
 }
 
 impl Diagnostic {
-    /// An error at a place; `label` says what is wrong there and may be empty.
+    /// An error at `span`, without labels or help.
     pub fn error(code: &'static str, span: Span, message: impl Into<String>) -> Diagnostic {
         Diagnostic {
             severity: Severity::Error,
@@ -41,27 +41,27 @@ impl Diagnostic {
             help: None,
         }
     }
-    /// A warning at a place.
+    /// A warning at `span`, without labels or help.
     pub fn warning(code: &'static str, span: Span, message: impl Into<String>) -> Diagnostic {
         Diagnostic { severity: Severity::Warning, ..Diagnostic::error(code, span, message) }
     }
-    /// Says what is wrong at the primary place.
+    /// Sets the label of the primary span.
     pub fn here(mut self, label: impl Into<String>) -> Diagnostic {
         self.primary.1 = label.into();
         self
     }
-    /// Adds another place.
+    /// Adds a secondary span.
     pub fn label(mut self, span: Span, label: impl Into<String>) -> Diagnostic {
         self.labels.push((span, label.into()));
         self
     }
-    /// Adds what would help.
+    /// Sets the suggested fix.
     pub fn help(mut self, help: impl Into<String>) -> Diagnostic {
         self.help = Some(help.into());
         self
     }
-    /// As `compile_error!` at the primary span. A stable macro can point at one place only, so the others
-    /// follow in the text as `line:column`.
+    /// Renders the diagnostic as `compile_error!` at the primary span. On stable Rust a macro can point at only one
+    /// span, so the others follow in the text as `line:column`.
     pub fn to_compile_error(&self) -> TokenStream {
         let mut text = self.message.clone();
         if !self.primary.1.is_empty() {
@@ -79,8 +79,8 @@ impl Diagnostic {
     }
 }
 
-/// One line per place: `line:column code: message`, then labels and help, indented. For tests and logs; the
-/// command line draws the source instead.
+/// One line per span: `line:column code: message`, then labels and help, indented. This is for tests and logs. The
+/// command line renders source snippets instead.
 impl std::fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at = |span: Span| format!("{}:{}", span.start().line, span.start().column + 1);

@@ -10,7 +10,7 @@ use crate::token::{cursor, limits, tokenize};
 use proc_macro2::{Span, TokenStream};
 use std::collections::BTreeSet;
 
-/// What came of a protocol.
+/// The result of parsing and checking a protocol.
 #[derive(Debug)]
 pub struct Outcome {
     /// The checked protocol, if there were no errors.
@@ -26,17 +26,17 @@ impl Outcome {
     }
 }
 
-/// For text that stands in no file.
+/// The file loader for a protocol that is not in a file. It always fails.
 pub(crate) fn no_files(path: &str) -> Result<String, String> {
     Err(format!("`{path}` is not looked for: this protocol stands in no file"))
 }
 
-/// Reads and checks the inside of a `protocol!` invocation.
+/// Parses and checks the contents of a `protocol!` invocation.
 pub fn parse_protocol(tokens: TokenStream) -> Outcome {
     parse_protocol_with(tokens, &no_files)
 }
 
-/// The same where files can be read.
+/// Like [`parse_protocol`], and loads module files through `files`.
 pub fn parse_protocol_with(tokens: TokenStream, files: Files) -> Outcome {
     parse(tokens, files, true)
 }
@@ -60,7 +60,7 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
     {
         return Outcome { protocol: None, diagnostics: vec![error] };
     }
-    // What a module would have declared is missing then, which is no mistake of its own.
+    // If a module failed to expand, its declarations are missing. Skip resolution to avoid follow-on errors.
     let complete = !diagnostics.iter().any(is_error);
     let ast = items::protocol(&trees, &mut diagnostics);
     let mut protocol = None;
@@ -84,12 +84,12 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
     Outcome { protocol, diagnostics }
 }
 
-/// Reads and checks text: the inside of the macro. Spans are relative to the text.
+/// Parses and checks the contents of the macro, given as text. Spans are relative to the text.
 pub fn parse_str(text: &str) -> Outcome {
     parse_str_with(text, &no_files)
 }
 
-/// The same where files can be read.
+/// Like [`parse_str`], and loads module files through `files`.
 pub fn parse_str_with(text: &str, files: Files) -> Outcome {
     match tokenize(text) {
         Ok(tokens) => parse_protocol_with(tokens, files),
@@ -97,19 +97,19 @@ pub fn parse_str_with(text: &str, files: Files) -> Outcome {
     }
 }
 
-/// Reads text that a program wrote, such as [`print()`]'s. Nobody would read warnings about it, and looking
-/// for them takes most of the time.
+/// Parses generated text, such as the output of [`print()`]. It skips warnings, which take most of the time to find.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The errors in the text.
 pub fn reparse(text: &str) -> Result<ir::Protocol, Vec<Diagnostic>> {
     reparse_with(text, &no_files)
 }
 
-/// A protocol with further rules: `modules` is the text of a file of modules, and each of `uses` is what follows `use module`.
+/// Extends a protocol by using modules. `modules` is the text of a module file, and each of `uses` is the text after
+/// `use module`.
 ///
 /// # Errors
-/// What is wrong with the result.
+/// The errors in the extended protocol.
 pub fn with_modules(
     p: &ir::Protocol,
     modules: &str,
@@ -118,7 +118,7 @@ pub fn with_modules(
     with_modules_traced(p, modules, uses).map(|(extended, _)| extended)
 }
 
-/// [`with_modules`], and which rule of `p` each rule of the result comes from.
+/// Like [`with_modules`], and also maps each rule of the result to its origin in `p`.
 pub(crate) fn with_modules_traced(
     p: &ir::Protocol,
     modules: &str,
@@ -130,25 +130,25 @@ pub(crate) fn with_modules_traced(
     let extended = reparse_with(&text, &|_| Ok(modules.to_owned()))?;
     let (settled, moves) = normalize_traced(&extended);
     let origins = origins.then(&Origins::of_appending(&normal, &extended)).then(&moves);
-    // Read once more, so that each rule has a place of its own.
+    // Parse once more, so that each rule has its own span.
     Ok((reread(&settled)?, origins))
 }
 
-/// Prepares a protocol that was changed after parsing: [`normalize`]d, and with the columns of relations
-/// written down where inference would no longer find them. What comes back survives printing and parsing,
-/// unless the program itself is wrong: then the errors come back.
+/// Prepares a protocol that was modified after parsing. It is [`normalize`]d, and relations get explicit columns where
+/// inference would give other ones. The result survives printing and parsing unchanged. If the protocol is invalid,
+/// returns its errors.
 pub fn settle(ir: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     settled(ir).map(|(ir, _)| ir)
 }
 
-/// What [`settle`] gives, read back from its text: places are those of that text.
+/// Like [`settle`], but returns the protocol parsed from its printed text, so spans refer to that text.
 pub fn reread(ir: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     settled(ir).map(|(_, again)| again)
 }
 
 fn settled(ir: &Protocol) -> Result<(Protocol, Protocol), Vec<Diagnostic>> {
     let mut ir = normalize(ir);
-    // Each round declares at least one relation by itself; without any left, nothing is inferred.
+    // This terminates: each round gives at least one relation an explicit declaration.
     loop {
         let again = reparse(&print(&ir));
         let open = (0..ir.relations.len()).filter(|i| ir.relations[*i].declared_by.is_some());
@@ -159,7 +159,7 @@ fn settled(ir: &Protocol) -> Result<(Protocol, Protocol), Vec<Diagnostic>> {
         let changed: Vec<usize> = open.filter(differs).collect();
         if changed.is_empty() {
             let again = again?;
-            // The tag of a machine's images has no declaration: its type is what the rules say.
+            // The tag of a state machine's snapshots has no declaration, so its type is inferred from the rules.
             for (relation, now) in ir.relations.iter_mut().zip(&again.relations) {
                 if matches!(now.kind, RelationKind::MachineSave(_) | RelationKind::MachineSaved(_)) {
                     relation.columns.clone_from(&now.columns);
@@ -179,7 +179,8 @@ fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic
     outcome.protocol.ok_or(outcome.diagnostics)
 }
 
-/// Source order, each report once: an `on` prefix is read with every rule in its block.
+/// Sorts diagnostics into source order and removes duplicates, which arise because an `on` prefix is checked with every
+/// rule in its block.
 fn tidy(mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
     let at = |span: Span| (span.start().line, span.start().column);
     diagnostics.sort_by_key(|d| at(d.primary.0));

@@ -6,16 +6,16 @@ use proc_macro2::{Delimiter, Ident, Spacing, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
 
-/// A name that stands free in an expression.
+/// A free name in an expression.
 #[derive(Debug)]
 pub struct Free {
     /// The name.
     pub ident: Ident,
-    /// It is called, or was seen inside a macro's tokens: if it is no variable, it is Rust's affair.
+    /// The name is called, or occurs in a macro's tokens. If it is not a rule variable, rustc resolves it.
     pub lenient: bool,
-    /// It stands in a string: `format!("{name}")`. Whoever renames variables must leave this one its name.
+    /// The name is captured by a format string, as in `format!("{name}")`, so the variable must not be renamed.
     pub captured: bool,
-    /// What the expression has bound where the name stands.
+    /// The names that the expression has bound at this position.
     pub around: BTreeSet<String>,
 }
 
@@ -43,7 +43,7 @@ pub fn bound(pattern: &syn::Pat) -> Vec<Ident> {
     names.0
 }
 
-/// The name of a function that is called in a pattern, where Rust knows constructors alone.
+/// The name of a function that is called in a pattern, where Rust allows only constructors.
 pub fn call(pattern: &syn::Pat) -> Option<Ident> {
     struct Calls(Option<Ident>);
     impl<'a> Visit<'a> for Calls {
@@ -58,7 +58,7 @@ pub fn call(pattern: &syn::Pat) -> Option<Ident> {
     calls.0
 }
 
-/// A text inside of a pattern. Rust takes it for a `&str`, which no column is.
+/// The span of a string literal nested in a pattern. Rust types it as `&str`, which is not a column type.
 pub fn inner_text(pattern: &syn::Pat) -> Option<proc_macro2::Span> {
     struct Texts(Option<proc_macro2::Span>);
     impl<'a> Visit<'a> for Texts {
@@ -75,14 +75,14 @@ pub fn inner_text(pattern: &syn::Pat) -> Option<proc_macro2::Span> {
     texts.0
 }
 
-/// Whether a name in a pattern is a constant or variant rather than a variable. Rust decides by what is in
-/// scope; we cannot see that and go by the case of the first letter.
+/// Whether a name in a pattern is a constant or variant rather than a variable. Rust decides this by scope, which a
+/// macro cannot see, so this uses the case of the first letter.
 pub fn is_constant(ident: &Ident) -> bool {
     ident.to_string().trim_start_matches('_').starts_with(char::is_uppercase)
 }
 
-/// The names that a macro may take out of a format string: `"{name:>width$}"`. Which macros do is not known, and neither is
-/// what they make of `{{`, so every name behind a brace counts.
+/// The names that a macro may capture from a format string, as in `"{name:>width$}"`. It is unknown which macros
+/// capture and how they treat `{{`, so every name after a brace counts.
 pub fn captured(literal: &proc_macro2::Literal) -> Vec<Ident> {
     let syn::Lit::Str(text) = syn::Lit::new(literal.clone()) else { return Vec::new() };
     let text = text.value();
@@ -210,15 +210,15 @@ impl<'a> Visit<'a> for Finder {
         });
     }
     fn visit_macro(&mut self, m: &'a syn::Macro) {
-        // `matches!` binds in its pattern what it does not take from outside; harmless, as it is lenient.
+        // Names that a `matches!` pattern binds also count as free. That is harmless, because they are lenient.
         self.macro_tokens(m.tokens.clone());
     }
     fn visit_pat(&mut self, _: &'a syn::Pat) {}
     fn visit_type(&mut self, _: &'a syn::Type) {}
 }
 
-/// What would leave the rule instead of giving a value: `return`, `?` and the like outside of closures, and
-/// `_` in place of a value.
+/// Finds a construct that yields no value in a rule: `return`, `?` and other control flow outside closures, or `_` as a
+/// value. Returns its span and the error message.
 pub fn escape(expr: &syn::Expr) -> Option<(proc_macro2::Span, &'static str)> {
     struct Find(Option<(proc_macro2::Span, &'static str)>, usize);
     impl Find {
@@ -229,7 +229,7 @@ pub fn escape(expr: &syn::Expr) -> Option<(proc_macro2::Span, &'static str)> {
     impl<'a> Visit<'a> for Find {
         fn visit_expr(&mut self, e: &'a syn::Expr) {
             match e {
-                // What a closure returns is its own affair.
+                // Control flow inside a closure does not leave the rule.
                 syn::Expr::Closure(_) => return,
                 syn::Expr::Async(a) => {
                     self.hit(a.async_token.span, "a rule takes a value at once: it cannot be `async`")
@@ -273,7 +273,7 @@ pub fn escape(expr: &syn::Expr) -> Option<(proc_macro2::Span, &'static str)> {
     find.0
 }
 
-/// Methods of integers that may have no value, and what looks after them.
+/// Integer methods that can cause an arithmetic error, each with the name of its runtime check.
 #[doc(hidden)]
 pub const METHODS: [(&str, &str); 6] = [
     ("pow", "may_pow"),
@@ -284,7 +284,7 @@ pub const METHODS: [(&str, &str); 6] = [
     ("abs", "may_neg"),
 ];
 
-/// Whether something in an expression may have no value, as far as tokens tell: rather yes than no.
+/// Whether an expression may cause an arithmetic error. This looks only at tokens, and errs towards `true`.
 pub fn may_fail(tokens: &TokenStream) -> bool {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
     let sign = |i: usize, c: char| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == c);
@@ -307,7 +307,7 @@ pub fn may_fail(tokens: &TokenStream) -> bool {
     })
 }
 
-/// Whether a part of an expression may not be evaluated: behind `&&` or `||`, in a branch, in a closure.
+/// Whether a part of an expression is evaluated conditionally: after `&&` or `||`, in a branch, or in a closure.
 pub fn branches(tokens: &TokenStream) -> bool {
     tokens.clone().into_iter().any(|token| match token {
         TokenTree::Punct(p) => matches!((p.as_char(), p.spacing()), ('|' | '?', _) | ('&', Spacing::Joint)),
@@ -319,7 +319,7 @@ pub fn branches(tokens: &TokenStream) -> bool {
     })
 }
 
-/// Whether an expression only calculates: it calls nothing, so that it may as well be evaluated once more.
+/// Whether an expression uses only operators and calls nothing, so that it is safe to evaluate again.
 pub fn calculates(tokens: &TokenStream) -> bool {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
     all.iter().enumerate().all(|(i, token)| match token {
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_no_value() {
+    fn may_fail_detects_fallible_arithmetic() {
         let fails = |text: &str| may_fail(&text.parse().expect("tokens"));
         for text in
             ["a + b", "f(a - 1)", "a * b", "-x", "a << 1", "xs[0]", "x.pow(2)", "matches!(a % b, 0)", "(a)-b"]
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_calculates() {
+    fn calculates_rejects_calls_and_indexing() {
         let calculates = |text: &str| calculates(&text.parse().expect("tokens"));
         assert!(calculates("(a + b) * 2 > c.0 && !(d || e != f)"));
         for text in

@@ -6,26 +6,26 @@ use crate::token::cursor::{is_punct, is_word};
 use crate::token::{limits, tokenize};
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 
-/// One invocation.
+/// One invocation of `protocol!`.
 #[derive(Debug)]
 pub struct Found {
-    /// What came of it; spans are relative to the file.
+    /// The result of checking it. Spans are relative to the file.
     pub outcome: Outcome,
-    /// The tokens inside.
+    /// The tokens between the braces.
     pub tokens: TokenStream,
-    /// The braces with all inside.
+    /// The span of the braces and their contents.
     pub span: Span,
-    /// From the path before `protocol!` to the end.
+    /// The span of the whole invocation, including any path before `protocol!`.
     pub whole: Span,
 }
 
 /// All invocations in a file, under any path (`anabranch::protocol!`), also inside modules and functions.
-/// A file that is not even tokens, or is nested too deeply, gives one outcome with that error.
+/// If the file cannot be tokenised, or is nested too deeply, the result is one outcome with that error.
 pub fn parse_file(text: &str) -> Vec<Found> {
     parse_file_with(text, &no_files)
 }
 
-/// The same where the protocols may name files of modules.
+/// Like [`parse_file`], and loads module files through `files`.
 pub fn parse_file_with(text: &str, files: Files) -> Vec<Found> {
     let error = match tokenize(text) {
         Ok(tokens) => match limits::too_deep(&tokens) {
@@ -70,7 +70,7 @@ fn search(tokens: TokenStream, files: Files, found: &mut Vec<Found>) {
                 i += 3;
                 continue;
             }
-            // Other macros' input is theirs; so is the text of `macro_rules!`.
+            // Skip the input of other macros, and the body of `macro_rules!`.
             if matches!(trees.get(i), Some(TokenTree::Ident(_))) {
                 let named = matches!(trees.get(i + 2), Some(TokenTree::Ident(_)));
                 i += if named {

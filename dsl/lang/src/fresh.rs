@@ -1,7 +1,7 @@
-//! Names for what is generated: relations, roles, and the variables of generated rules.
+//! Fresh names for generated relations, roles and rule variables.
 //!
-//! A name that means something where a generated rule stands is not bound there but compared with: a variable `x1` beside
-//! `param x1` lets rows vanish without a word. So whoever generates rules takes every name from here.
+//! A pattern compares with a name that is already in scope, instead of binding it: with `param x1`, a generated
+//! variable `x1` would silently filter out rows. Code that generates rules must therefore take every name from here.
 
 use crate::expr::{captured, is_constant};
 use crate::ir::{Column, Protocol};
@@ -12,12 +12,12 @@ use crate::token::cursor::is_member;
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeSet;
 
-/// The names of a protocol, and those that were given out since.
+/// The names in a protocol, and the names allocated since.
 #[derive(Clone, Debug)]
 pub struct Names {
-    /// What a rule does not take for a variable of its own: declarations, imports, functions, words.
+    /// Names that cannot be rule variables: declarations, imports, functions and keywords.
     meant: BTreeSet<String>,
-    /// Every name that stands anywhere, variables too.
+    /// Every name that occurs anywhere, including variables.
     used: BTreeSet<String>,
 }
 
@@ -42,26 +42,26 @@ impl Names {
         is_name(name) && !name.starts_with("__") && !self.meant.contains(name)
     }
 
-    /// Whether it stands nowhere yet: a role can be called so, since no variable is.
+    /// Whether a name occurs nowhere yet, not even as a variable, so that it can name a role.
     pub fn is_new(&self, name: &str) -> bool {
         self.is_free(name) && !self.used.contains(name) && !is_known(name) && name != "Client"
     }
 
-    /// A name that stands nowhere yet, for a declaration or for a variable beside those of a user's rule.
+    /// Allocates a name that occurs nowhere yet, for a declaration or for a variable added to a user's rule.
     pub fn fresh(&mut self, wanted: &str) -> String {
         let name = numbered(&wanted.replace('.', "_"), |n| self.is_new(n));
         self.take(&name);
         name
     }
 
-    /// A name for a declaration, which may be one that variables have.
+    /// Allocates a name for a declaration. It may equal the name of a variable.
     pub fn declare(&mut self, wanted: &str) -> String {
         let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n));
         self.take(&name);
         name
     }
 
-    /// A name that is part of no other, so that names made of it and more are new as well.
+    /// Allocates a name that is not a substring of any other, so that names built from it are also new.
     pub fn stem(&mut self, wanted: &str) -> String {
         let inside = |n: &str| self.used.iter().any(|name| name.contains(n));
         let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n) && !inside(n));
@@ -69,20 +69,20 @@ impl Names {
         name
     }
 
-    /// A variable for a generated rule that holds no user's: other ones, taken from the same copy of these names, differ.
+    /// Allocates a variable for a generated rule without user variables. Variables from the same `Names` are distinct.
     pub fn variable(&mut self, wanted: &str) -> String {
         let name = numbered(wanted, |n| self.is_free(n));
         self.take(&name);
         name
     }
 
-    /// Gives a name out as it is.
+    /// Marks a name as allocated.
     pub fn take(&mut self, name: &str) {
         self.meant.insert(name.to_owned());
         self.used.insert(name.to_owned());
     }
 
-    /// Variables for a rule that holds no others: as wanted where that means nothing, and all different.
+    /// Distinct variables for a rule that has no others. Each has the requested name if that is free.
     pub fn variables<'a>(&self, wanted: impl IntoIterator<Item = &'a str>) -> Vec<String> {
         let wanted: Vec<&str> = wanted.into_iter().collect();
         let free = |n: &str| self.is_free(n) && !is_constant(&Ident::new(n, Span::call_site()));
@@ -105,7 +105,7 @@ impl Names {
     }
 }
 
-/// Every name in some tokens; those that are called mean something.
+/// Adds every name in `tokens` to `used`, and the names of called functions also to `meant`.
 fn mentioned(tokens: TokenStream, meant: &mut BTreeSet<String>, used: &mut BTreeSet<String>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     for (at, token) in tokens.iter().enumerate() {
@@ -137,13 +137,13 @@ mod tests {
         at r { table base(k: u64); table base_2(k: u64); base(v) <= m(v, _), if v < x1 + most; base_2(w) <= m(w, _), if digest(w) > 0; }";
 
     #[test]
-    fn what_has_a_meaning_is_no_variable() {
+    fn variables_avoid_names_in_scope() {
         let names = names(P);
         let wanted = ["k", "partition", "x1", "digest", "most", "base", "Big", "r", "match", "k_2"];
         let found =
             ["k", "partition_2", "x1_2", "digest_2", "most_2", "base_3", "big", "r_2", "match_2", "k_2"];
         assert_eq!(names.variables(wanted), found);
-        // A name that another column has is not taken for it.
+        // A generated name avoids the names of the other columns.
         assert_eq!(names.variables(["partition", "partition_2"]), ["partition_3", "partition_2"]);
     }
 

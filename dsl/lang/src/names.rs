@@ -20,12 +20,12 @@ pub const WORDS: &[&str] = &[
     "partition",
 ];
 
-/// Whether a text can name something that is generated: one word, no keyword, and no raw identifier.
+/// Whether `text` can name a generated item: it is one identifier, and neither a Rust keyword nor raw.
 pub fn is_name(text: &str) -> bool {
     !text.starts_with("r#") && syn::parse_str::<Ident>(text).is_ok_and(|name| name == text)
 }
 
-/// A name as wanted, or with the first number that makes it free.
+/// Returns `wanted` if it is free, and otherwise appends the first number that makes it free.
 pub(crate) fn numbered(wanted: &str, free: impl Fn(&str) -> bool) -> String {
     let more = (2..).map(|n| format!("{wanted}_{n}"));
     let mut all = [wanted.to_owned()].into_iter().chain(more);

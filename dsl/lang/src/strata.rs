@@ -1,11 +1,11 @@
-//! What depends on what within a tick, and in which order it can be computed.
+//! Dependencies between relations within a tick, and the order of evaluation (stratification).
 //!
-//! An edge goes from a relation that a rule reads to the one that it derives with `<=`. It is *strict* if
-//! the rule needs the final contents: negation, aggregates, look-ups, the exact value of a column that
-//! merges, a machine's output. No strict edge may lie on a cycle. `old`, `<+`, `<-` and `<~` make no edges:
-//! they read or write another version of the state.
+//! An edge goes from a relation that a rule reads to the relation that it derives with `<=`. The edge is *strict* if
+//! the rule needs the final contents: for negation, aggregates, lookups, the exact value of a lattice column, or a
+//! state machine's output. No strict edge may be on a cycle. `old`, `<+`, `<-` and `<~` create no edges, because they
+//! read or write another version of the state.
 //!
-//! [`reads`] says what one rule reads, [`Dependencies`] is the graph of one role, [`Strata`] its strongly
+//! [`reads`] lists what one rule reads, [`Dependencies`] is the graph of one role, and [`Strata`] holds its strongly
 //! connected components in an order of evaluation.
 
 use crate::components::components;
@@ -30,14 +30,14 @@ pub enum Strict {
     Aggregate,
     /// `r[k]`.
     Lookup,
-    /// The exact value of a column that merges.
+    /// The exact value of a lattice column.
     Lattice,
-    /// Output of a machine.
+    /// The output of a state machine.
     Machine,
 }
 
 impl Strict {
-    /// In words, for messages.
+    /// A verb phrase for diagnostics.
     pub fn describe(self) -> &'static str {
         match self {
             Strict::Negation => "negates",
@@ -49,16 +49,16 @@ impl Strict {
     }
 }
 
-/// What one part of a rule reads.
+/// One read of a relation by a rule.
 #[derive(Clone, Debug)]
 pub struct Read {
     /// The relation.
     pub rel: RelId,
-    /// Which version: `Old` makes no edge.
+    /// The version that is read. `Old` creates no edge.
     pub version: Version,
     /// Whether and why it must be final.
     pub strict: Option<Strict>,
-    /// Atom or look-up.
+    /// The span of the atom or lookup.
     pub place: Place,
 }
 
@@ -67,22 +67,22 @@ pub struct Read {
 pub enum Cause {
     /// A rule with `<=`.
     Rule(RuleId),
-    /// A machine, from its inputs to its outputs.
+    /// A state machine, whose outputs depend on its inputs.
     Machine(MachineId),
 }
 
 /// A dependency within a tick.
 #[derive(Clone, Debug)]
 pub struct Edge {
-    /// What is read.
+    /// The relation that is read.
     pub from: RelId,
-    /// What is derived.
+    /// The relation that is derived.
     pub to: RelId,
     /// Whether and why `from` must be final.
     pub strict: Option<Strict>,
-    /// By what.
+    /// The rule or state machine that creates the edge.
     pub cause: Cause,
-    /// Where it is read.
+    /// The span of the read.
     pub place: Place,
 }
 
@@ -104,8 +104,8 @@ pub struct Component {
     pub recursive: bool,
 }
 
-/// Components in an order of evaluation: what a component reads comes before it. Among those that could
-/// be next, the one with the smallest relation comes first.
+/// Components in an order of evaluation: each comes after the components that it reads. Ties go to the component with
+/// the smallest relation id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Strata {
     /// The components.
@@ -135,8 +135,9 @@ fn reads_with(p: &Protocol, rule: &Rule, whole: &[Literal]) -> Vec<Read> {
     mentions(rule).into_iter().map(read).collect()
 }
 
-/// A rule's body, and what other rules of its `on` block calculate from the prefix: if that has no value, this one does nothing either.
-/// What decides whether it is calculated at all stands in a `let`: it is no threshold, since passing it may stop the block.
+/// A rule's body, extended with the fallible expressions that other rules of its `on` block compute from the prefix. An
+/// arithmetic error in one of those cancels this rule too. Conditions that decide whether such an expression is
+/// evaluated are added as `let`: they are not monotone thresholds, since passing one may cancel the block.
 pub fn with_block<'r>(p: &Protocol, rule: &Rule, body: &'r [Literal]) -> Cow<'r, [Literal]> {
     let Some((block, _)) = rule.on else { return Cow::Borrowed(body) };
     with_rules(p.rules.iter().filter(|r| r.on.is_some_and(|(b, _)| b == block)), rule, body)
@@ -162,10 +163,10 @@ fn with_rules<'p, 'r>(
     body
 }
 
-/// What a rule of an `on` block calculates from the prefix alone, and may have no value.
+/// The expressions that a rule of an `on` block computes from the prefix alone, and that may cause an arithmetic error.
 pub fn guarding(rule: &Rule) -> Vec<&Expr> {
     let Some((_, n)) = rule.on else { return Vec::new() };
-    // What a rule reads besides is its own affair, and so is what it calculates after that.
+    // Once a rule reads another relation, later errors cancel only that rule.
     let (bound, own) = (body_vars(&rule.body[..n]), &rule.body[n..]);
     let first = own.iter().take_while(|l| matches!(l, Literal::If(_) | Literal::Let(Pattern::Var(_), _)));
     let mut all: Vec<&Expr> =
@@ -180,7 +181,7 @@ pub fn guarding(rule: &Rule) -> Vec<&Expr> {
     all
 }
 
-/// Whether the rule uses a column that merges otherwise than by comparing it upwards.
+/// Whether a rule uses a lattice column other than in a monotone comparison.
 fn reads_exactly(p: &Protocol, atom: &Atom, head: &Head, body: &[Literal]) -> bool {
     let columns = &p.relation(atom.rel).columns;
     atom.args.iter().zip(columns).any(|(pattern, column)| match (column.lattice, pattern) {
@@ -231,7 +232,8 @@ fn uses(expr: &Expr, name: &str) -> bool {
     expr_vars(expr).iter().any(|v| v == name)
 }
 
-/// Whether a condition stays true while a variable grows: it is a conjunction in which that is only compared upwards, and no key of a look-up.
+/// Whether a condition stays true while the variable `name` grows. It must be a conjunction that uses the variable only
+/// in monotone comparisons, and not as a lookup key.
 pub fn is_upward(condition: &Expr, name: &str, lattice: Lattice) -> bool {
     !uses(&Expr { vars: Vec::new(), ..condition.clone() }, name)
         && syn::parse2(condition.tokens.0.clone()).is_ok_and(|e| upward(&e, name, lattice))
@@ -282,7 +284,7 @@ impl Dependencies {
         for (i, machine) in p.machines.iter().enumerate().filter(|(_, m)| m.role == role) {
             let pairs = machine.inputs().into_iter().flat_map(|from| machine.outputs().map(|to| (from, to)));
             for (from, to) in pairs {
-                // Questions come after the commands, so they cannot change their results.
+                // Queries run after the commands, so they cannot affect the commands' results.
                 if [machine.save, machine.ask].contains(&from) && [machine.done, machine.next].contains(&to) {
                     continue;
                 }
@@ -339,7 +341,7 @@ impl Dependencies {
         let mut cycles = Vec::new();
         for (i, component) in strata.components.iter().enumerate().filter(|(_, c)| c.recursive) {
             let inside = |e: &&Edge| strata.of[&e.from] == i && strata.of[&e.to] == i;
-            // A machine's own edge says less than a rule's, so rules come first.
+            // Prefer a rule's edge, which is more informative than a state machine's.
             let mut strict: Vec<&Edge> =
                 self.edges.iter().filter(inside).filter(|e| e.strict.is_some()).collect();
             strict.sort_by_key(|e| matches!(e.cause, Cause::Machine(_)));
@@ -368,8 +370,8 @@ fn path<'a>(edges: &[&'a Edge], from: RelId, to: RelId) -> Vec<&'a Edge> {
     std::iter::successors(closer(from), |edge| closer(edge.to)).collect()
 }
 
-/// Groups of views of a role that depend on themselves. If rows can leave what they read, counting
-/// derivations cannot maintain them.
+/// The groups of a role's views that depend on themselves. If their inputs can lose rows, counting derivations cannot
+/// maintain them.
 pub fn recursive_views(p: &Protocol, role: RoleId) -> Vec<Vec<RelId>> {
     let strata = Dependencies::of(p, role).strata();
     let components = strata.components.into_iter().filter(|c| c.recursive).map(|c| c.relations);

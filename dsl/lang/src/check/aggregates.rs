@@ -1,4 +1,4 @@
-//! Aggregates and look-ups: where they stand and what they may read.
+//! Checks where aggregates and lookups may appear, and what they may read.
 
 use crate::diag::Diagnostic;
 use crate::ir::query::has_aggregate;
@@ -68,7 +68,7 @@ fn answered(head: &Head) -> Option<&Expr> {
     }
 }
 
-/// A view or event with an aggregate has one rule: two would each give an own result.
+/// A view or event with an aggregate must have exactly one rule, since each rule would give its own result.
 fn one_rule(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     let p = Indexed::new(p);
     for (i, relation) in p.relations.iter().enumerate() {
@@ -101,7 +101,7 @@ fn one_rule(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `role`: whose relations can be read there, if anybody's.
+/// Checks the lookups in `expr`. `role` is the role whose relations may be looked up there, if any.
 fn check_lookups(p: &Protocol, expr: &Expr, role: Option<RoleId>, errors: &mut Vec<Diagnostic>) {
     for (rel, args, place) in lookups(expr) {
         let relation = p.relation(rel);
@@ -146,7 +146,7 @@ fn check_lookups(p: &Protocol, expr: &Expr, role: Option<RoleId>, errors: &mut V
             }
             Some(_) => {}
         }
-        // An inner look-up is reported by its own place; aggregates inside one cannot be parsed.
+        // Nested lookups are reported at their own span. The parser rejects aggregates inside a lookup.
         assert!(!args.iter().any(|a| a.holes.iter().any(|h| matches!(h, Hole::Aggregate(_)))));
     }
 }

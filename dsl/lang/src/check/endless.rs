@@ -1,10 +1,9 @@
-//! Macro-steps that never end, where that can be seen: `n(x + 1) <+ new n(x)`.
+//! Warns of macro-steps that visibly never end, such as `n(x + 1) <+ new n(x)`.
 //!
-//! Only rules without conditions are followed (one event, and besides it only what always holds), so a
-//! reported cycle goes on for ever once it has begun. A cycle that has a condition somewhere is left to the
-//! bound at run time.
+//! Only unconditional rules are followed (one event, and otherwise only literals that always hold), so a reported cycle
+//! runs forever once it starts. Cycles with a condition are left to the limit at run time.
 //!
-//! A deletion goes on as well, where a rule without an event puts the row back: `k(x) <= m(x); k(x) <- new k(x);`
+//! A deletion also loops if a rule without an event reinserts the row: `k(x) <= m(x); k(x) <- new k(x);`
 
 use crate::components::components;
 use crate::diag::Diagnostic;
@@ -18,13 +17,13 @@ struct Step {
     from: RelId,
     to: RelId,
     rule: RuleId,
-    /// Written at the next tick.
+    /// The head is written at the next tick.
     deferred: bool,
-    /// It may give a row that differs from the one that caused it.
+    /// The derived row may differ from the row that caused it.
     changes: bool,
-    /// The row that it gives is the one that caused it.
+    /// The derived row equals the row that caused it.
     same: bool,
-    /// It deletes that row, which then comes back, and is new again.
+    /// The rule deletes that row, which is then reinserted and becomes new again.
     deletes: bool,
 }
 
@@ -39,11 +38,11 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for first in steps.iter().filter(|s| s.deferred) {
         let Some(rest) = path(&steps, first.to, first.from) else { continue };
         let cycle: Vec<&Step> = std::iter::once(first).chain(rest).collect();
-        // What is deleted must be what comes back, and nothing on the way may remember it.
+        // The deleted row must be the row that returns, and no table on the cycle may retain it.
         if first.deletes && cycle[1..].iter().any(|s| !s.same || p.relation(s.to).is_table()) {
             continue;
         }
-        let all_go = cycle.iter().all(|s| p.relation(s.from).is_event() || goes(p, s.from));
+        let all_go = cycle.iter().all(|s| p.relation(s.from).is_event() || deleted_when_new(p, s.from));
         if !(all_go || cycle.iter().any(|s| s.changes)) {
             continue;
         }
@@ -69,7 +68,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// The steps that lie on a cycle. Searching from the others would take quadratic time on a long chain.
+/// Keeps the steps that are on a cycle. Searching from the others would take quadratic time on a long chain.
 fn on_cycles(p: &Protocol, mut steps: Vec<Step>) -> Vec<Step> {
     let mut needs = vec![Vec::new(); p.relations.len()];
     steps.iter().for_each(|step| needs[step.to.index()].push(step.from.index()));
@@ -82,7 +81,7 @@ fn on_cycles(p: &Protocol, mut steps: Vec<Step>) -> Vec<Step> {
 }
 
 /// Whether each row of a table is deleted when it is new, so that it can become new again.
-fn goes(p: &Indexed<'_>, rel: RelId) -> bool {
+fn deleted_when_new(p: &Indexed<'_>, rel: RelId) -> bool {
     p.with_head(rel).any(|rule| match (&rule.head, &rule.body[..]) {
         (Head::Delete { rel: gone, args, forget: false }, [Literal::Atom(edge)]) => {
             let edged = *gone == rel && edge.rel == rel && edge.version == Version::New && !edge.negated;
@@ -92,7 +91,7 @@ fn goes(p: &Indexed<'_>, rel: RelId) -> bool {
     })
 }
 
-/// Whether what is deleted is the row that an atom has bound.
+/// Whether a deletion with `args` deletes the row that the atom `edge` matched.
 fn whole(edge: &Atom, args: &[Option<Expr>]) -> bool {
     edge.args.len() == args.len()
         && edge.args.iter().zip(args).all(|(pattern, arg)| match (pattern, arg) {
@@ -140,19 +139,20 @@ fn step(p: &Indexed<'_>, id: RuleId, rule: &Rule) -> Option<Step> {
             .iter()
             .zip(args)
             .all(|(pattern, arg)| matches!(pattern, Pattern::Var(v) if arg.var.as_ref() == Some(&v.name)));
-    // A derived table or view passes a change on only if the row itself is passed on, or another one each time: halves end at 0.
+    // A cycle continues only if it passes on the row itself, or a different row each time. Halving, for example, ends
+    // at 0.
     let changes = !same && args.iter().any(counts);
     Some(Step { from, to, rule: id, deferred, changes, same, deletes: false })
 }
 
-/// `x + 1`, say.
+/// Whether an argument adds, subtracts or multiplies with a variable, as in `x + 1`.
 fn counts(arg: &Expr) -> bool {
     use syn::{BinOp, Expr};
     let sum = |e: &Expr| matches!(e, Expr::Binary(e) if matches!(e.op, BinOp::Add(_) | BinOp::Sub(_) | BinOp::Mul(_)));
     !arg.vars.is_empty() && syn::parse2::<Expr>(arg.tokens.0.clone()).is_ok_and(|e| sum(&e))
 }
 
-/// `k(x) <- new k(x)`: what was true of the row when it became new is true again when it comes back.
+/// The step for a rule such as `k(x) <- new k(x)`, whose body holds again each time the row is reinserted.
 fn deletion(p: &Indexed<'_>, id: RuleId, rule: &Rule, to: RelId, args: &[Option<Expr>]) -> Option<Step> {
     let stays = |rel: RelId| {
         let taken = |r: &Rule| matches!(r.head, Head::Delete { .. } | Head::Next { .. });
@@ -160,7 +160,7 @@ fn deletion(p: &Indexed<'_>, id: RuleId, rule: &Rule, to: RelId, args: &[Option<
         matches!(relation.kind, RelationKind::Instances(_))
             || relation.is_table() && !p.with_head(rel).any(taken)
     };
-    // Whether a part of a body, once true, remains so.
+    // Whether a literal stays true once it is true.
     let lasts = |l: &Literal| match l {
         Literal::Atom(a) => !a.negated && a.version == Version::Now && stays(a.rel),
         Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => e.holes.is_empty(),
@@ -175,7 +175,7 @@ fn deletion(p: &Indexed<'_>, id: RuleId, rule: &Rule, to: RelId, args: &[Option<
     (edged && p.with_head(to).any(returns)).then_some(step)
 }
 
-/// `e(x + 1) <= e(x)`: the fixpoint of the tick itself is infinite.
+/// Warns of cycles such as `e(x + 1) <= e(x)`, whose fixpoint within one tick is infinite.
 fn within_tick(p: &Protocol, steps: &[Step], errors: &mut Vec<Diagnostic>) {
     let now: Vec<&Step> = steps.iter().filter(|s| !s.deferred).collect();
     let mut reported = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Events and state: who may read which version of what, and which rules need an event.
+//! Checks the use of events and state: which versions of a relation a body may read, and which rules need an event.
 
 use crate::diag::Diagnostic;
 use crate::ir::query::{atoms, body_exprs, exprs, holes, lookups};
@@ -86,8 +86,8 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// How many look-ups a rule over state may make: it is kept up to date by a join for each way in which they may find a
-/// row or none, twice as many with each look-up.
+/// The maximum number of lookups in a rule without an event. Such a rule needs a join for each combination of hits and
+/// misses, so each lookup doubles the number of joins.
 const LOOKUPS: usize = 6;
 
 fn few_lookups(exprs: Vec<&Expr>, place: Place, errors: &mut Vec<Diagnostic>) {
@@ -102,7 +102,7 @@ fn few_lookups(exprs: Vec<&Expr>, place: Place, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// What stands in `new (..)` is kept up to date as a view is.
+/// Checks the contents of `new (..)`, which are maintained like a view.
 fn joins(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
     for literal in body {
         let Literal::NewJoin(inner, place) = literal else { continue };
@@ -123,7 +123,7 @@ fn joins(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `old`, `new` and machine parts where they mean something.
+/// Checks that `old`, `new`, calls and state machine inputs appear only where they are meaningful.
 fn versions(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
     for (atom, joined) in atoms(body) {
         let relation = p.relation(atom.rel);
@@ -291,7 +291,7 @@ fn view_reads(what: &str, read: &Relation, span: proc_macro2::Span, of: &Relatio
     })
 }
 
-/// The holes that take a value from the tick.
+/// The name and span of a hole whose value depends on the tick.
 fn tick_bound(hole: &Hole, expr: &crate::ir::Expr) -> Option<(&'static str, proc_macro2::Span)> {
     match hole {
         Hole::Unique => Some(("unique()", expr.place.0)),
@@ -306,7 +306,7 @@ fn tick_bound(hole: &Hole, expr: &crate::ir::Expr) -> Option<(&'static str, proc
     }
 }
 
-/// Heads that happen, and expressions that take a value from the tick, need an event.
+/// Checks that a rule has an event if its head has an effect, or if an expression depends on the tick.
 fn needs_event(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     if has_event(p, &rule.body) {
         let prefix = &rule.body[..rule.on.map_or(0, |(_, n)| n)];
@@ -365,7 +365,7 @@ fn needs_event(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         errors.push(error);
         return;
     }
-    // What it says must not depend on how many ticks there are.
+    // The result of a rule without an event must not depend on the number of ticks.
     if let Some(table) = rule.head.relation().map(|rel| p.relation(rel)) {
         let what = format!("a rule for `{}` without an event", table.name);
         state_body(p, &rule.body, &what, table, errors);

@@ -1,4 +1,4 @@
-//! Ghost state is there for invariants: the program must run the same without it.
+//! Checks ghost state. It exists only for properties, so the protocol must behave the same without it.
 
 use crate::diag::Diagnostic;
 use crate::ir::query::{atoms, body_exprs, exprs, lookups};

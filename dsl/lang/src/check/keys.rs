@@ -1,5 +1,4 @@
-//! Rules that contradict each other on a key, where that can be told: the same body, the same key, and
-//! different constants.
+//! Finds key conflicts that are statically evident: rules with the same body and key, but different constant values.
 
 use super::requests::literal_text;
 use crate::diag::Diagnostic;
@@ -7,9 +6,9 @@ use crate::ir::{Expr, Head, Protocol, RelId, Relation, Rule};
 use crate::keys::{Keys, Span};
 use std::collections::BTreeMap;
 
-/// Reports pairs of rules of which one cannot do what the other does.
+/// Reports pairs of rules that always conflict on a key.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
-    // The rules so far with their arguments, by what they write and by their body.
+    // The rules seen so far with their arguments, grouped by relation, operator, role and body.
     let mut alike: BTreeMap<_, Vec<(&Rule, &[Expr])>> = BTreeMap::new();
     for b in &p.rules {
         let Some((rel, op, right)) = write(&b.head) else { continue };
@@ -47,7 +46,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Reports timers whose rows do not tell the durations that are computed for them.
+/// Reports timers whose columns do not determine their computed durations.
 pub fn timers(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     let varies = |r: &Relation| r.named() < r.columns.len();
     if !p.relations.iter().any(varies) {

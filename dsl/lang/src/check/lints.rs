@@ -1,4 +1,4 @@
-//! Rules that are allowed and may not mean what was intended.
+//! Warnings about rules that are valid, but may not mean what the author intended.
 
 use crate::diag::Diagnostic;
 use crate::expr::idents;
@@ -46,8 +46,8 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     casts(p, errors);
 }
 
-/// `paid(lot) <= confirmed(lot), closed(lto)`: a variable that stands once joins nothing. `block` has the atoms of the rules that share a prefix with
-/// this body, and `uses` the expressions of all.
+/// Warns of a probable typo, as in `paid(lot) <= confirmed(lot), closed(lto)`: a variable that occurs once joins
+/// nothing. `block` has the atoms of the rules that share a prefix with this body, and `uses` has their expressions.
 fn misspelt<'p>(
     body: &'p [Literal],
     block: impl Iterator<Item = (&'p Atom, bool)>,
@@ -64,7 +64,7 @@ fn misspelt<'p>(
         }
     }
     let letters = |name: &str| BinaryHeap::from_iter(name.chars()).into_sorted_vec();
-    // Short names, and those with numbers, are alike on purpose.
+    // Short or numbered names are often similar on purpose.
     let is_word = |name: &str| name.len() > 2 && !name.starts_with('_') && !name.contains(char::is_numeric);
     for var in own.iter().filter(|var| is_word(&var.name) && !used.contains(&var.name)) {
         let again = |other: &&Var| other.name == var.name && other.place.0.start() != var.place.0.start();
@@ -84,7 +84,7 @@ fn misspelt<'p>(
     }
 }
 
-/// `n as u32` of a `u64`: what does not fit becomes another number, without a word.
+/// Warns of a cast such as `n as u32` on a `u64`, which silently changes values that do not fit.
 fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     struct Casts(Vec<(syn::Ident, String)>);
     impl<'ast> Visit<'ast> for Casts {
@@ -136,7 +136,7 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `let Some(n) = may` where `n` is bound already: in Rust a new `n`, here a comparison with the old one.
+/// Warns of `let Some(n) = may` where `n` is already bound. Rust would shadow `n`, but a rule compares with it.
 fn compares<'p>(body: &'p [Literal], mut seen: Vec<&'p Var>, errors: &mut Vec<Diagnostic>) {
     for (at, literal) in body.iter().enumerate() {
         if let Literal::Let(_, e) | Literal::If(e) = literal {
@@ -171,7 +171,8 @@ fn compares<'p>(body: &'p [Literal], mut seen: Vec<&'p Var>, errors: &mut Vec<Di
     }
 }
 
-/// In a property's `count` or `sum`, what is bound before it is fixed, and what is bound behind it is another variable.
+/// Warns of scoping errors in a property's `count` or `sum`: variables bound to its left are fixed, and variables bound
+/// to its right are unrelated.
 fn scope(aggregate: &Aggregate, before: &[&Var], behind: &[Literal], errors: &mut Vec<Diagnostic>) {
     fn of_atoms(body: &[Literal]) -> impl Iterator<Item = &Var> {
         let atoms =
@@ -197,7 +198,7 @@ fn scope(aggregate: &Aggregate, before: &[&Var], behind: &[Literal], errors: &mu
     }
 }
 
-/// What may fail, and is evaluated where its writer takes it to be guarded.
+/// Warns of a fallible expression that is evaluated where the author probably assumes a guard.
 fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let unwraps = |e: &Expr| {
         let mut words = BTreeSet::new();
@@ -212,7 +213,7 @@ fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         let text = "a rule without an event follows its inputs row by row: this may meet one without the other, and panic";
         errors.push(Diagnostic::warning("unguarded", e.place.0, text).help("match it: `let Some(v) = ..`"));
     }
-    /// The names behind `&&` and `||`, and in branches.
+    /// Collects the names to the right of `&&` and `||`, and in branches.
     struct Behind(BTreeSet<String>);
     impl<'ast> Visit<'ast> for Behind {
         fn visit_expr(&mut self, e: &'ast syn::Expr) {
@@ -252,7 +253,7 @@ fn unguarded(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Two things from outside in one body: they would have to arrive in the same tick.
+/// Warns of two inputs in one body, which match only if they arrive in the same tick.
 fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let outside = |a: &Atom| {
         !a.negated
@@ -262,7 +263,7 @@ fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             )
     };
     let found: Vec<&Atom> = atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| outside(a)).collect();
-    // A request that is joined with itself breaks a tie of one tick.
+    // A self-join on a request is a tie-break within one tick.
     let ties = |a: &Atom| matches!(p.relation(a.rel).kind, RelationKind::Request(_));
     if let [first, rest @ ..] = &found[..]
         && let Some(second) = rest.iter().find(|a| a.rel != first.rel || !ties(a))
@@ -280,19 +281,19 @@ fn same_tick(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `new a, b` does not see a `b` that comes after `a`.
+/// Warns of `new a, b`, which misses a `b` that appears after `a`.
 fn new_and_more(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let plain: Vec<&Atom> =
         rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None }).collect();
     let drivers: Vec<&&Atom> = plain.iter().filter(|a| a.version == Version::New && !a.negated).collect();
-    // With another event, the rule is about that one's moment.
+    // With another event in the body, the rule is meant to fire at that event.
     let [new] = drivers[..] else { return };
     if plain.iter().any(|a| !a.negated && p.relation(a.rel).is_event())
         || rule.body.iter().any(|l| matches!(l, Literal::NewJoin(..)))
     {
         return;
     }
-    // Another rule of the same head may be there for that moment.
+    // Another rule with the same head may handle the later row.
     let waits = |twin: &Rule, rel: RelId| {
         twin.body
             .iter()
@@ -301,12 +302,12 @@ fn new_and_more(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let (mut bound, mut missed) = (new.args.iter().flat_map(vars).collect::<Vec<_>>(), Vec::new());
     for other in plain.iter().filter(|a| !a.negated && a.version == Version::Now) {
         let relation = p.relation(other.rel);
-        // By its whole key it is a look-up, which asks about this moment.
+        // An atom with its whole key bound is a lookup of the current value.
         let is_known = |arg| !matches!(arg, &Pattern::Wild(_)) && vars(arg).iter().all(|v| bound.contains(v));
         let looks_up =
             relation.key.is_some_and(|key| key < other.args.len() && other.args[..key].iter().all(is_known));
         bound.extend(other.args.iter().flat_map(vars));
-        // What always has a row, or never changes, cannot come later.
+        // A relation that always has a row, or never changes, cannot get its row later.
         if matches!(relation.kind, RelationKind::Table | RelationKind::View)
             && !looks_up
             && !implies(p, new.rel, other.rel, &mut BTreeSet::new())
@@ -347,8 +348,8 @@ fn implies(p: &Indexed<'_>, a: RelId, b: RelId, seen: &mut BTreeSet<RelId>) -> b
             .all(|r| atoms(&r.body).iter().any(|(atom, _)| !atom.negated && implies(p, atom.rel, b, seen)))
 }
 
-/// Whether this rule, or another that the same thing sets off, deletes from a table: then it is about the rows that
-/// are there.
+/// Whether this rule, or another with the same trigger, deletes from `table`. The rule is then meant for the existing
+/// rows.
 fn consumes(p: &Indexed<'_>, rule: &Rule, table: RelId) -> bool {
     let drivers = |r: &Rule| -> BTreeSet<RelId> {
         let drives = |a: &&Atom| !a.negated && (a.version == Version::New || p.relation(a.rel).is_event());
@@ -362,7 +363,7 @@ fn consumes(p: &Indexed<'_>, rule: &Rule, table: RelId) -> bool {
     p.with_head(table).filter(deletes).any(together)
 }
 
-/// `new v(k, n), if n == 3`: the count may go from 2 to 4 in one tick.
+/// Warns of `new v(k, n), if n == 3`, because the count may go from 2 to 4 in one tick.
 fn new_count(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     for (atom, joined) in atoms(&rule.body) {
         if atom.negated || !(joined || atom.version == Version::New) {
@@ -401,14 +402,14 @@ fn new_count(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `new v(k)` where `v(k)` holds whatever value a variable has: each new value takes the row away and brings it back.
+/// Warns of `new v(k)` where the view reads a variable but omits its value. Each assignment deletes and reinserts the
+/// row.
 fn new_again(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let assigned = |rel: RelId| {
         matches!(p.relation(rel).kind, RelationKind::Var(_))
             && p.with_head(rel).any(|r| matches!(r.head, Head::Next { .. }))
     };
     for (atom, joined) in atoms(&rule.body) {
-        // What the rule deletes is not there the second time.
         if atom.negated || joined || atom.version != Version::New {
             continue;
         }
@@ -417,7 +418,7 @@ fn new_again(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
             if !matches!(p.relation(*rel).kind, RelationKind::View) {
                 continue;
             }
-            // What the rows are made of, also by way of `let` and `for`.
+            // The variables that the view's rows depend on, including through `let` and `for`.
             let mut names = BTreeSet::new();
             args.iter().for_each(|arg| idents(&arg.tokens.0, &mut names));
             for literal in by.body.iter().rev() {
@@ -475,7 +476,7 @@ fn tests_equal(expr: &syn::Expr, name: &str) -> bool {
     }
 }
 
-/// `count` or `sum` straight over what arrives from outside counts the arrivals of one tick.
+/// Warns of `count` or `sum` directly over messages or requests, which covers only the arrivals of one tick.
 fn tick_aggregate(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let counting = aggregates(rule)
         .into_iter()
@@ -485,7 +486,7 @@ fn tick_aggregate(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         // A view over an event is an error already.
         return;
     }
-    // A tick's sum is what a total grows by.
+    // It is fine to add a tick's sum to a running total.
     let adds = |rel: RelId, r: &Rule| {
         matches!(r.head, Head::Next { .. }) && atoms(&r.body).iter().any(|(a, _)| a.rel == rel)
     };
@@ -500,7 +501,7 @@ fn tick_aggregate(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
         return;
     }
     let by = |var: &Var| head_exprs(&rule.head).iter().any(|e| e.var.as_ref() == Some(&var.name));
-    // What arrives may only ask for a count of something else: then a further arrival has another group, or changes nothing.
+    // An input may only query a count of state. Another arrival then has its own group, or changes nothing.
     let counts_state = atoms(&rule.body).iter().any(|(a, _)| !a.negated && !p.relation(a.rel).is_event());
     let asks = |arg: &Pattern| match arg {
         Pattern::Var(var) => by(var),
@@ -510,7 +511,7 @@ fn tick_aggregate(p: &Indexed<'_>, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     };
     let arrives = |a: &&Atom| match &p.relation(a.rel).kind {
         _ if a.negated || counts_state && a.args.iter().all(asks) => false,
-        // All that one request brings is there in its tick.
+        // All data of one request arrives in the same tick.
         RelationKind::Request(_) => !matches!(a.args.first(), Some(Pattern::Var(req)) if by(req)),
         kind => matches!(kind, RelationKind::Message),
     };

@@ -1,13 +1,12 @@
-//! Checks of a resolved protocol, each a diagnostic that names every rule involved.
+//! Checks of a resolved protocol. Each diagnostic names every rule involved.
 //!
-//! Errors: events and state ([`events`]), aggregates and look-ups ([`aggregates`]), stratification
-//! ([`cycles`]), keys ([`keys`]), ghost state ([`ghosts`]), parts and
-//! partitions ([`scale`]). Warnings: [`lints`] on rules that may not mean
-//! what was intended, [`unused`] on what is never read or written, [`requests`] on requests that may be lost,
-//! [`repeats`] on messages whose repetition would be noticed, [`endless`] on macro-steps that never end.
+//! Errors: events and state ([`events`]), aggregates and lookups ([`aggregates`]), stratification ([`cycles`]), keys
+//! ([`keys`]), ghost state ([`ghosts`]), parts and partitions ([`scale`]). Warnings: [`lints`] for suspicious rules,
+//! [`unused`] for items that are never read or written, [`requests`] for requests that may be lost, [`repeats`] for
+//! duplicate messages that have an effect, and [`endless`] for macro-steps that never end.
 //!
-//! What needs types or names (unknown relations, arity, unbound variables, operators that do not suit) was
-//! found before, in [`crate::resolve`].
+//! Errors of names and types (unknown relations, arity, unbound variables, wrong operators) are found earlier, in
+//! [`crate::resolve`].
 
 pub mod aggregates;
 pub mod cycles;
@@ -25,8 +24,8 @@ pub mod unused;
 use crate::diag::Diagnostic;
 use crate::ir::Protocol;
 
-/// Finds errors. `whole` says that nothing was left out because of earlier ones: checks that look at
-/// the whole program (what is unused, what is lost) would otherwise report consequences of those.
+/// Finds errors. `whole` means that no item was dropped because of an earlier error. Without it, whole-program checks
+/// are skipped, because they would report follow-on errors.
 pub fn errors(protocol: &Protocol, whole: bool, errors: &mut Vec<Diagnostic>) {
     events::check(protocol, errors);
     aggregates::check(protocol, errors);
@@ -40,7 +39,7 @@ pub fn errors(protocol: &Protocol, whole: bool, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Finds what is allowed and may be a mistake, which takes longer than all else.
+/// Finds warnings. This takes longer than all the rest of the front end.
 pub fn warnings(protocol: &Protocol, whole: bool, found: &mut Vec<Diagnostic>) {
     lints::check(protocol, found);
     if whole {

@@ -1,8 +1,8 @@
-//! Messages that may repeat, taken by a role that would notice.
+//! Warns of messages that may be duplicated, where the receiver is not idempotent.
 //!
-//! A tick that gives a message in several ways may send it as often (`docs/language.md`, *Messages*). That does no harm where
-//! the receiver keeps a record of what it has seen, uses up what it acts on, or does the same each time. Reported are
-//! receivers that add to what was there, draw ids, or send a client elsewhere, each time.
+//! A tick that derives a message n times may send up to n copies (`docs/language.md`, *Messages*). This is harmless if
+//! the receiver records what it has seen, consumes the state that it acts on, or always has the same effect. The lint
+//! reports receivers that accumulate a value, generate an id or redirect a client for each copy.
 
 use crate::diag::Diagnostic;
 use crate::ir::query::head_exprs;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Runs the lint. For protocols without errors.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     let p = &Indexed::new(p);
-    // What happens again when a copy is taken later, and the message that it began with.
+    // Maps each relation that recurs when a duplicate arrives later to the duplicated message.
     let mut again: BTreeMap<RelId, RelId> = BTreeMap::new();
     for rel in Keys::of(p).repeated() {
         let relation = p.relation(rel);
@@ -24,7 +24,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             again.insert(rel, rel);
         }
     }
-    // By which rule, and from what, each of the others follows.
+    // For each derived relation in `again`, the rule that derives it and the relation that drives that rule.
     let mut steps: BTreeMap<RelId, (&Rule, RelId)> = BTreeMap::new();
     let mut added: Vec<RelId> = again.keys().copied().collect();
     while !added.is_empty() {
@@ -63,7 +63,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Those of `rules` that run again for something that happens again, each with that.
+/// The `rules` that run again when a relation in `again` recurs, each with its driving atom.
 fn driven<'p>(
     p: &Indexed<'_>,
     rules: impl Iterator<Item = &'p Rule>,
@@ -77,19 +77,19 @@ fn driven<'p>(
     rules.filter_map(of).filter(|(rule, driver)| !guarded(p, rule, driver)).collect()
 }
 
-/// Whether a rule looks at state that a first copy has changed.
+/// Whether a rule checks state that the first copy has changed.
 fn guarded(p: &Indexed<'_>, rule: &Rule, driver: &Atom) -> bool {
     let bound = |a: &Atom| a.args.iter().flat_map(vars).collect::<Vec<_>>();
     let state: Vec<&Atom> =
         atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| !p.relation(a.rel).is_event()).collect();
-    // What a rule deletes when the same thing happens is gone the next time.
+    // Rows that are deleted on the same event are gone when the duplicate arrives.
     let used_up = |table: RelId| {
         let deletes = |r: &Rule| matches!(r.head, Head::Delete { .. });
         p.with_head(table).any(|r| deletes(r) && atoms(&r.body).iter().any(|(a, _)| a.rel == driver.rel))
     };
     let known = |a: &&Atom| a.negated || a.version == Version::New || used_up(a.rel);
     let mentions = |e: &Expr, names: &[String]| e.vars.iter().any(|v| names.contains(v));
-    // A look-up in what is written when the same thing happens, or when this rule's event does.
+    // A lookup in a table that is written on the same event, or on the event that this rule derives.
     let recorded = |e: &Expr| {
         let follows = |a: &Atom| a.rel == driver.rel || Some(a.rel) == rule.head.relation();
         let mut writers = lookups(e).into_iter().flat_map(|(table, ..)| p.with_head(table));
@@ -111,7 +111,7 @@ fn guarded(p: &Indexed<'_>, rule: &Rule, driver: &Atom) -> bool {
     state.iter().any(known) || rule.body.iter().any(compared)
 }
 
-/// What a rule does anew each time it runs.
+/// Describes the non-idempotent effect of a rule, if it has one.
 fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
     if exprs(rule).into_iter().flat_map(holes).any(|h| *h == Hole::Unique) {
         return Some("generates an id");
@@ -121,7 +121,7 @@ fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
         Head::Next { rel, .. } if p.relation(*rel).is_table() => {
             let own = rule.body.iter().filter_map(|l| match l {
                 Literal::Atom(a) if a.rel == *rel && !a.negated => {
-                    // A row that must have a value which the head replaces is not found again.
+                    // If the head replaces a value that the atom requires, the row does not match again.
                     let replaced = |(was, is): (&Pattern, &Expr)| {
                         matches!(was, Pattern::Value(e) if is.vars.is_empty() && e.tokens.0.to_string() != is.tokens.0.to_string())
                     };
