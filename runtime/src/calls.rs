@@ -1,4 +1,4 @@
-//! Functions outside that nodes call: what a `call` of the language runs.
+//! External functions: the async Rust code that a `call` in the rules runs.
 //!
 //! ```
 //! use anabranch::calls::{Function, equip};
@@ -31,9 +31,9 @@
 //! # }
 //! ```
 //!
-//! A node's calls run on a thread of their own, so that a function which takes its time, or panics, holds up no tick. The node
-//! does not wait for them when it ends, and a crash forgets them: whoever must have something done keeps it in a durable
-//! table and calls again. Then the [`CallId`] is the same.
+//! A node's calls run on a separate thread, so a slow or panicking function does not delay ticks. The node does not
+//! wait for its calls when it exits, and a crash loses them. To guarantee that a call happens, record it in a durable
+//! table and retry it. The retry has the same [`CallId`].
 
 use crate::linger::Linger;
 use crate::metrics::CallStats;
@@ -54,11 +54,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, Semaphore};
 
-/// What a call may take, unless its function says otherwise.
+/// The default limits of a call.
 const BOUNDS: CallBounds = CallBounds { within: Duration::from_secs(30), at_once: 64, early: false };
 
-/// Equal for calls of one name and key in deployments of one `name`, whichever node makes them and however often, and different for all
-/// others: what services call an idempotency key. Printed, it is 32 hexadecimal digits.
+/// An idempotency key for a call, displayed as 32 hexadecimal digits.
+///
+/// It depends only on the call's name, its key and the deployment's `name`. It is the same for every retry and on every
+/// node, and differs for all other calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u128);
 
@@ -68,7 +70,7 @@ impl fmt::Display for CallId {
     }
 }
 
-/// A function for the calls of one name.
+/// The implementation of one `call`.
 pub struct Function {
     name: String,
     takes: Schema,
@@ -86,8 +88,11 @@ struct Model {
 }
 
 impl Function {
-    /// An async function. It takes the call's columns and gives those of the result: one column is itself, several are a tuple
-    /// (of eight at most), none is `()`. An error, a panic and too long a time reach the node as `name.failed(key, why)`.
+    /// Implements the call `name` with an async function, which takes the call's columns and returns the result's
+    /// columns.
+    ///
+    /// One column is passed as a plain value, several (at most eight) as a tuple, and none as `()`. An error, a panic
+    /// or a timeout reaches the node as `name.failed(key, why)`.
     pub fn new<A: Data, R: Data, E: fmt::Display + 'static, O>(
         name: &str,
         function: impl Fn(CallId, A) -> O + Send + Sync + 'static,
@@ -115,8 +120,8 @@ impl Function {
         }
     }
 
-    /// For simulators and transcripts, which call nobody: a pure function that stands for this one. Without it, `verify` tries
-    /// any result of the type.
+    /// Sets a pure function that replaces this one in simulations and transcripts, which make no external calls.
+    /// Without a model, `verify` tries arbitrary results of the result type.
     pub fn model<A: Data, R: Data>(
         mut self,
         model: impl Fn(A) -> Result<R, String> + Send + Sync + 'static,
@@ -129,34 +134,37 @@ impl Function {
         self
     }
 
-    /// Says what values of this name look like that the calls carry as `Bytes`, so that tools can read and write them.
+    /// Declares the schema of the values called `name` that the calls carry as `Bytes`, so that tools can read and
+    /// write them.
     pub fn carries(mut self, name: String, schema: Schema) -> Function {
         self.inside.push((name, schema));
         self
     }
 
-    /// After so long a call is given up, and has failed. 30 seconds, unless this is said.
+    /// Sets the timeout, after which a call is cancelled and fails. The default is 30 seconds.
     pub fn within(mut self, time: Duration) -> Function {
         self.bounds.within = time;
         self
     }
 
-    /// So many of these calls a node makes at a time; the others wait their turn. 64, unless this is said.
+    /// Sets the maximum number of concurrent calls per node. Further calls are queued. The default is 64.
     pub fn at_once(mut self, calls: usize) -> Function {
         self.bounds.at_once = calls.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// Says that it does nothing outside the node's process. Then it need not wait until what its arguments rest on is on the disk: if a crash
-    /// loses that, it ends this call, too. Under speculative durability its arguments may be of a state that turns out void: then its answer is
-    /// dropped, and it must have kept nothing.
+    /// Declares that the function has no side effects outside the node's process.
+    ///
+    /// The call then starts before the writes that its arguments depend on are durable: a crash that loses them also
+    /// ends the call. Under speculative durability, the arguments may come from a state that is later rolled back. The
+    /// result is then dropped, so the function must not retain anything from the call.
     pub fn early(mut self) -> Function {
         self.bounds.early = true;
         self
     }
 }
 
-/// A protocol with the functions that its nodes call. It lives as long as the program.
+/// Attaches the functions that a protocol's nodes call. The result is leaked, and lives until the program exits.
 pub fn equip(
     protocol: &'static dyn Protocol,
     functions: impl IntoIterator<Item = Function>,
@@ -165,7 +173,7 @@ pub fn equip(
     Box::leak(Box::new(Equipped { protocol, functions }))
 }
 
-/// Gives a scaled protocol the functions of its original, which is the protocol of that name in a list.
+/// Gives `scaled` the functions of its original, the protocol named `original` in `protocols`.
 pub fn equip_like(
     scaled: &'static dyn Protocol,
     original: &str,
@@ -179,7 +187,7 @@ pub fn equip_like(
     }
 }
 
-/// What prevents a protocol's calls from being carried out.
+/// Returns the mismatches between a protocol's calls and its functions.
 pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
     let calls = protocol.calls();
     match protocol.functions() {
@@ -273,7 +281,7 @@ impl Functions for Registry {
     }
 }
 
-/// Columns as one value.
+/// The schema of `columns` as a single value.
 fn shape(columns: &[(&'static str, Schema)]) -> Schema {
     match columns {
         [] => Schema::Unit,
@@ -282,12 +290,12 @@ fn shape(columns: &[(&'static str, Schema)]) -> Schema {
     }
 }
 
-/// No columns have no bytes, unlike `()`.
+/// Decodes a call's arguments. Zero columns are encoded as zero bytes, unlike `()`.
 fn decoded<A: Data>(columns: &[u8]) -> Result<A, WireError> {
     if columns.is_empty() { A::decode_all(&encoded(&())) } else { A::decode_all(columns) }
 }
 
-/// The columns of a result: the other way round.
+/// Encodes a result as columns: the inverse of [`decoded`].
 fn given<R: Data>(result: &R) -> Vec<u8> {
     if TypeId::of::<R>() == TypeId::of::<()>() { Vec::new() } else { encoded(result) }
 }
@@ -298,45 +306,45 @@ fn encoded(value: &impl Data) -> Vec<u8> {
     out
 }
 
-/// Calls of one name that have failed since one of them did as it should.
+/// The failures of one call name since its last success.
 struct Failing {
     since: Instant,
     last: Instant,
     why: String,
 }
 
-/// What has not been called for so long is forgotten when another call does as it should: it may well do so, too.
+/// A failure older than this is forgotten when any other call succeeds, since the failing call may have recovered too.
 const FORGOTTEN: Duration = Duration::from_secs(15);
 
-/// How often a node looks whether the thread of its calls takes any, and after how many looks in vain it says so.
+/// How often a node checks that its call thread is responsive. It warns after [`BLOCKED`] failed checks.
 const WATCH: Duration = Duration::from_secs(1);
 const BLOCKED: u32 = 3;
 
-/// The calls of a running node. Dropping this gives them up.
+/// The calls of a running node. Dropping this value cancels them.
 pub(crate) struct Calling {
     made: UnboundedSender<Batch>,
     shared: Arc<Shared>,
-    /// Calls have begun since it was last asked.
+    /// Whether calls have started since the last [`Calling::has_begun`].
     begun: bool,
-    /// When it next looks whether the thread takes calls, and how often in a row it has not.
+    /// The time of the next check of the call thread. `missed` counts consecutive failed checks.
     watch_at: Duration,
     missed: u32,
 }
 
-/// What a node has in common with the tasks of its calls.
+/// State shared between a node and the tasks of its calls.
 struct Shared {
     protocol: Arc<dyn Protocol>,
     deployment: u64,
     calls: Vec<CallInfo>,
-    /// By tag: what bounds the calls, and room for so many.
+    /// Each call's limits and concurrency semaphore, by tag.
     room: BTreeMap<u16, (CallBounds, Semaphore)>,
-    /// Some functions stay within the process: they and the node take turns within microseconds.
+    /// Whether some functions are [`Function::early`]. These alternate with the node within microseconds.
     lingers: bool,
-    /// The thread has taken calls since the node last looked.
+    /// Whether the thread has received a batch since the last check.
     takes: AtomicBool,
     answers: Mutex<Vec<(u64, Vec<u8>)>>,
     answered: Notify,
-    /// What fails, by name.
+    /// Failing calls, by name.
     fails: Mutex<BTreeMap<&'static str, Failing>>,
 }
 
@@ -345,7 +353,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Calling {
-    /// `None` if the node calls nobody. `wake` ends the node's wait when there are answers.
+    /// Starts the call thread, or returns `None` if the node's role has no calls. `wake` wakes the node when results
+    /// are ready.
     pub fn start(
         protocol: &Arc<dyn Protocol>,
         seat: Seat,
@@ -377,21 +386,22 @@ impl Calling {
         let (made, batches) = unbounded_channel();
         let theirs = shared.clone();
         std::thread::Builder::new().name(format!("{node}.calls")).spawn(move || {
-            runtime.block_on(carry_out(theirs, batches, wake));
-            // Whoever blocks a thread keeps it, and nobody waits.
+            runtime.block_on(run_calls(theirs, batches, wake));
+            // Do not wait for functions that block a thread.
             runtime.shutdown_background();
         })?;
         Ok(Some(Calling { made, shared, begun: false, watch_at: WATCH, missed: 0 }))
     }
 
-    /// Begins calls.
+    /// Starts a batch of calls.
     pub fn make(&mut self, calls: &Batch) {
         self.begun = true;
-        // The thread ends after this is dropped.
+        // The thread exits only after `self` is dropped.
         let _ = self.made.send(calls.clone());
     }
 
-    /// Looks whether the thread goes on, if that is due. Time limits are kept by that thread, so they do not end what blocks it.
+    /// Checks, when due, that the call thread makes progress. That thread enforces the timeouts, so they cannot stop a
+    /// function that blocks it.
     pub fn watch(&mut self, now: Duration, node: &str) {
         if now < self.watch_at {
             return;
@@ -405,7 +415,7 @@ impl Calling {
         }
     }
 
-    /// What there is to say if it does not.
+    /// A warning if the call thread is blocked.
     pub fn warning(&self) -> Option<String> {
         let why = "a function blocks the thread that all calls of this node share, so all calls stall: it \
              should use `spawn_blocking`";
@@ -417,12 +427,13 @@ impl Calling {
         self.shared.lingers
     }
 
-    /// Whether calls have begun since this was last asked.
+    /// Whether calls have started since this method was last called.
     pub fn has_begun(&mut self) -> bool {
         std::mem::take(&mut self.begun)
     }
 
-    /// The answers that have come since, as messages to the node, with the numbers of the calls in the order in which they began.
+    /// Takes the results that have arrived, as messages to the node. Each has its call's number, counted in starting
+    /// order.
     pub fn answers(&self) -> Vec<(u64, Vec<u8>)> {
         std::mem::take(&mut locked(&self.shared.answers))
     }
@@ -438,8 +449,8 @@ impl Calling {
     }
 }
 
-/// Carries out a node's calls until it ends.
-async fn carry_out(
+/// Runs a node's calls until the node exits.
+async fn run_calls(
     shared: Arc<Shared>,
     mut batches: UnboundedReceiver<Batch>,
     wake: impl Fn() + Send + 'static,
@@ -451,7 +462,7 @@ async fn carry_out(
             None => tokio::select! {
                 biased;
                 () = shared.answered.notified() => {
-                    // Behind the calls that can go on now: those wake the node once, together.
+                    // Let the other runnable calls finish first, so that they wake the node only once.
                     tokio::task::yield_now().await;
                     wake();
                     continue;
@@ -470,7 +481,7 @@ async fn carry_out(
         for end in batch.ends {
             let call = shared.clone().answer(number, batch.bytes[start..end as usize].to_vec());
             (number, start) = (number + 1, end as usize);
-            // Most are over at once, and need no task.
+            // Most calls finish immediately, and need no task.
             let mut call = Box::pin(call);
             match catch_unwind(AssertUnwindSafe(|| {
                 call.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -478,7 +489,7 @@ async fn carry_out(
                 Ok(Poll::Pending) => {
                     let shared = shared.clone();
                     tokio::spawn(async move {
-                        let _tells = Tells(&shared.answered);
+                        let _tells = NotifyOnDrop(&shared.answered);
                         call.await;
                     });
                 }
@@ -488,7 +499,7 @@ async fn carry_out(
         if answered {
             wake();
         }
-        // Calls that wait, and whatever functions have begun beside them, have their turn.
+        // Let pending calls, and tasks that functions have spawned, run.
         tokio::task::yield_now().await;
         if answered && shared.lingers {
             found = linger.until(|| batches.try_recv().ok());
@@ -496,25 +507,25 @@ async fn carry_out(
     }
 }
 
-/// Says that a call is over, also if it panics as it is dropped.
-struct Tells<'a>(&'a Notify);
+/// Signals the end of a call, even if dropping the call panics.
+struct NotifyOnDrop<'a>(&'a Notify);
 
-impl Drop for Tells<'_> {
+impl Drop for NotifyOnDrop<'_> {
     fn drop(&mut self) {
         self.0.notify_one();
     }
 }
 
 impl Shared {
-    /// One call, from its row to its answer.
+    /// Runs one call, and queues its result.
     async fn answer(self: Arc<Shared>, number: u64, row: Vec<u8>) {
         let (call, key, args) =
             CallInfo::of(&self.calls, &row).expect("a node makes the calls that it declares");
         let id = call.id(self.deployment, key).expect("a node understands its own calls");
         let (CallBounds { within, .. }, room) = &self.room[&call.tag];
-        let _place = room.acquire().await.expect("nobody closes it");
+        let _place = room.acquire().await.expect("the semaphore is never closed");
         let begun = Instant::now();
-        // It is dropped after the answer has left, since that may panic, too.
+        // Drop the future only after the result is queued, since dropping may panic too.
         let mut called = pin!(async {
             let functions = self.protocol.functions();
             let functions =
@@ -535,7 +546,7 @@ impl Shared {
         locked(&self.answers).push((number, answer));
     }
 
-    /// One that does as it should is the end of those that failed before.
+    /// Records a call's outcome. A success clears the earlier failures.
     fn note(&self, name: &'static str, begun: Instant, result: &Result<Vec<u8>, String>) {
         let mut fails = locked(&self.fails);
         let Err(why) = result else {
@@ -547,9 +558,9 @@ impl Shared {
     }
 }
 
-/// What is said of a function that panicked.
+/// The error message for a function that panicked.
 pub fn panicked(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("the function panicked: {}", text.unwrap_or("without a word"))
+    format!("the function panicked: {}", text.unwrap_or("no message"))
 }

@@ -1,12 +1,13 @@
-//! Clients: requests from outside, with an outcome that is never a guess.
+//! Clients, which send requests to a deployment and report each outcome as done, not done or unknown.
 //!
-//! A client has a *session*: a random number, under which it connects to every node that takes or answers
-//! its requests, since answers may come from any of them. A broken connection is resumed without loss as
-//! long as the node lives. If the node is gone, or no answer comes for long, requests declared `resend` go to
-//! another instance under the same number; if the node is gone, all others end as [`CallError::Unknown`], since they
-//! may or may not have been done.
+//! A client has a *session*, identified by a random number. It connects to every node that receives or responds to its
+//! requests, since a response may come from any of them.
+//! - A broken connection is resumed without loss while the node keeps running.
+//! - If the node is gone, or the response is overdue, a request declared `resend` is retried at another instance with
+//!   the same request number.
+//! - If the node is gone, any other request fails with [`CallError::Unknown`]: it may or may not have been executed.
 //!
-//! `protocol!` makes a typed client over [`Client`], with a method for each request:
+//! `protocol!` generates a typed wrapper around [`Client`], with a method for each request:
 //!
 //! ```no_run
 //! use anabranch::client::CallError;
@@ -36,8 +37,8 @@
 //! }
 //! ```
 //!
-//! [`Client`] is for programs: asynchronous, on the caller's tokio runtime. [`LoadClient`] is for load
-//! generators: one thread, one event loop, thousands of logical clients.
+//! [`Client`] is for applications: it is asynchronous, and runs on the caller's tokio runtime. [`LoadClient`] is for
+//! load generators: it runs thousands of logical clients in one single-threaded event loop.
 
 mod load;
 mod participant;
@@ -62,25 +63,25 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Why a client could not connect.
 pub enum ConnectError {
-    /// The deployment does not say where its nodes are: it does not run, or was not launched from here.
+    /// The nodes' addresses are unknown: the deployment is not running, or was not started from here.
     NoAddresses,
-    /// A node refuses to talk to this client.
+    /// A node rejected this client's handshake.
     Refused {
-        /// The node.
+        /// The node's name.
         node: String,
-        /// Its reason.
+        /// The reason that the node gave.
         refusal: Refusal,
     },
     /// No node of a role could be reached in time.
     Unreachable {
         /// The node that was tried.
         node: String,
-        /// What the last attempt gave.
+        /// The error of the last attempt.
         reason: String,
     },
     /// The client's or the operator's certificate cannot be used.
     Tls(TlsError),
-    /// The operating system failed.
+    /// An operating system error.
     Io(std::io::Error),
 }
 
@@ -99,7 +100,7 @@ impl fmt::Display for ConnectError {
 }
 impl std::error::Error for ConnectError {}
 
-/// In words, too: a `main` that returns it prints this.
+/// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -118,14 +119,14 @@ impl From<std::io::Error> for ConnectError {
     }
 }
 
-/// The [core](core::Client) of a client with what its shells need besides: where nodes are, and the time.
+/// A client's [core](core::Client), with the addresses and the clock that both kinds of client need.
 pub(crate) struct Core<S> {
     pub client: core::Client<Channel<S>>,
     security: Security,
     deployment: Deployment,
     addresses: Vec<SocketAddr>,
     began: Instant,
-    /// How long it may take to connect.
+    /// The connection timeout.
     patience: Duration,
 }
 
@@ -153,12 +154,12 @@ impl<S: Sock> Core<S> {
         Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience })
     }
 
-    /// Where a node is, which may have moved.
+    /// A node's current address.
     fn address(&self, node: usize) -> SocketAddr {
         self.client.directory().address(node as u32).unwrap_or(self.addresses[node])
     }
 
-    /// A new client of the same deployment, which speculates.
+    /// Creates a speculative client of the same deployment, with a new session.
     fn another(&self) -> Result<Core<S>, ConnectError> {
         let session = crate::transport::fresh_boot();
         let mut client = self.client.another(session);
@@ -169,12 +170,12 @@ impl<S: Sock> Core<S> {
         Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience: self.patience })
     }
 
-    /// The time since the client began.
+    /// The time since the client was created.
     fn now(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Dials whom it is time to dial.
+    /// Opens the connections that are due.
     fn dial(&mut self, mut connect: impl FnMut(usize, SocketAddr) -> std::io::Result<S>) {
         let now = self.now();
         for node in self.client.dials(now) {
@@ -184,14 +185,14 @@ impl<S: Sock> Core<S> {
         }
     }
 
-    /// Whether enough nodes agree to talk by now: `None` while that is open.
+    /// Whether enough nodes have accepted the handshake. Returns `None` while that is undecided.
     fn connected(&self, patience: Duration) -> Option<Result<(), ConnectError>> {
         let waited = self.now();
         match self.client.connected() {
             Err((node, refusal)) => {
                 Some(Err(ConnectError::Refused { node: self.deployment.node_name(node), refusal }))
             }
-            // Those that are late may join later.
+            // The remaining nodes may connect later.
             Ok((_, true)) => Some(Ok(())),
             Ok((true, _))
                 if self.client.has_tried_all() || waited > Duration::from_secs(1).min(patience / 2) =>

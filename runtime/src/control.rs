@@ -1,4 +1,4 @@
-//! Asking running nodes: counters and tables. Blocking, for tools.
+//! A blocking client for tools, which queries a running node's counters and tables.
 
 use crate::client::ConnectError;
 use crate::deploy::Deployment;
@@ -18,14 +18,14 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Why a question was not answered.
+/// Why a query failed.
 #[derive(Debug)]
 pub enum AskError {
-    /// The node could not be asked.
+    /// The connection to the node failed.
     Connect(ConnectError),
-    /// The node says that the question makes no sense, and why.
+    /// The node rejected the query, for this reason.
     Declined(String),
-    /// What came back was no answer.
+    /// The response could not be decoded.
     Malformed(String),
 }
 
@@ -50,8 +50,8 @@ impl From<io::Error> for AskError {
     }
 }
 
-/// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The default response timeout.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to one node.
 pub struct Control {
@@ -67,10 +67,10 @@ impl Control {
         deployment: &Deployment,
         node: NodeIndex,
     ) -> Result<Control, AskError> {
-        Control::connect_within(protocol, deployment, node, PATIENCE)
+        Control::connect_within(protocol, deployment, node, TIMEOUT)
     }
 
-    /// The same, with a node that may take so long for each answer.
+    /// Like [`Control::connect`], with `patience` as the timeout for each response.
     pub fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -91,7 +91,7 @@ impl Control {
         };
         let socket = TcpStream::connect_timeout(&address, Duration::from_secs(3)).map_err(unreachable)?;
         socket.set_read_timeout(Some(patience))?;
-        // Somebody is there, so that nothing needs to be started.
+        // A process is listening, so do not report the node as not running.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => AskError::Declined(format!("{name} at {address}: {error}")),
             _ => unreachable(error),
@@ -132,13 +132,13 @@ impl Control {
         serde_json::from_slice(&answer).map_err(|error| AskError::Malformed(error.to_string()))
     }
 
-    /// The rows of a table or view, sorted. A large one is read in portions, so that the node is not held up; if it changes
-    /// meanwhile, rows may be missing.
+    /// The rows of a table or view, sorted. A large table is read in chunks, so that the node does not stall. Rows may
+    /// be missing if the table changes meanwhile.
     pub fn rows(&mut self, table: &str) -> Result<Vec<Value>, AskError> {
         self.read(table, "whole")
     }
 
-    /// The same for a list: of long byte strings there is only the beginning.
+    /// Like [`Control::rows`], but truncates long byte strings for display.
     pub fn rows_in_brief(&mut self, table: &str) -> Result<Vec<Value>, AskError> {
         self.read(table, "brief")
     }
@@ -147,7 +147,7 @@ impl Control {
         let schema = self.tables.iter().find(|(name, _)| name == table).map(|(_, schema)| schema.clone());
         let mut rows = Vec::new();
         loop {
-            // The node may be of another version, and its rows of another shape.
+            // The node may run another version, with a different row schema.
             let shape = Schema::fingerprint("", &schema);
             let (more, part) = self.ask(&format!("rows {table} {} {shape:016x} {how}", rows.len()))?;
             let schema =
@@ -164,15 +164,15 @@ impl Control {
         }
     }
 
-    /// Which seats are empty, and where nodes are that have moved, as far as the node knows.
+    /// The node's view of the membership: the empty member slots, and the addresses of nodes that have moved.
     pub fn directory(&mut self) -> Result<Directory, AskError> {
         let (_, answer) = self.ask("directory")?;
         let text = String::from_utf8_lossy(&answer);
         text.parse().map_err(|error: NoEntry| AskError::Malformed(error.to_string()))
     }
 
-    /// Lets a node be at another address from now on, or nowhere: see [`Survey::change`](crate::members::Survey::change).
-    /// Declined if the node that `stays` has left.
+    /// Assigns a new address to `node`'s member slot, or empties the slot if `address` is `None`. Fails if the node
+    /// `stays` has left. See [`Survey::change`](crate::members::Survey::change).
     pub fn seat(
         &mut self,
         node: NodeIndex,
@@ -184,12 +184,12 @@ impl Control {
         self.ask(&format!("seat {} {address}{stays}", node.0)).map(drop)
     }
 
-    /// Has the node write to its disk, which changes nothing.
+    /// Makes the node write to its disk, without changing its state.
     pub fn probe(&mut self) -> Result<(), AskError> {
         self.ask("probe").map(drop)
     }
 
-    /// Gives the answer, and whether there is more of it.
+    /// Sends a query. Returns whether more data follows, and the response.
     fn ask(&mut self, question: &str) -> Result<(bool, Vec<u8>), AskError> {
         self.send(Kind::Ask, question.as_bytes())?;
         loop {
@@ -216,7 +216,7 @@ impl Control {
 
     fn receive(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
         loop {
-            // One row may hold what several requests brought, each of which had its limit.
+            // No frame limit: one row may combine data from several requests, each within the limit.
             let parsed =
                 frame::parse(&self.input, usize::MAX).map_err(|e| AskError::Malformed(e.to_string()))?;
             if let Some((header, payload, used)) = parsed {

@@ -1,9 +1,8 @@
-//! Deployments: how many nodes, where they listen, with which parameters, durable or not.
+//! Deployments: a protocol's nodes, with their addresses, parameters and durability.
 //!
-//! A deployment comes from a TOML file ([`Deployment::load`]) or is made in code ([`Deployment::local`]).
-//! Addresses may be missing: a launcher then chooses free ports on the loopback interface and writes
-//! them into a *running file* beside the deployment file, where `call` and `inspect` find them.
-//! Deliberately absent: how to start processes (see `launch`), other machines.
+//! A deployment is read from a TOML file ([`Deployment::load`]) or built in code ([`Deployment::local`]). If it has no
+//! addresses, the supervisor picks free loopback ports. It writes them to a *running file* next to the deployment file,
+//! where `call` and `inspect` find them. This module does not start processes (see `launch`) or manage other machines.
 //!
 //! ```
 //! use anabranch::deploy::Deployment;
@@ -23,7 +22,7 @@
 //!     let deployment = Deployment::parse(Path::new("hello.toml"), file, hello::protocol())?;
 //!     assert_eq!(deployment.layout().nodes(), 3);
 //!
-//!     // Every mistake has its line, and says what to do.
+//!     // Each error has a line number, and says what to do.
 //!     let file = file.replace("greeter", "greater");
 //!     let mistakes = Deployment::parse(Path::new("hello.toml"), &file, hello::protocol()).unwrap_err();
 //!     assert!(mistakes.to_string().contains("there is no role `greater`"));
@@ -55,37 +54,39 @@ use std::time::Duration;
 /// A deployment of one protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Deployment {
-    /// Its name, which the folders of its nodes bear: as given, or that of its installation or file, or the protocol's.
+    /// The deployment's name, which its data directories record. Defaults to the name of the installation, the file or
+    /// the protocol.
     pub name: String,
     /// The protocol's name.
     pub protocol: String,
-    /// Where it was read from.
+    /// The file that the deployment was read from.
     pub file: Option<PathBuf>,
     /// Roles, in the protocol's order.
     pub roles: Vec<RoleDeployment>,
-    /// Parameters that were given; the others take their defaults. Durations are milliseconds.
+    /// Explicitly set parameters; the others have their defaults. Durations are in milliseconds.
     pub params: BTreeMap<String, Value>,
     /// Whether durable tables are written to disk.
     pub durability: Durability,
-    /// Where nodes keep their logs: one folder per node in it.
+    /// The parent of the nodes' data directories.
     pub data_dir: PathBuf,
-    /// The deployment file of the logs in which nodes keep their folders; those in `data_dir` are copies then.
+    /// The deployment file of the log service that stores the nodes' state. If set, `data_dir` holds only copies.
     pub storage: Option<PathBuf>,
-    /// Where nodes append the rows of durable events as text, a file per node; nowhere if not given.
+    /// If set, each node appends its durable events as text to its own file in this directory.
     pub events_dir: Option<PathBuf>,
-    /// Bounds.
+    /// Resource limits.
     pub limits: Limits,
-    /// When logs are synced.
+    /// When WALs are fsynced.
     pub syncs: Syncs,
-    /// Other versions of the program, by fingerprint, that may take part if their messages agree: for the time of an upgrade.
+    /// Fingerprints of other versions of the program that may connect during an upgrade, if their messages are
+    /// compatible.
     pub compatible: Vec<u64>,
-    /// Traces of single requests; none if not given.
+    /// Request tracing, if enabled.
     pub traces: Option<TraceOptions>,
-    /// Where the first node of each host serves metrics and health over HTTP; nowhere if not given.
+    /// If set, the first node of each host serves metrics and health checks over HTTP at this address.
     pub monitor: Option<SocketAddr>,
-    /// The folder with certificates, if connections are encrypted.
+    /// The directory with the certificates, if connections use TLS.
     pub tls: Option<PathBuf>,
-    /// Nodes may be within reach of other machines although nothing is encrypted.
+    /// Allows addresses that other machines can reach, even without TLS.
     pub insecure: bool,
 }
 
@@ -94,27 +95,27 @@ pub struct Deployment {
 pub struct RoleDeployment {
     /// The role's name.
     pub name: String,
-    /// Instances: what `role.len()` says.
+    /// The number of instances: the value of `role.len()`.
     pub instances: u32,
     /// Partitions of each instance.
     pub partitions: u32,
-    /// Where its nodes listen, instance by instance, partition by partition; empty: free loopback ports.
+    /// The nodes' addresses, ordered by instance and then by partition. If empty, free loopback ports are used.
     pub addresses: Vec<SocketAddr>,
-    /// Under speculative durability: what its nodes do, if somebody has decided ([`Deployment::speculates`]).
+    /// Under speculative durability, overrides whether this role speculates ([`Deployment::speculates`]).
     pub durability: Option<Durability>,
-    /// So many of the instances, the last ones, are not there at the beginning: there is room for nodes that join.
+    /// The number of instances, counted from the last, whose member slots start empty so that nodes can join later.
     pub spare: u32,
 }
 
-/// When logs are synced, beside when somebody waits for it.
+/// When WALs are fsynced, in addition to whenever an output waits for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Syncs {
-    /// Under speculative durability: records that nobody waits for are synced after so long.
+    /// Under speculative durability, the delay after which records that no output waits for are fsynced.
     pub every: Duration,
-    /// Under speculative durability: a node that is silent for so long is cut off, and the others go on without what only it knows.
-    /// `None`: they wait for it.
+    /// Under speculative durability, a node that is silent for this long is fenced, and the others continue without the
+    /// writes that only it has. With `None`, they wait for the node.
     pub cut_off: Option<Duration>,
-    /// Every sync takes so much longer than the disk does: for experiments.
+    /// Extra latency added to every fsync, for experiments.
     pub delay: Duration,
 }
 
@@ -124,20 +125,23 @@ impl Default for Syncs {
     }
 }
 
-/// What becomes of writes to durable tables.
+/// How writes to durable tables are persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Durability {
     /// Nothing is written: a crash loses durable tables too. For measurements and tests.
     Off,
-    /// Logged; outputs wait until the log is stable; many ticks share a sync.
+    /// Outputs wait until the WAL is durable. Many ticks share one fsync.
     GroupCommit,
-    /// Logged; messages between nodes leave at once, and what leaves the system waits until all that it rests on is stable.
+    /// Messages between nodes are sent immediately. Outputs that leave the system wait until all writes that they
+    /// depend on are durable.
     Speculative,
 }
 
 impl Deployment {
-    /// A deployment on this machine with free loopback ports, without durability and with one partition each:
-    /// `instances` by role, in the protocol's order, or those of the roles only that are parts of none.
+    /// A deployment on this machine, with free loopback ports, no durability, and one partition per instance.
+    ///
+    /// `instances` has a number for each role, in the protocol's order. It may omit all the roles that are parts of
+    /// other roles.
     pub fn local(protocol: &dyn Protocol, instances: &[u32]) -> Deployment {
         let infos = protocol.role_infos();
         let wholes: Vec<usize> = (0..infos.len()).filter(|&i| infos[i].whole.is_none()).collect();
@@ -182,12 +186,12 @@ impl Deployment {
         }
     }
 
-    /// The name as a number: nodes and clients of different deployments do not talk.
+    /// A hash of the name. Nodes and clients of different deployments reject each other.
     pub(crate) fn id(&self) -> u64 {
         anabranch_core::data::StableHasher::of_text(3, &self.name)
     }
 
-    /// Why no node may be at an address, if none may.
+    /// An error message if listening on `address` would expose an unencrypted node to other machines.
     pub(crate) fn exposes(&self, address: SocketAddr) -> Option<String> {
         (self.tls.is_none() && !self.insecure && !address.ip().is_loopback()).then(|| {
             format!(
@@ -198,12 +202,12 @@ impl Deployment {
         })
     }
 
-    /// Reads and checks a deployment file: everything that can be told without starting a node.
+    /// Reads a deployment file, and runs all checks that need no running node.
     pub fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         file::load(path, protocol)
     }
 
-    /// The same from text; `path` is for messages and as the base of relative paths.
+    /// Like [`Deployment::load`], from text. `path` appears in messages, and is the base of relative paths.
     pub fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         file::parse(path, text, protocol)
     }
@@ -221,17 +225,18 @@ impl Deployment {
         self
     }
 
-    /// Makes durable tables durable, under a folder.
+    /// Enables group commit, with the nodes' data directories under `data_dir`.
     pub fn durable_in(mut self, data_dir: &Path) -> Deployment {
         self.durability = Durability::GroupCommit;
         self.data_dir = data_dir.to_path_buf();
         self
     }
 
-    /// By node, whether it speculates.
+    /// Whether each node speculates, by [`NodeIndex`].
     ///
-    /// Where votes of a role are counted, the others can do without a node whose disk hangs; but what rests on that
-    /// node's last records cannot. So such roles stay under group commit, and so do those with machines, unless the deployment says otherwise.
+    /// By default, roles whose votes are counted stay under group commit: a quorum can proceed without a node whose
+    /// disk hangs, but work that depends on that node's last records cannot. Roles with state machines also stay under
+    /// group commit. [`RoleDeployment::durability`] overrides these defaults.
     pub fn speculates(&self, protocol: &dyn Protocol) -> Vec<bool> {
         let role = |(number, role): (usize, &RoleDeployment)| {
             let replicated = || {
@@ -248,13 +253,13 @@ impl Deployment {
         self.roles.iter().enumerate().flat_map(role).collect()
     }
 
-    /// The name of the node that has to vouch for this one's log, if any.
+    /// The name of the arbiter that must acknowledge this node's WAL, if any.
     pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: Seat) -> Option<String> {
         let (arbiter, me) = (self.arbiter(protocol)?, self.layout().index(seat));
         (self.speculates(protocol)[me.0 as usize] && me != arbiter).then(|| self.node_name(arbiter))
     }
 
-    /// The node that cuts off silent ones, if any does.
+    /// The arbiter, which fences silent nodes, if there is one.
     pub(crate) fn arbiter(&self, protocol: &dyn Protocol) -> Option<NodeIndex> {
         self.syncs.cut_off?;
         self.speculates(protocol)
@@ -286,7 +291,7 @@ impl Deployment {
         (all.len() == self.layout().nodes() as usize).then_some(all)
     }
 
-    /// Fixes all addresses, by [`NodeIndex`].
+    /// Sets all addresses, by [`NodeIndex`].
     pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         let mut rest = addresses.iter().copied();
         for role in &mut self.roles {
@@ -295,13 +300,14 @@ impl Deployment {
         assert!(self.addresses().is_some(), "as many addresses as nodes");
     }
 
-    /// Whoever has a certificate of its own where connections are encrypted: clients, operators, and each node.
+    /// The names that need their own TLS certificates: `client`, `operator`, and each node.
     pub fn holders(&self) -> Vec<String> {
         let nodes = (0..self.layout().nodes()).map(|i| self.node_name(NodeIndex(i)));
         ["client", "operator"].into_iter().map(String::from).chain(nodes).collect()
     }
 
-    /// Problems that the protocol itself finds: `require`, parameters; and nodes that are open to everybody.
+    /// Returns the deployment's problems, such as a violated `require`, invalid parameters, or nodes exposed without
+    /// TLS.
     pub fn check(&self, protocol: &dyn Protocol) -> Vec<String> {
         if let Some(problem) = too_many_nodes(&self.roles) {
             return vec![problem];
@@ -353,7 +359,7 @@ impl Deployment {
         }
     }
 
-    /// The same for a seat.
+    /// Like [`Deployment::node_name`], for a member slot.
     pub fn seat_name(&self, seat: Seat) -> String {
         self.layout().seat_name(&self.roles[usize::from(seat.role)].name, seat)
     }
@@ -366,8 +372,8 @@ impl Deployment {
             .find(|&seat| self.seat_name(seat) == name)
     }
 
-    /// Where a node that is started by itself serves metrics and health over HTTP: on each host the first node at the
-    /// port of [`Deployment::monitor`], the others at the following ones.
+    /// The address at which an individually started node serves metrics and health checks over HTTP. The first node of
+    /// each host uses the port of [`Deployment::monitor`], and the others use the following ports.
     pub fn monitor_address(&self, index: NodeIndex) -> Option<SocketAddr> {
         let (first, addresses) = (self.monitor?, self.addresses()?);
         let host = addresses[index.0 as usize].ip();
@@ -375,16 +381,17 @@ impl Deployment {
         Some(SocketAddr::new(first.ip(), first.port() + before as u16))
     }
 
-    /// The folder of a node's log.
+    /// A node's data directory.
     pub fn node_dir(&self, seat: Seat) -> PathBuf {
         self.data_dir.join(self.seat_name(seat))
     }
 }
 
-/// The most nodes of a deployment: instances times partitions, over all roles.
+/// The maximum number of nodes in a deployment: instances times partitions, summed over all roles.
 const MAX_NODES: u64 = 50_000;
 
-/// The problem, if roles have more than [`MAX_NODES`] nodes. Their layout must not be used then: its sums may overflow.
+/// An error message if `roles` have more than [`MAX_NODES`] nodes. Their layout must not be used then: its sums may
+/// overflow.
 pub(crate) fn too_many_nodes(roles: &[RoleDeployment]) -> Option<String> {
     let size = |role: &RoleDeployment| u64::from(role.instances) * u64::from(role.partitions);
     let nodes = roles.iter().map(size).fold(0, u64::saturating_add);
@@ -398,7 +405,7 @@ pub(crate) fn too_many_nodes(roles: &[RoleDeployment]) -> Option<String> {
     })
 }
 
-/// Whether the rules of a role declare a machine.
+/// Whether the rules of a role declare a state machine.
 fn runs_machine(text: &str, role: &str) -> bool {
     let begin = format!("at {role} {{");
     let mut own = text.lines().skip_while(|line| *line != begin).take_while(|line| *line != "}");
@@ -408,7 +415,7 @@ fn runs_machine(text: &str, role: &str) -> bool {
     })
 }
 
-/// The name that a certificate gives its holder, as a host's.
+/// The DNS name in the certificate of `holder`.
 pub fn certificate_name(holder: &str) -> String {
     format!("{holder}.anabranch")
 }

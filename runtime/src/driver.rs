@@ -1,9 +1,9 @@
-//! The driver: one event loop per node, the TCP shell around a [host](anabranch_core::host).
+//! The driver: a node's event loop, which connects a [host](anabranch_core::host) to TCP.
 //!
-//! A round waits once for the network, then lets the host work. One thread does all of it, without locks and without tasks,
-//! since at small loads every further wake-up costs more than the tick.
+//! Each round polls the network once, then runs the host. One thread does all of this, without locks or tasks, because
+//! at low load each extra wake-up costs more than the tick.
 //!
-//! Not here: what a node does among others (the host), how the log is kept (`store`), processes (`launch`).
+//! The host decides how a node behaves towards its peers, `store` keeps the WAL, and `launch` manages processes.
 
 mod tools;
 
@@ -32,43 +32,43 @@ use std::{fmt, io};
 
 const LISTENER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
-/// After a connection could not be accepted, the next is tried so much later.
+/// The delay before `accept` is retried after an error.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
-/// The same if the host had no room for it.
+/// The delay before `accept` is retried when the host has no room for a connection.
 const ROOM_AGAIN: Duration = Duration::from_millis(4);
 
-/// Why a node ended.
+/// Why a node exited.
 #[derive(Debug)]
 pub enum Exit {
-    /// It was told to.
+    /// The node was asked to stop.
     Stopped,
-    /// The program broke one of its own rules.
+    /// The program violated one of its own declarations, such as a key.
     Broken(Broken),
-    /// Messages were dropped, which has to be a crash of their receiver or of their sender.
+    /// Messages were evicted. Such a loss must appear as a crash of their receiver or their sender.
     GivenUp {
         /// The node that dropped them; `None` if this one did.
         by: Option<String>,
     },
-    /// It was started again since, somewhere else.
+    /// A later incarnation of the node was started elsewhere.
     Superseded {
-        /// The node that knows the later start.
+        /// The peer that knows the later incarnation.
         by: String,
     },
-    /// It was silent for too long: it has given up what it did after this record of its log, and is to be restarted.
+    /// The node was fenced for being silent too long. It has discarded its WAL after `record`, and must be restarted.
     CutOff {
-        /// The last record that stays.
+        /// The last record that is kept.
         record: u64,
     },
     /// A node that shares its fate has restarted. A node process resets instead of exiting with this.
     Outlived {
-        /// That node.
+        /// The node that restarted.
         fellow: String,
     },
-    /// Work that was done again gave something else than before.
+    /// Re-executing earlier work produced a different result.
     Differs,
-    /// The log cannot be written.
+    /// The WAL cannot be written.
     Store(StoreError),
-    /// The operating system failed it.
+    /// An operating system error.
     Io(io::Error),
 }
 
@@ -117,7 +117,7 @@ impl From<host::Exit<Exit>> for Exit {
     }
 }
 
-/// What other threads may ask of a running driver.
+/// A handle with which other threads control a running driver.
 #[derive(Clone)]
 pub(crate) struct Remote {
     shared: Arc<Shared>,
@@ -131,32 +131,32 @@ struct Shared {
 }
 
 impl Remote {
-    /// Asks for an orderly end.
+    /// Requests a graceful shutdown.
     pub fn stop(&self) {
         self.shared.stop.store(true, Ordering::Release);
         self.wake();
     }
-    /// Ends at once, as a crash would.
+    /// Makes the node exit immediately, as in a crash.
     pub fn abort(&self) {
         self.shared.abort.store(true, Ordering::Release);
         self.wake();
     }
-    /// Ends the current wait.
+    /// Wakes the event loop.
     pub fn wake(&self) {
-        // A failing wake-up means that the loop is gone.
+        // Waking fails only if the loop has exited.
         let _ = self.shared.waker.wake();
     }
-    /// Whether the node has met all others.
+    /// Whether the node has connected to all its peers.
     pub fn ready(&self) -> bool {
         self.shared.ready.load(Ordering::Acquire)
     }
 }
 
-/// The host's world: sockets, files, and the application.
+/// The host's environment: sockets, files, and the application.
 struct World {
     registry: Registry,
     addresses: Vec<SocketAddr>,
-    /// Where it keeps which nodes there are, if it does.
+    /// The file that persists the membership, if any.
     directory: Option<DirectoryFile>,
     security: Security,
     store: Option<Store>,
@@ -233,7 +233,7 @@ impl Outside for World {
     }
     fn call(&mut self, calls: &Batch) {
         let calling = self.calling.as_mut();
-        calling.expect("a node that calls has somebody who carries that out").make(calls);
+        calling.expect("a node that makes calls has a call thread").make(calls);
     }
 }
 
@@ -242,29 +242,29 @@ pub(crate) struct Setting {
     pub protocol: Arc<dyn Protocol>,
     pub seat: Seat,
     pub addresses: Vec<SocketAddr>,
-    /// Where it keeps which nodes there are, if it does.
+    /// The file that persists the membership, if any.
     pub directory: Option<DirectoryFile>,
     pub security: Security,
     /// Whether CPU time is the thread's or the process's.
     pub shares_process: bool,
-    /// What the node was recovered from, if it is durable; its waker must end this loop's wait.
+    /// The store that the node was recovered from, if it is durable. Its waker must wake this event loop.
     pub store: Option<Store>,
-    /// Who is told of durable events.
+    /// The receiver of durable events.
     pub telling: Option<Telling>,
-    /// Who is told of traced requests.
+    /// The receiver of trace spans.
     pub traces: Option<Traces>,
-    /// Who carries out the node's calls, if it makes any; its waker must end this loop's wait.
+    /// Runs the node's calls, if it has any. Its waker must wake this event loop.
     pub calling: Option<Calling>,
 }
 
 pub(crate) struct Driver {
     host: Host<World>,
     poll: Poll,
-    /// Its waits for the answers of calls, and for the disk.
+    /// Busy-waiting state, for call results and for the disk.
     for_calls: Linger,
     for_disk: Linger,
     listener: TcpListener,
-    /// When to accept again, after that failed.
+    /// When to retry a failed `accept`.
     accept_at: Option<Duration>,
     shared: Arc<Shared>,
     board: Option<Arc<Board>>,
@@ -272,7 +272,7 @@ pub(crate) struct Driver {
     started: Instant,
     base_ms: u64,
     name: String,
-    /// The program's, for tools.
+    /// The program's fingerprint, for tools.
     version: String,
     incarnation: u64,
     /// The other nodes.
@@ -345,7 +345,7 @@ impl Driver {
         })
     }
 
-    /// Publishes figures for whoever looks after the node.
+    /// Makes the driver publish its statistics to `board`, for monitoring.
     pub fn with_board(&mut self, board: Arc<Board>) {
         self.board = Some(board);
     }
@@ -355,7 +355,7 @@ impl Driver {
         Remote { shared: self.shared.clone() }
     }
 
-    /// Runs until told to stop, or until something breaks.
+    /// Runs until the node is stopped or fails.
     pub fn run(mut self) -> Exit {
         let mut events = Events::with_capacity(1024);
         loop {
@@ -368,7 +368,7 @@ impl Driver {
                     return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
                 }
                 Err(exit) => {
-                    // A disk that hangs may keep this process from ever saying why it ends.
+                    // Log the reason now: a hung disk may keep the process from ever reporting it.
                     let hangs = self
                         .host
                         .outside
@@ -389,13 +389,13 @@ impl Driver {
         }
     }
 
-    /// The time since the driver began, and what rules take for the time.
+    /// The time since the driver started, and the clock that rules see, in milliseconds.
     fn now(&self) -> (Duration, u64) {
         let now = self.started.elapsed();
         (now, self.base_ms + now.as_millis() as u64)
     }
 
-    /// Polls for a moment without sleeping, if the node takes turns with functions and waits for those or for its disk.
+    /// Busy-polls briefly if the node has in-process functions, and is waiting for them or for its disk.
     fn linger(&mut self, events: &mut Events) -> Option<io::Result<()>> {
         let calling = self.host.outside.calling.as_mut().filter(|calling| calling.lingers())?;
         let linger = match calling.has_begun() {
@@ -409,14 +409,14 @@ impl Driver {
         })
     }
 
-    /// Whether it was the last round.
+    /// Runs one round. Returns `true` if it was the last.
     fn round(&mut self, events: &mut Events) -> Result<bool, Exit> {
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
         let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
         let lingered = if wait.is_zero() { None } else { self.linger(events) };
         match lingered.unwrap_or_else(|| self.poll.poll(events, Some(wait))) {
-            // As after SIGCONT: much may have arrived.
+            // For example after SIGCONT. Poll again first, since much input may have arrived.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
             other => other?,
         }
@@ -459,12 +459,12 @@ impl Driver {
 
     #[cold]
     fn accept(&mut self, now: Duration) {
-        // The poller does not tell again of who waits.
+        // The poller is edge-triggered, and does not report pending connections again.
         self.accept_at = Some(now + ROOM_AGAIN);
         while self.host.make_room(now) {
             let accepted = match self.listener.accept() {
                 Ok((mut socket, _)) => self.host.accept(now, |world, link| {
-                    // Without it the connection works, only slower.
+                    // Without `TCP_NODELAY` the connection still works, only more slowly.
                     let _ = socket.set_nodelay(true);
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     world.registry.register(&mut socket, Token(link), interest)?;
@@ -478,7 +478,7 @@ impl Driver {
                 Err(error) => Err(error),
             };
             if let Err(error) = accepted {
-                // Out of descriptors, say. Those that are open go on.
+                // For example, the process is out of file descriptors. Open connections keep working.
                 tracing::warn!(node = %self.name, %error, "a connection could not be accepted: is the limit of open files too low?");
                 self.accept_at = Some(now + ACCEPT_AGAIN);
                 return;

@@ -1,5 +1,5 @@
-//! Nodes inside the user's own process, one thread each: for tests, for tools, and for programs that bring
-//! their own replicas along.
+//! Runs nodes inside the current process, one thread each: for tests, tools, and programs that embed their own
+//! replicas.
 //!
 //! ```
 //! use anabranch::core::node::Protocol;
@@ -47,23 +47,25 @@ pub struct LocalCluster {
     observers: Observers,
 }
 
-/// Makes the observer of a node, each time it starts.
+/// Creates a node's observer at each start.
 type Observers = Box<dyn Fn(Seat) -> Option<Box<dyn Observer>> + Send>;
 
 struct Slot {
     incarnation: u64,
     running: Option<(Remote, JoinHandle<Exit>)>,
-    /// Why it last ended by itself, or could not be started.
+    /// Why the node last exited on its own, or failed to start.
     why_ended: Option<String>,
 }
 
 impl LocalCluster {
-    /// Starts all nodes that do not join later and waits until they have met each other. Missing addresses are filled in.
+    /// Starts all nodes except the spare ones, and waits until they have connected to each other. Fills in missing
+    /// addresses.
     pub fn start(protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<LocalCluster, StartError> {
         LocalCluster::start_observed(protocol, deployment, |_| None)
     }
 
-    /// The same with an observer for each node that it is made for: it is told the rows of durable events.
+    /// Like [`LocalCluster::start`]. `observers` may return an [`Observer`] for each node, which receives its durable
+    /// events.
     pub fn start_observed(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -123,7 +125,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until all running nodes have met all others.
+    /// Waits until all running nodes have connected to their peers.
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), StartError> {
         let start = Instant::now();
         loop {
@@ -148,22 +150,23 @@ impl LocalCluster {
         &self.deployment
     }
 
-    /// Ends a node at once, as if its process had been killed. Gives what it ended with.
+    /// Stops a node immediately, as if its process had been killed. Returns its exit reason, or `None` if it was not
+    /// running.
     pub fn crash(&mut self, node: NodeIndex) -> Option<Exit> {
         let (remote, thread) = self.nodes[node.0 as usize].running.take()?;
         remote.abort();
         Some(joined(thread))
     }
 
-    /// Stops one node in good order. Gives what it ended with.
+    /// Stops a node gracefully. Returns its exit reason, or `None` if it was not running.
     pub fn stop_node(&mut self, node: NodeIndex) -> Option<Exit> {
         let (remote, thread) = self.nodes[node.0 as usize].running.take()?;
         remote.stop();
         Some(joined(thread))
     }
 
-    /// Starts a node that was crashed, ended by itself or is to join, as a new incarnation. With it, all that share its fate:
-    /// they are crashed first, and start when all have ended.
+    /// Starts a new incarnation of a node that crashed, exited or is joining. All nodes that share its fate are crashed
+    /// first, and restart once all of them have exited.
     pub fn restart(&mut self, node: NodeIndex) -> Result<(), StartError> {
         let group = self.group(node);
         for &node in &group {
@@ -172,12 +175,12 @@ impl LocalCluster {
         group.into_iter().try_for_each(|node| self.run_again(node))
     }
 
-    /// The nodes that share a node's fate, with itself.
+    /// The nodes that share fate with `node`, including `node`.
     fn group(&self, node: NodeIndex) -> Vec<NodeIndex> {
         fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node)
     }
 
-    /// Decides for nodes that run already.
+    /// A supervisor that considers all nodes already started.
     fn supervisor(&self) -> Supervisor {
         let nodes = (0..self.nodes.len() as u32).map(NodeIndex);
         let groups: BTreeSet<Vec<NodeIndex>> = nodes.map(|node| self.group(node)).collect();
@@ -186,7 +189,7 @@ impl LocalCluster {
         supervisor
     }
 
-    /// Fails if a node that has run has lost its folder.
+    /// Fails if a node that has run has lost its data directory.
     fn check_present(&self, node: NodeIndex) -> Result<(), StartError> {
         let seat = self.deployment.layout().seat(node).expect("a node of the layout");
         crate::store::check_present(self.protocol.as_ref(), &self.deployment, seat, true)
@@ -199,8 +202,8 @@ impl LocalCluster {
         self.run(node.0 as usize, listener)
     }
 
-    /// Has nodes that end by themselves started again, as `anabranch deploy` does: a full disk may get room. For nodes that keep on disk what they
-    /// promise.
+    /// Supervises the cluster: restarts nodes that exit on their own, as `anabranch deploy` does, since a cause such as
+    /// a full disk may go away. Use this only for nodes that keep their promises on disk.
     pub fn tended(self) -> std::io::Result<Tended> {
         let cluster = Arc::new(Mutex::new(Some(self)));
         let shared = cluster.clone();
@@ -208,12 +211,12 @@ impl LocalCluster {
         Ok(Tended(cluster))
     }
 
-    /// Whether a node's thread has ended by itself.
+    /// Whether a node's thread has exited.
     pub fn ended(&self, node: NodeIndex) -> bool {
         self.nodes[node.0 as usize].running.as_ref().is_none_or(|(_, thread)| thread.is_finished())
     }
 
-    /// Stops all nodes in good order and gives what each ended with.
+    /// Stops all nodes gracefully, and returns their exit reasons.
     pub fn stop(mut self) -> Vec<Exit> {
         self.end()
     }
@@ -236,11 +239,11 @@ impl Drop for LocalCluster {
     }
 }
 
-/// A cluster whose nodes are started again when they end by themselves. Dropping it stops them in good order.
+/// A supervised cluster, whose nodes are restarted when they exit on their own. Dropping it stops them gracefully.
 pub struct Tended(Arc<Mutex<Option<LocalCluster>>>);
 
 impl Tended {
-    /// Why a node last ended by itself, or could not be started.
+    /// Why a node last exited on its own, or failed to start.
     pub fn why_ended(&self, node: NodeIndex) -> Option<String> {
         let cluster = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.as_ref()?.nodes[node.0 as usize].why_ended.clone()
@@ -249,18 +252,18 @@ impl Tended {
 
 impl Drop for Tended {
     fn drop(&mut self) {
-        // Its thread ends when it finds nothing.
+        // The supervising thread exits when it finds `None`.
         drop(self.0.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
 }
 
-/// How often it is looked whether a node has ended.
-const LOOK: Duration = Duration::from_millis(200);
+/// How often the supervising thread checks for nodes that have exited.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 fn tend(cluster: &Mutex<Option<LocalCluster>>) {
     let (began, mut supervisor) = (Instant::now(), None);
     loop {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(CHECK_INTERVAL);
         let mut cluster = cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(cluster) = cluster.as_mut() else { return };
         let supervisor = supervisor.get_or_insert_with(|| cluster.supervisor());

@@ -1,19 +1,19 @@
-//! Values for programs: JSON by shape.
+//! Converts values to and from JSON, according to their [`Schema`].
 
 use crate::kept;
 use anabranch_core::data::{Bytes, Data, Schema};
 use anabranch_core::value::Value;
 use serde_json::{Map, json};
 
-/// Data of whatever shape, as the text of its JSON: for what programs in other languages bring.
+/// Arbitrary JSON, stored as text: for data from programs in other languages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 #[data(crate = anabranch_core)]
 pub struct Json(pub String);
 
-/// JSON that somebody wrote. Whole numbers that would be rounded are refused.
+/// Parses JSON. Rejects integers that do not fit in 64 bits, since they would be rounded.
 pub fn parse(text: &[u8]) -> Result<serde_json::Value, String> {
     let value = serde_json::from_slice(text).map_err(|error| format!("this is no JSON: {error}"))?;
-    // Outside of strings, which begin and end with a quote that no backslash stands before.
+    // Blank out strings, which are delimited by unescaped quotes.
     let (mut within, mut escaped) = (false, false);
     let outside = text.iter().map(|&byte| {
         let quote = byte == b'"' && !escaped;
@@ -32,7 +32,7 @@ pub fn parse(text: &[u8]) -> Result<serde_json::Value, String> {
     Ok(value)
 }
 
-/// A row as an object by column names.
+/// Converts a row to a JSON object, keyed by column name.
 pub fn object(columns: &[(&'static str, Schema)], row: &Value, roles: &[&str]) -> serde_json::Value {
     let Value::Tuple(items) = row else { return json!(format!("{row:?}")) };
     let members = columns
@@ -42,7 +42,7 @@ pub fn object(columns: &[(&'static str, Schema)], row: &Value, roles: &[&str]) -
     serde_json::Value::Object(members.collect())
 }
 
-/// A value. Integers beyond what every JSON reader holds exactly, ids and addresses are strings.
+/// Converts a value to JSON. Ids, addresses, and integers that not every JSON parser represents exactly become strings.
 pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Value {
     let all = |schemas: &mut dyn Iterator<Item = &Schema>, items: &[Value]| -> serde_json::Value {
         schemas.zip(items).map(|(s, v)| to_json(s, v, roles)).collect()
@@ -78,17 +78,18 @@ pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Va
     }
 }
 
-/// What is in a `Some` that has to be written out, as that of `Some(None)` has.
+/// The content of an explicit `{"Some": …}`, which is needed for values such as `Some(None)`.
 fn in_some(json: &serde_json::Value) -> Option<&serde_json::Value> {
     json.as_object().filter(|members| members.len() == 1)?.get("Some").filter(|inner| is_none(inner))
 }
 
-/// Whether it is `None`, in any number of `Some`s.
+/// Whether `json` is `None`, nested in any number of `Some`s.
 fn is_none(json: &serde_json::Value) -> bool {
     json.is_null() || in_some(json).is_some()
 }
 
-/// What is in a struct or a variant: an object. Fields without names are an array, and one alone is itself.
+/// Converts the fields of a struct or variant: named fields to an object, several unnamed fields to an array, and a
+/// single unnamed field to its value.
 fn inside(fields: &[(String, Schema)], items: &[Value], roles: &[&str]) -> serde_json::Value {
     let mut values = fields.iter().zip(items).map(|((_, schema), item)| to_json(schema, item, roles));
     match fields {
@@ -102,10 +103,10 @@ fn unnamed(fields: &[(String, Schema)]) -> bool {
     fields.first().is_some_and(|(name, _)| name == "0")
 }
 
-/// The value that [`to_json`] writes so. What is a string there may be written as `anabranch call` takes it.
+/// The inverse of [`to_json`]. Values that are written as strings may use any syntax that `anabranch call` accepts.
 ///
 /// # Errors
-/// What is wrong, with the place.
+/// If the JSON does not match the schema. The message names the field.
 pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, String> {
     type J = serde_json::Value;
     let fields = |fields: &[(String, Schema)], json: &J| -> Result<Vec<Value>, String> {
@@ -120,7 +121,7 @@ pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, Str
         if let Some(name) = members.keys().find(|name| fields.iter().all(|(known, _)| known != *name)) {
             return Err(format!("there is no field `{name}` in `{schema}`"));
         }
-        // What may be absent may be left out.
+        // Optional fields may be omitted.
         let value = |(name, schema): &(String, Schema)| match members.get(name) {
             Some(member) => from_json(schema, member).map_err(|why| format!("{name}: {why}")),
             None => from_json(schema, &J::Null).map_err(|_| format!("the field `{name}` is missing")),
@@ -163,24 +164,24 @@ pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, Str
         (Schema::Int { .. }, J::Number(number)) => {
             schema.parse(&number.to_string(), &[]).map_err(|error| error.to_string())
         }
-        // Great integers, durations, bytes and ids.
+        // Large integers, durations, bytes and ids.
         (_, J::String(text)) => schema.parse(text, &[]).map_err(|error| error.to_string()),
         _ => Err(format!("`{schema}` is expected, not {json}")),
     }
 }
 
-/// A [`kept`] value of this shape, as JSON.
+/// Decodes a [`kept`] value of this schema to JSON.
 ///
 /// # Errors
-/// If it is of another shape.
+/// If the value was written with another schema.
 pub fn read(schema: &Schema, bytes: &[u8]) -> Result<serde_json::Value, String> {
     Ok(to_json(schema, &kept::decode_value(schema, bytes)?, &[]))
 }
 
-/// A value of this shape as it is [`kept`], from JSON.
+/// Encodes JSON as a [`kept`] value of this schema.
 ///
 /// # Errors
-/// What is wrong, with the place.
+/// If the JSON does not match the schema. The message names the field.
 pub fn write(schema: &Schema, json: &serde_json::Value) -> Result<Bytes, String> {
     kept::encode_value(schema, &from_json(schema, json)?)
 }
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn there_and_back<T: Data + PartialEq + std::fmt::Debug>(value: T, text: &str) {
+    fn round_trip<T: Data + PartialEq + std::fmt::Debug>(value: T, text: &str) {
         let bytes = kept::encode(&value);
         let json: serde_json::Value = serde_json::from_str(text).expect("JSON");
         assert_eq!(read(&T::schema(), &bytes), Ok(json.clone()));
@@ -208,24 +209,24 @@ mod tests {
     }
 
     #[test]
-    fn values_come_back() {
-        there_and_back((), "null");
-        there_and_back((String::from("a"), -3i64, true), r#"["a", -3, true]"#);
-        there_and_back(vec![Some(1u64), None], "[1, null]");
-        there_and_back(vec![Some(Some(1u64)), Some(None), None], r#"[1, {"Some": null}, null]"#);
-        there_and_back(Some(Some(())), r#"{"Some": {"Some": null}}"#);
-        there_and_back(u64::MAX, r#""18446744073709551615""#);
-        there_and_back(Duration::from_millis(1500), r#""1.5s""#);
-        there_and_back(Way::Foot, r#""Foot""#);
-        there_and_back(Way::Bus { line: 7, seat: None }, r#"{"Bus": {"line": 7, "seat": null}}"#);
-        there_and_back(Way::Taxi("7".into()), r#"{"Taxi": "7"}"#);
-        there_and_back(Way::Train(7, 12), r#"{"Train": [7, 12]}"#);
-        there_and_back(Ok::<u64, String>(7), r#"{"Ok": 7}"#);
-        there_and_back(Json(r#"{"a":[1,2.5]}"#.into()), r#"{"a": [1, 2.5]}"#);
+    fn values_round_trip() {
+        round_trip((), "null");
+        round_trip((String::from("a"), -3i64, true), r#"["a", -3, true]"#);
+        round_trip(vec![Some(1u64), None], "[1, null]");
+        round_trip(vec![Some(Some(1u64)), Some(None), None], r#"[1, {"Some": null}, null]"#);
+        round_trip(Some(Some(())), r#"{"Some": {"Some": null}}"#);
+        round_trip(u64::MAX, r#""18446744073709551615""#);
+        round_trip(Duration::from_millis(1500), r#""1.5s""#);
+        round_trip(Way::Foot, r#""Foot""#);
+        round_trip(Way::Bus { line: 7, seat: None }, r#"{"Bus": {"line": 7, "seat": null}}"#);
+        round_trip(Way::Taxi("7".into()), r#"{"Taxi": "7"}"#);
+        round_trip(Way::Train(7, 12), r#"{"Train": [7, 12]}"#);
+        round_trip(Ok::<u64, String>(7), r#"{"Ok": 7}"#);
+        round_trip(Json(r#"{"a":[1,2.5]}"#.into()), r#"{"a": [1, 2.5]}"#);
     }
 
     #[test]
-    fn what_is_left_out_is_absent() {
+    fn omitted_fields_are_none() {
         let json = json!({ "Bus": { "line": 7 } });
         let bytes = kept::encode(&Way::Bus { line: 7, seat: None });
         assert_eq!(write(&Way::schema(), &json), Ok(bytes));
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_mismatch() {
         refused(json!("Ship"), "no variant `Ship`");
         refused(json!("Taxi"), "expected, not {}");
         refused(json!({ "Train": [7] }), "expected, not [7]");

@@ -1,5 +1,7 @@
-//! Values that outlive the program that wrote them. Before each stand four bytes that tell its type: an encoded value has no names in it,
-//! and a later program whose type has other fields might read it without an error, and wrongly.
+//! A type-checked encoding for values that outlive the program that wrote them.
+//!
+//! Each value is prefixed with a four-byte hash of its schema. The plain encoding has no field names, so a later
+//! program whose type has different fields could otherwise misread the value without an error.
 
 use anabranch_core::data::{Bytes, Data, Schema};
 use anabranch_core::value::Value;
@@ -16,23 +18,23 @@ fn mark(schema: &Schema) -> Mark {
 
 thread_local!(static KNOWN: RefCell<HashMap<TypeId, (Mark, Schema)>> = RefCell::default());
 
-/// The same for a type. Its shape is looked at once.
+/// The type tag of `T`, cached per thread.
 fn mark_of<T: Data>() -> Mark {
     let new = || (mark(&T::schema()), T::schema());
     KNOWN.with_borrow_mut(|known| known.entry(TypeId::of::<T>()).or_insert_with(new).0)
 }
 
-/// The shape of a value that was kept, if this thread has read or written one of its type.
+/// The schema of an encoded value, if this thread has encoded or decoded a value of that type.
 pub fn shape(bytes: &[u8]) -> Option<Schema> {
     KNOWN.with_borrow(|known| Some(known.values().find(|(mark, _)| bytes.starts_with(mark))?.1.clone()))
 }
 
-/// What is behind the mark.
+/// Checks and strips the type tag.
 fn unmarked(bytes: &[u8], mark: Mark, schema: impl Fn() -> Schema) -> Result<&[u8], String> {
     bytes.strip_prefix(&mark).ok_or_else(|| format!("it was not written as `{}`, as that is now", schema()))
 }
 
-/// A value as it is kept.
+/// Encodes a value with its type tag.
 pub fn encode<T: Data>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(32);
     out.extend(mark_of::<T>());
@@ -40,28 +42,28 @@ pub fn encode<T: Data>(value: &T) -> Bytes {
     out.into()
 }
 
-/// A value that was kept.
+/// Decodes a value that [`encode`] wrote.
 ///
 /// # Errors
-/// If its type was another one.
+/// If the value was written with another type.
 pub fn decode<T: Data>(bytes: &[u8]) -> Result<T, String> {
     T::decode_all(unmarked(bytes, mark_of::<T>(), T::schema)?).map_err(|error| error.to_string())
 }
 
-/// [`encode`] for whoever knows the type's shape only.
+/// Like [`encode`], for a type that is known only by its schema.
 ///
 /// # Errors
-/// If the value has another one.
+/// If the value does not match the schema.
 pub fn encode_value(schema: &Schema, value: &Value) -> Result<Bytes, String> {
     let mut out = mark(schema).to_vec();
     schema.encode(value, &mut out).map_err(|mismatch| mismatch.to_string())?;
     Ok(out.into())
 }
 
-/// [`decode`] for whoever knows the type's shape only.
+/// Like [`decode`], for a type that is known only by its schema.
 ///
 /// # Errors
-/// If its type was another one.
+/// If the value was written with another type.
 pub fn decode_value(schema: &Schema, bytes: &[u8]) -> Result<Value, String> {
     let mut input = Reader::new(unmarked(bytes, mark(schema), || schema.clone())?);
     let value = schema.decode(&mut input).map_err(|error| error.to_string())?;
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn tools_write_the_same() {
+    fn untyped_encoding_matches_typed() {
         let (order, schema) = (Order { cents: 500, count: 2 }, Order::schema());
         let kept = encode(&order);
         assert_eq!(encode_value(&schema, &order.to_value()).as_ref(), Ok(&kept));

@@ -1,26 +1,24 @@
-//! A process per node on this machine: the launcher's side, and the node process's.
+//! Runs each node as a process on this machine. Contains both the supervisor's side and the node's.
 //!
-//! The launcher starts its own program again for each node, with arguments that lead to [`child`], and
-//! talks to it over standard input and output:
+//! For each node, the supervisor starts its own program with arguments that lead to [`child`]. The two communicate over
+//! the node's standard input and output, which lets nodes pick free ports without a race:
 //!
 //! ```text
-//! launcher → node   one line of JSON: everything about the node      (Spec)
-//! node → launcher   listening 127.0.0.1:23456
-//! launcher → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
-//! node → launcher   runs                                             (it has its folder)
-//! node → launcher   ready
-//! node → launcher   reset                                            (a new incarnation starts in the same process)
-//! node → launcher   behind                                           (others have given it up)
-//! node → launcher   failed no space is left on the disk …            (before it ends, if it has to)
+//! supervisor → node   one line of JSON: the node's configuration       (Spec)
+//! node → supervisor   listening 127.0.0.1:23456
+//! supervisor → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
+//! node → supervisor   runs                                             (it has opened its data directory)
+//! node → supervisor   ready
+//! node → supervisor   reset                                            (a new incarnation starts in the same process)
+//! node → supervisor   behind                                           (its peers have evicted it)
+//! node → supervisor   failed no space is left on the disk …            (before it exits with an error)
 //! ```
 //!
-//! So free ports are chosen without a race. Other lines are the program's own and mean nothing here. When standard
-//! input ends, the node stops in good order: that is how it is stopped, and also what happens if the launcher dies.
-//! The launcher kills nothing but its own children, and those only if they do not stop in time, or share the
-//! fate of one that ended.
+//! The supervisor ignores all other lines. A node stops gracefully when its standard input closes, which happens when
+//! the supervisor stops it or dies. The supervisor kills only its own children, and only if they do not stop in time or
+//! share fate with a node that exited.
 //!
-//! [`Cluster`] starts and stops nodes when it is told to, for tests and measurements; [`Supervised`] keeps them
-//! running.
+//! [`Cluster`] starts and stops nodes on request, for tests and measurements. [`Supervised`] keeps them running.
 
 mod child;
 mod incarnations;
@@ -49,16 +47,17 @@ use std::time::{Duration, Instant};
 
 /// How node processes are started.
 pub struct LaunchOptions {
-    /// The program; this one unless told otherwise.
+    /// The executable to run, usually the current one.
     pub program: PathBuf,
     /// Arguments that make it call [`child`].
     pub args: Vec<OsString>,
-    /// How long nodes may take to become ready, where somebody waits for it.
+    /// The timeout for methods that wait for nodes to become ready.
     pub patience: Duration,
 }
 
 impl LaunchOptions {
-    /// This program again, with some arguments: the very file that runs, also if a newer one has taken its place since.
+    /// Options that start the current executable with `args`. Uses the running file, even if a newer one has replaced
+    /// it on disk.
     pub fn this_program(args: &[&str]) -> std::io::Result<LaunchOptions> {
         let args = args.iter().map(OsString::from).collect();
         let own = PathBuf::from("/proc/self/exe");
@@ -67,35 +66,35 @@ impl LaunchOptions {
     }
 }
 
-/// What a launch is at, for progress displays.
+/// A step of a launch, for progress displays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The node's process listens.
+    /// The node's process is listening.
     Listening {
-        /// The node.
+        /// The node's name.
         node: String,
         /// Its address.
         address: SocketAddr,
-        /// Its process.
+        /// Its process id.
         pid: u32,
     },
-    /// The node has recovered and met all others.
+    /// The node has recovered, and has connected to all its peers.
     Ready {
-        /// The node.
+        /// The node's name.
         node: String,
     },
 }
 
-/// How a node's process ended.
+/// How a node's process exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
     /// The node.
     pub node: NodeIndex,
     /// Its name.
     pub name: String,
-    /// Whether it ended in good order, as when it is told to.
+    /// Whether it exited gracefully, as it does on request.
     pub orderly: bool,
-    /// In words.
+    /// A description of the exit, for people.
     pub how: String,
 }
 
@@ -105,12 +104,12 @@ pub struct Cluster {
     deployment: Deployment,
     options: LaunchOptions,
     nodes: Vec<Slot>,
-    /// Where nodes listen, as far as that is known.
+    /// The nodes' addresses, where known.
     addresses: Vec<Option<SocketAddr>>,
-    /// Some of the nodes are started by others, perhaps on other hosts.
+    /// Whether some nodes are started by other supervisors, perhaps on other hosts.
     apart: bool,
     heard: Receiver<Said>,
-    /// For the next process.
+    /// Cloned for each new process.
     hears: Sender<Said>,
 }
 
@@ -119,19 +118,19 @@ struct Slot {
     /// The first incarnation of the current process, and the number of further ones in that process.
     incarnation: u64,
     resets: u64,
-    /// Whether one of them has come as far as to open its folder.
+    /// Whether any incarnation has opened the node's data directory.
     has_run: bool,
-    /// Whether the last one ends since others have given it up.
+    /// Whether the last incarnation exits because its peers evicted it.
     given_up: bool,
-    /// Whether it ends since the node was removed or moved.
+    /// Whether it exits because the node was removed or moved.
     has_left: bool,
     process: Option<Process>,
-    /// How the last one ended, until somebody asks.
+    /// How the last process exited, until the caller takes it.
     ended: Option<Ended>,
 }
 
 impl Cluster {
-    /// Starts all nodes that do not join later and waits until they are ready. If one fails, the others are stopped again.
+    /// Starts all nodes that are members, and waits until they are ready. If one fails, the others are stopped.
     pub fn launch(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -147,7 +146,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A cluster of which nothing runs yet. Fails if none of the nodes could start.
+    /// Creates a cluster without starting any node. Fails if none of `nodes` could start.
     fn new(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -155,7 +154,7 @@ impl Cluster {
         nodes: &[NodeIndex],
     ) -> Result<Cluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
-        // A certificate that cannot be used keeps its own node down. Only if all are such is there nothing to start.
+        // An unusable certificate keeps only its own node down. Fail only if every node's is unusable.
         let unusable: Option<Vec<_>> =
             nodes.iter().map(|&node| start::security(&deployment, node).err()).collect();
         if let Some(error) = unusable.into_iter().flatten().next() {
@@ -163,7 +162,7 @@ impl Cluster {
         }
         let layout = deployment.layout();
         let seats = (0..layout.nodes()).map(|i| layout.seat(NodeIndex(i)).expect("a node of the layout"));
-        // Nobody needs to know where a node is before it joins, or after it has left.
+        // The address of an empty member slot need not be known.
         let present = deployment.present_nodes();
         let given = |seat| {
             let address = start::address_of(&deployment, &layout, seat);
@@ -186,17 +185,17 @@ impl Cluster {
         Ok(Cluster { protocol, deployment, options, nodes, addresses, apart: false, heard, hears })
     }
 
-    /// The deployment with all addresses, once all nodes have listened.
+    /// The deployment, which has all addresses once every node is listening.
     pub fn deployment(&self) -> &Deployment {
         &self.deployment
     }
 
-    /// A node's process, if it runs.
+    /// A node's process id, if the node is running.
     pub fn pid(&self, node: NodeIndex) -> Option<u32> {
         self.nodes[node.0 as usize].process.as_ref().map(Process::pid)
     }
 
-    /// Nodes that have ended since the last call.
+    /// The nodes that have exited since the last call.
     pub fn ended(&mut self) -> Vec<Ended> {
         self.hear(Duration::ZERO, &mut |_| {});
         self.take_ended()
@@ -211,8 +210,8 @@ impl Cluster {
         fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node)
     }
 
-    /// Starts a node again that has ended, and with it all that share its fate: those that still run are killed
-    /// first, and none starts before all have ended.
+    /// Restarts a node that has exited, with all nodes that share its fate. Those still running are killed first, and
+    /// none starts until all have exited.
     pub fn restart(&mut self, node: NodeIndex) -> Result<(), StartError> {
         assert!(self.pid(node).is_none(), "{} runs", self.nodes[node.0 as usize].name);
         let group = self.fate_of(node);
@@ -225,18 +224,18 @@ impl Cluster {
         self.wait(&group, Stage::Introduced, &mut |_| {})
     }
 
-    /// Lets nodes that start from now on run another version of the program, beside those of this one.
+    /// Makes nodes that start from now on run another version of the program, compatible with the current one.
     pub fn upgrade(&mut self, protocol: Arc<dyn Protocol>, options: LaunchOptions) {
         self.deployment.compatible.push(self.protocol.fingerprint());
         (self.protocol, self.options) = (protocol, options);
     }
 
-    /// Waits until a node that was restarted, and those that were restarted with it, have met the others.
+    /// Waits until a restarted node, and the nodes restarted with it, have connected to their peers.
     pub fn wait_ready(&mut self, node: NodeIndex) -> Result<(), StartError> {
         self.wait(&self.fate_of(node), Stage::Ready, &mut |_| {})
     }
 
-    /// Kills a node as `kill -9` does: for tests of what then happens.
+    /// Kills a node as `kill -9` does, for fault tests.
     pub fn kill(&mut self, node: NodeIndex) {
         if let Some(mut process) = self.nodes[node.0 as usize].process.take() {
             process.kill();
@@ -244,7 +243,7 @@ impl Cluster {
         }
     }
 
-    /// Stops all nodes in good order; those that do not end within the grace time are killed.
+    /// Stops all nodes gracefully, and kills those that have not exited after `grace`.
     pub fn stop(mut self, grace: Duration) -> Vec<Ended> {
         self.end(grace);
         let mut ended = self.take_ended();
@@ -259,10 +258,10 @@ impl Cluster {
     }
 
     fn end(&mut self, grace: Duration) {
-        // All at once, so that each still finds the others while it drains.
+        // Stop all nodes at once, so that each can still reach its peers while it drains.
         self.running().for_each(Process::stop);
         self.hear_ends(grace);
-        // They are ours, and had their time.
+        // The grace period is over.
         self.running().for_each(Process::kill);
         self.hear_ends(grace);
     }
@@ -278,16 +277,16 @@ impl Cluster {
         }
     }
 
-    /// Starts a node's next incarnation. If that fails, the node has ended.
+    /// Starts a node's next incarnation. A failure to start is recorded as an exit.
     fn start(&mut self, node: NodeIndex) {
         let number = node.0 as usize;
         let slot = &mut self.nodes[number];
         slot.incarnation += std::mem::take(&mut slot.resets);
-        // The others may remember lives of this node that somebody else has started.
+        // Peers may remember incarnations of this node that another supervisor started.
         slot.incarnation = slot.incarnation.max(if self.apart { child::clock_incarnation() } else { 0 }) + 1;
         let monitor = match self.apart {
             true => self.deployment.monitor_address(node),
-            // All are on this host.
+            // All nodes are on this host.
             false => self.deployment.monitor.map(|at| SocketAddr::new(at.ip(), at.port() + number as u16)),
         };
         let mut spec =
@@ -295,7 +294,7 @@ impl Cluster {
         spec.has_run = slot.has_run;
         let spec = serde_json::to_string(&spec).expect("a spec is plain data");
         let mut command = Command::new(&self.options.program);
-        // `ps` finds all of them by the name that this one was called by, and each by its own.
+        // In `ps`, each node shows the supervisor's program name and its own node name.
         let mut title = std::env::args_os().next().unwrap_or_default();
         title.push(format!(" [{}]", slot.name));
         command.args(&self.options.args).arg0(title);
@@ -308,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until nodes have got so far; fails if one of them ends.
+    /// Waits until `nodes` have reached `stage`. Fails if one of them exits.
     fn wait(
         &mut self,
         nodes: &[NodeIndex],
@@ -338,7 +337,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node says something, and takes all that was said.
+    /// Waits up to `patience` for a line from any node, then handles all pending lines.
     fn hear(&mut self, patience: Duration, progress: &mut dyn FnMut(Progress)) {
         let mut next = self.heard.recv_timeout(patience).ok();
         while let Some(said) = next {
@@ -378,7 +377,7 @@ impl Cluster {
         }
     }
 
-    /// Tells nodes that listen where the others are, if that is known of all.
+    /// Sends all addresses to the listening nodes, once every address is known.
     fn introduce(&mut self) {
         let Some(addresses) = self.addresses.iter().copied().collect::<Option<Vec<SocketAddr>>>() else {
             return;
@@ -390,13 +389,13 @@ impl Cluster {
         let line = format!("peers {}", addresses.join(" "));
         for process in self.running().filter(|process| process.stage == Stage::Listens) {
             process.stage = Stage::Introduced;
-            // If it does not take it, it has ended, which its output tells.
+            // If the write fails, the process has exited, and the end of its output reports that.
             let _ = process.say(&line);
         }
     }
 }
 
-/// Nothing is left behind, also after a failure half-way.
+/// Stops all processes, even after a partly failed launch.
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.end(Duration::from_secs(5));

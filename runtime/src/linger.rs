@@ -1,15 +1,16 @@
-//! Looking for what is about to come, instead of sleeping: waking a thread takes tens of microseconds, and finds its caches cold.
+//! Adaptive busy-waiting. Waking a sleeping thread takes tens of microseconds, and finds its caches cold.
 
 use std::time::{Duration, Instant};
 
-/// How long a thread looks: enough for a function that stays within the process, and for the sync of a fast disk.
+/// How long to spin: enough for an in-process function, or an fsync on a fast disk.
 const TIME: Duration = Duration::from_micros(400);
-/// So many finds are remembered. A look in vain costs two of them.
+/// The maximum credit. A successful spin earns one, and a failed spin costs two.
 const CREDIT: u32 = 16;
-/// Without any, one in so many waits is tried.
+/// Without credit, only one wait in this many spins.
 const TRY: u32 = 64;
 
-/// One kind of wait. It goes on lingering for as long as that mostly succeeds, so a slow disk or function costs next to no CPU time.
+/// The spin state of one kind of wait. It keeps spinning only while that mostly succeeds, so a slow disk or function
+/// costs almost no CPU time.
 #[derive(Default)]
 pub(crate) struct Linger {
     credit: u32,
@@ -17,7 +18,7 @@ pub(crate) struct Linger {
 }
 
 impl Linger {
-    /// Looks again and again, and lets other threads run in between. `None`: sleep.
+    /// Polls `look` repeatedly, yielding in between. Returns `None` if the caller should sleep instead.
     pub fn until<T>(&mut self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
         if self.credit == 0 {
             self.skipped = (self.skipped + 1) % TRY;
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_comes_is_seldom_looked_for() {
+    fn failed_spins_become_rare() {
         let mut linger = Linger::default();
         assert!((0..100).all(|_| linger.until(|| Some(())).is_some()));
         let mut looks = || {

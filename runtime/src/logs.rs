@@ -1,12 +1,12 @@
-//! What a process says to its operator: `tracing` events as lines on standard error.
+//! Log output: writes `tracing` events as lines on standard error.
 //!
 //! ```text
 //! 2026-12-17T12:03:04.123Z WARN participant.1: handshake refused: the other side has … peer=coordinator.0
 //! {"time":"2026-12-17T12:03:04.123Z","level":"WARN","node":"participant.1","message":"handshake refused: …",…}
 //! ```
 //!
-//! A thread of its own writes them: a paused terminal, a full pipe or a hung disk costs lines, which are counted, and
-//! never holds a node up.
+//! A separate thread writes the lines, so a paused terminal, a full pipe or a hung disk never blocks a node. Lines that
+//! do not fit in the queue are dropped and counted.
 
 use serde_json::{Map, Value};
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -21,33 +21,33 @@ use tracing::span;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::filter::Targets;
 
-/// Lines that wait at most for standard error.
+/// The capacity of the queue, in lines.
 const LINES: usize = 4096;
-/// How long the last lines may take.
+/// The timeout of [`flush`].
 const LAST: Duration = Duration::from_secs(1);
 
-/// How events are written.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
     /// For people.
     #[default]
     Text,
-    /// For programs: an object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The node that this process is.
+/// The name of the node that this process runs.
 static NODE: OnceLock<String> = OnceLock::new();
-/// Its deployment, if others write to the same place.
+/// The deployment's name, if several deployments log to the same place.
 static DEPLOYMENT: OnceLock<String> = OnceLock::new();
-/// Lines on their way out.
+/// Lines that wait to be written.
 static QUEUE: LazyLock<SyncSender<Entry>> = LazyLock::new(|| {
     let (sender, entries) = sync_channel(LINES);
-    // Without a thread all lines are lost, as when nobody takes them.
+    // If the thread cannot start, all lines are dropped.
     let _ = std::thread::Builder::new().name("logs".into()).spawn(move || write(&entries));
     sender
 });
-/// Lines that found it full.
+/// The number of lines dropped because the queue was full.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
 /// Where a line goes.
@@ -61,19 +61,20 @@ pub enum Stream {
 
 enum Entry {
     Line(Stream, String),
-    /// Somebody waits for all lines before this.
+    /// Signals the sender once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Writes this process's events from now on, panics too, unless it has a subscriber of its own. `filter` is written as in
-/// `RUST_LOG`: `info`, or `warn,anabranch=debug`. Fails if it cannot be read.
+/// Starts logging this process's events and panics, unless a global subscriber is already set.
+///
+/// `filter` has the syntax of `RUST_LOG`, such as `info` or `warn,anabranch=debug`. Fails if it cannot be parsed.
 pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     let filter = filter.parse::<Targets>().map_err(|error| error.to_string())?;
     let out = Box::new(|line| print(Stream::Error, line));
     if tracing::subscriber::set_global_default(Lines { format, filter, out }).is_err() {
         return Ok(());
     }
-    // Now, while there is room for a thread.
+    // Start the thread now: spawning may fail later.
     LazyLock::force(&QUEUE);
     std::panic::set_hook(Box::new(|panic| {
         let trace = Backtrace::capture();
@@ -86,24 +87,24 @@ pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Has a line written, with its end, and does not wait for that: for whoever keeps nodes running. See [`flush`].
+/// Queues a line, which must include its newline. Never blocks, so a supervisor can use it. See [`flush`].
 pub fn print(to: Stream, line: String) {
     if QUEUE.try_send(Entry::Line(to, line)).is_err() {
         LOST.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// Says which node this process is: its lines carry the name.
+/// Sets the node name that this process's log lines carry.
 pub(crate) fn name(node: &str) {
     let _ = NODE.set(node.to_string());
 }
 
-/// Has the lines of this process name their deployment: nodes of several have the same names.
+/// Adds the deployment's name to this process's log lines, since nodes of different deployments can have the same name.
 pub fn name_deployment(name: &str) {
     let _ = DEPLOYMENT.set(name.to_string());
 }
 
-/// Waits for the lines so far, but not for long.
+/// Waits up to one second for the queued lines to be written.
 pub fn flush() {
     let (done, wait) = sync_channel(1);
     if QUEUE.try_send(Entry::Flush(done)).is_ok() {
@@ -118,7 +119,7 @@ fn write(entries: &Receiver<Entry>) {
         if lost > 0 {
             let _ = writeln!(out, "{lost} log lines were dropped: the log output was read too slowly");
         }
-        // Where lines cannot be written, nobody can be told.
+        // There is nowhere to report a failed write.
         match entry {
             Entry::Line(Stream::Error, line) => drop(out.write_all(line.as_bytes())),
             Entry::Line(Stream::Out, line) => drop(std::io::stdout().write_all(line.as_bytes())),
@@ -154,7 +155,7 @@ impl Subscriber for Lines {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// An event's fields in order, the message among them.
+/// An event's fields in order, including the message.
 #[derive(Default)]
 struct Fields(Vec<(&'static str, String)>);
 
@@ -197,7 +198,7 @@ fn line(format: LogFormat, time: SystemTime, metadata: &Metadata<'_>, mut fields
     line + "\n"
 }
 
-/// UTC, as in RFC 3339.
+/// Formats a time in UTC, as in RFC 3339.
 pub fn timestamp(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (mut days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
@@ -234,7 +235,7 @@ mod tests {
         check(4_107_542_400, "2100-03-01T00:00:00");
     }
 
-    /// Gives the lines of what a closure logs.
+    /// Returns the lines that `log` writes.
     fn logged(format: LogFormat, filter: &str, log: impl FnOnce()) -> Vec<String> {
         let (out, lines) = std::sync::mpsc::channel();
         let out = Box::new(move |line| out.send(line).expect("the test listens"));
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_say_who_and_what() {
+    fn lines_have_node_message_and_fields() {
         let log = || {
             tracing::warn!(node = %"a.1", peer = "b.0", tries = 3, "no answer:\nsilent");
             tracing::info!(target: "noise", "hidden");

@@ -1,6 +1,6 @@
-//! Nodes that come, leave and move while the others serve: what `anabranch member` does.
+//! Membership changes, as made by `anabranch member`: nodes join, leave and move while the others serve.
 //!
-//! One node that runs is told, and tells the others ([`anabranch_core::session::directory`]).
+//! A change is sent to one running node, which propagates it to the others ([`anabranch_core::session::directory`]).
 
 use crate::control::{AskError, Control};
 use crate::deploy::Deployment;
@@ -14,27 +14,27 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime};
 
-/// What becomes of a node.
+/// A change to a node's member slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// It joins, at this address.
+    /// The node joins at this address.
     Add(SocketAddr),
-    /// It leaves.
+    /// The node leaves.
     Remove,
-    /// It goes on elsewhere.
+    /// The node moves to this address.
     Move(SocketAddr),
 }
 
 /// Why a change was not made.
 #[derive(Debug)]
 pub enum ChangeError {
-    /// The deployment does not allow it; how to go on.
+    /// The deployment does not allow the change. The message says what to do.
     Impossible(String),
-    /// No node could be told.
+    /// No node accepted the change.
     Unheard(String),
-    /// It was asked for, and no node knows that it is made.
+    /// The change was requested, but no node has confirmed it. It may still take effect.
     Pending,
-    /// Somebody has decided otherwise at the same time.
+    /// A concurrent change put the node at this address, or removed it (`None`).
     Otherwise(Option<SocketAddr>),
 }
 
@@ -58,11 +58,13 @@ impl fmt::Display for ChangeError {
 }
 impl std::error::Error for ChangeError {}
 
-/// A node that does not answer within so long is out of reach.
-const ANSWER: Duration = Duration::from_secs(3);
+/// A node that does not respond within this time counts as unreachable.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Of a protocol that counts members of a role (or of the role that it is a part of), and not seats: its request `membership`. That takes a list of
-/// addresses for each role that is counted, and whether they are to be.
+/// The protocol's `membership` request, if the protocol tracks voting members of `role` (or of the role that `role` is
+/// a part of) instead of counting member slots.
+///
+/// The request takes a list of addresses for each such role, and whether to add or remove them.
 pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
     let list =
         Schema::List(Box::new(Schema::Addr(protocol.role_infos()[usize::from(role)].whole.unwrap_or(role))));
@@ -70,18 +72,18 @@ pub fn membership(protocol: &dyn Protocol, role: u16) -> Option<RequestInfo> {
     protocol.requests().into_iter().find(|request| request.name == "membership").filter(counts)
 }
 
-/// Which nodes there are and where, as those say that can be reached.
+/// A deployment's membership and health, as reported by the nodes that are reachable.
 pub struct Survey<'a> {
     protocol: &'a dyn Protocol,
     deployment: Deployment,
     directory: Directory,
     answers: BTreeMap<NodeIndex, Result<(Control, NodeStats), AskError>>,
-    /// Who has heard whom during [`Survey::watch`].
+    /// The pairs (receiver, sender) of nodes that communicated during [`Survey::watch`].
     heard: Option<BTreeSet<(NodeIndex, NodeIndex)>>,
 }
 
 impl<'a> Survey<'a> {
-    /// Asks all nodes at once, and then those of which they say that they are elsewhere.
+    /// Queries all nodes in parallel, then queries again any node that the responses place at another address.
     pub fn take(protocol: &'a dyn Protocol, deployment: &Deployment) -> Survey<'a> {
         let directory = deployment.directory().unwrap_or_default();
         let mut survey = Survey {
@@ -94,7 +96,7 @@ impl<'a> Survey<'a> {
         let mut tried = BTreeSet::new();
         loop {
             survey.deployment.follow(&survey.directory);
-            // All that the file has from the beginning may have left.
+            // If no node responded, try the empty slots too: all initial members may have left.
             let nobody = !tried.is_empty() && survey.answers.values().all(Result::is_err);
             let seats = (0..deployment.layout().nodes()).map(NodeIndex);
             let asked = seats.filter(|node| nobody || !survey.directory.is_absent(node.0));
@@ -109,7 +111,7 @@ impl<'a> Survey<'a> {
             }
             let deployment = &survey.deployment;
             let ask = |node| {
-                let mut control = Control::connect_within(protocol, deployment, node, ANSWER)?;
+                let mut control = Control::connect_within(protocol, deployment, node, RESPONSE_TIMEOUT)?;
                 Ok((control.directory()?, control.stats()?, control))
             };
             let answers: Vec<Result<(Directory, NodeStats, Control), AskError>> =
@@ -124,7 +126,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// What nodes said before another one was waited for is old: they had just heard of one that was stopped a moment before.
+    /// Fetches the statistics again. Those taken before waiting for an unreachable node are stale, and may still show a
+    /// node that had just stopped as alive.
     fn refresh(&mut self) {
         for answer in self.answers.values_mut() {
             let Ok((control, stats)) = answer else { continue };
@@ -135,8 +138,9 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Waits until all nodes that answer have heard each other once more, or some seconds. They call a link broken only after a while, and
-    /// nothing should be given up on the strength of one that has just been cut.
+    /// Waits until all responding nodes have received a new message from each other, for at most a few seconds. Nodes
+    /// take a while to detect a broken link, and no state should be discarded in reliance on a link that has just
+    /// failed.
     pub fn watch(&mut self) {
         if self.heard.is_some() {
             return;
@@ -158,7 +162,7 @@ impl<'a> Survey<'a> {
                 }
                 all &= heard.contains(&(one, other));
             }
-            if all || since >= ANSWER {
+            if all || since >= RESPONSE_TIMEOUT {
                 self.heard = Some(heard);
                 return;
             }
@@ -166,17 +170,17 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Whether a node has left this seat before, or moved from it.
+    /// Whether a node has ever left or moved from this member slot.
     pub fn had_node(&self, node: NodeIndex) -> bool {
         self.directory.since(node.0) > 0
     }
 
-    /// The deployment with the addresses that its nodes have now.
+    /// The deployment, with its nodes' current addresses.
     pub fn deployment(&self) -> &Deployment {
         &self.deployment
     }
 
-    /// Whether a node answers.
+    /// Whether a node responds.
     pub fn runs(&self, node: NodeIndex) -> bool {
         self.stats(node).is_some()
     }
@@ -188,8 +192,10 @@ impl<'a> Survey<'a> {
         group.find(|&other| other != node && serves(other)).map(|other| self.deployment.node_name(other))
     }
 
-    /// Where nodes speculate: one that may not know all that the others do of where logs have ended, and why. Without this node's folder it
-    /// would take all for stable that this one wrote, or has cut off.
+    /// If `node` speculates, describes a speculating peer that may not know all that the others know about where WALs
+    /// have ended.
+    ///
+    /// Without `node`'s data directory, such a peer would treat as durable everything that `node` wrote, or has fenced.
     pub fn uninformed(&mut self, node: NodeIndex) -> Option<String> {
         let speculates = self.deployment.speculates(self.protocol);
         if !speculates[node.0 as usize] {
@@ -214,13 +220,15 @@ impl<'a> Survey<'a> {
         Some(format!("{} receives nothing from {}", name(one), name(other)))
     }
 
-    /// Whether one node has not heard another during [`Survey::watch`].
+    /// Whether `one` received nothing from `other` during [`Survey::watch`].
     fn is_unheard(&self, one: NodeIndex, other: NodeIndex) -> bool {
         self.heard.as_ref().is_some_and(|heard| !heard.contains(&(one, other)))
     }
 
-    /// What is the matter with another node that does what a part of this one's instance does, if one of them cannot be counted on. Of a deployment
-    /// that is stopped nothing is known. Where the protocol has named its `members`, others do not matter.
+    /// Describes an unhealthy node that has the same role and partition as one of the parts of `node`'s instance.
+    ///
+    /// Returns `None` for a stopped deployment, whose health is unknown. If the protocol has voting `members`, only
+    /// those are considered.
     pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
         if self.is_stopped() {
             return None;
@@ -243,7 +251,10 @@ impl<'a> Survey<'a> {
         })
     }
 
-    /// The only instance of a role may be alone in knowing which of the others are up to date, and only they can tell it again.
+    /// Describes another unreachable node, if it or `node` is the only instance of its role.
+    ///
+    /// A role's only instance may be the only node that knows which others are up to date, and it can recover that only
+    /// from them.
     pub fn down_together(&self, node: NodeIndex) -> Option<String> {
         let (layout, own) = (self.deployment.layout(), self.instance(node));
         let is_only =
@@ -257,8 +268,8 @@ impl<'a> Survey<'a> {
         ))
     }
 
-    /// Of a node that votes: how many others do, and how many a majority is, if they are too few to give it its state back. `members` are the
-    /// instances that the protocol counts, if it does.
+    /// If `node` votes, and the other voters are too few to restore its state, returns their number and the size of a
+    /// majority. `members` are the protocol's voting members, if it tracks them.
     pub fn lacks_majority(&self, node: NodeIndex, members: Option<&[u32]>) -> Option<(usize, usize)> {
         let layout = self.deployment.layout();
         let seat = |node| layout.seat(node).expect("a node of the layout");
@@ -280,7 +291,8 @@ impl<'a> Survey<'a> {
         Some(&self.answers.get(&node)?.as_ref().ok()?.1)
     }
 
-    /// Whether a node has no trouble with its disk, and of each role reaches at least half of those that answer. One of them may be left out.
+    /// Whether `node`'s disk is healthy, and it reaches at least half of the responding nodes of each role, not
+    /// counting `without`.
     fn works(&self, node: NodeIndex, without: NodeIndex) -> bool {
         let Some(stats) = self.stats(node) else { return false };
         let troubles = stats.troubles();
@@ -298,7 +310,8 @@ impl<'a> Survey<'a> {
         !troubled(DISK) && roles.all(|role| 2 * role.iter().filter(cut).count() <= role.len())
     }
 
-    /// Whether a node's disk takes a write, which one that has nothing to do does not know. If not, it counts as out of reach.
+    /// Whether `node`'s disk accepts a write, which an idle node would not know. If not, the node counts as
+    /// unreachable.
     fn writes(&mut self, node: NodeIndex) -> bool {
         if let Some(Ok((control, _))) = self.answers.get_mut(&node)
             && let Err(error) = control.probe()
@@ -308,7 +321,7 @@ impl<'a> Survey<'a> {
         self.runs(node)
     }
 
-    /// The others that are out of reach.
+    /// The peers of `node` that are unreachable.
     fn away(&self, node: NodeIndex) -> Vec<NodeIndex> {
         self.peers(node).filter(|&other| !self.runs(other)).collect()
     }
@@ -321,7 +334,7 @@ impl<'a> Survey<'a> {
         )
     }
 
-    /// The others that do what a node does.
+    /// The other members with the same role and partition as `node`.
     fn fellows(&self, node: NodeIndex) -> Vec<NodeIndex> {
         let layout = self.deployment.layout();
         let part = |node| layout.seat(node).map(|seat| (seat.role, seat.partition));
@@ -332,7 +345,7 @@ impl<'a> Survey<'a> {
         (0..self.deployment.layout().nodes()).filter(|&node| !self.directory.is_absent(node)).map(NodeIndex)
     }
 
-    /// Whether two nodes are in one shard, as all are unless the protocol is sharded. Only then do they hear of each other.
+    /// Whether two nodes are in the same shard, and therefore communicate. Always true unless the protocol is sharded.
     pub fn share_shard(&self, one: NodeIndex, other: NodeIndex) -> bool {
         let shards = shards(self.protocol, &self.deployment.layout());
         shard_of(one, shards) == shard_of(other, shards)
@@ -352,17 +365,19 @@ impl<'a> Survey<'a> {
         self.deployment.addresses().map(|all| all[node.0 as usize])
     }
 
-    /// Whether all is as it would be after a change. Then it changes nothing, so whatever has failed may be repeated.
+    /// Whether `change` is already in effect. Applying it again then does nothing, so a failed command is safe to
+    /// retry.
     pub fn is_done(&self, node: NodeIndex, change: Change) -> bool {
         match change {
             Change::Add(address) => !self.directory.is_absent(node.0) && self.address(node) == Some(address),
-            // Not by the file, which may have been changed first.
+            // Ignore the deployment file, which may have been edited first.
             Change::Move(address) => self.directory.address(node.0) == Some(address),
             Change::Remove => self.directory.is_absent(node.0),
         }
     }
 
-    /// Fails as [`Survey::change`] would before it changes anything: for whoever has to do something else first.
+    /// Runs the checks of [`Survey::change`] without changing anything, for callers that have other steps to take
+    /// first.
     pub fn check(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
         if !self.peers(node).any(|other| self.runs(other)) {
             let mut errors =
@@ -378,8 +393,10 @@ impl<'a> Survey<'a> {
         self.allows(node, change).and_then(|()| self.spares(node, change)).map_err(ChangeError::Impossible)
     }
 
-    /// Fails unless every majority of a node's role has one within reach besides it. Else its old process, if that is started again, may find enough
-    /// that have not heard of a move, and decide with them beside the new one. Roles of two are not taken to vote.
+    /// Fails unless every majority of `node`'s role contains another node that is reachable.
+    ///
+    /// Otherwise the node's old process, if restarted, could form a majority with nodes that have not learned of the
+    /// move, and decide independently of the new process. Roles with two instances are assumed not to vote.
     pub fn fences(&self, node: NodeIndex) -> Result<(), ChangeError> {
         let fellows = self.fellows(node);
         let away = fellows.iter().filter(|&&other| !self.runs(other));
@@ -396,7 +413,8 @@ impl<'a> Survey<'a> {
         )))
     }
 
-    /// Moves a node whose folder is in a log while no node runs. It tells the others itself when it starts.
+    /// Moves a node whose state is in the log service, while no node is running. The node announces the move when it
+    /// starts.
     pub fn move_untold(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
         self.allows(node, Change::Move(address)).map_err(ChangeError::Impossible)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -404,7 +422,7 @@ impl<'a> Survey<'a> {
         self.place(node, address, &self.directory.change_of(node.0))
     }
 
-    /// Lets a node whose folder is in a log start at this address, and no other.
+    /// Allows a node whose state is in the log service to start only at `address`.
     fn place(&self, node: NodeIndex, address: SocketAddr, untold: &Directory) -> Result<(), ChangeError> {
         let seat = self.deployment.layout().seat(node).expect("a node of the layout");
         store::place(&self.deployment, seat, address, untold)
@@ -419,13 +437,13 @@ impl<'a> Survey<'a> {
         (0..layout.nodes()).map(NodeIndex).filter(|&other| instance(other) == instance(node)).collect()
     }
 
-    /// Whether no node answers.
+    /// Whether no node responds.
     pub fn is_stopped(&self) -> bool {
         self.answers.values().all(Result::is_err)
     }
 
-    /// Makes a change and waits until all nodes know of it that can be reached, for at most so long. Gives those that do not know yet: they
-    /// hear of it when they connect to others.
+    /// Makes a change, and waits up to `patience` until all reachable nodes know of it. Returns the nodes that do not
+    /// know yet, which learn of it when they reconnect.
     pub fn change(
         mut self,
         node: NodeIndex,
@@ -444,7 +462,8 @@ impl<'a> Survey<'a> {
         if self.is_done(node, change) {
             return Ok(self.away(node));
         }
-        // If others may rest on its log, only the node itself can say where that ends, or the arbiter if it was cut off.
+        // If peers may depend on the node's WAL, only the node can report where it ends, or the arbiter if the node was
+        // fenced.
         let speculates = self.deployment.speculates(self.protocol);
         let retires = change == Change::Remove && speculates[node.0 as usize];
         let fellows = self.fellows(node);
@@ -458,18 +477,18 @@ impl<'a> Survey<'a> {
             deciders.retain(|other| speculates[other.0 as usize]);
             deciders.insert(0, node);
         } else {
-            // Two commands about one role turn to the same node, which takes them one after the other.
+            // Concurrent commands for one role pick the same node, which serialises them.
             deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
         }
         let mut told = Err(AskError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
-            // One whose disk hangs would make the change whenever that is over.
+            // A node whose disk hangs would apply the change at some unknown later time.
             if !self.writes(decider) {
                 continue;
             }
             let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
             told = control.seat(node, address, stays);
-            // Of those that speculate only some can decide it.
+            // Only some nodes can decide a speculating node's removal, so try the next.
             if told.is_ok() || !retires {
                 break;
             }
@@ -496,7 +515,7 @@ impl<'a> Survey<'a> {
                         false => return Err(ChangeError::Otherwise(entry.address)),
                     },
                     Ok(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(20)),
-                    // It has ended meanwhile, or hears of nobody.
+                    // The node has exited meanwhile, or is partitioned.
                     Ok(_) | Err(_) => {
                         late.push(other);
                         break;
@@ -507,7 +526,7 @@ impl<'a> Survey<'a> {
         if known { Ok(late) } else { Err(ChangeError::Pending) }
     }
 
-    /// Whether a change makes sense where these nodes are.
+    /// Checks that a change is valid for the current membership.
     fn allows(&self, node: NodeIndex, change: Change) -> Result<(), String> {
         let Survey { protocol, deployment, directory, .. } = self;
         let name = deployment.node_name(node);
@@ -553,23 +572,23 @@ impl<'a> Survey<'a> {
         ))
     }
 
-    /// Whether the others can do without the process that a change ends.
+    /// Checks that the other nodes can continue without the process that a change stops.
     fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
         let name = self.deployment.node_name(node);
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
         let heard = peers
-            .any(|peer| peer.node == name && peer.connected && peer.silent_ms < ANSWER.as_millis() as u64);
+            .any(|peer| peer.node == name && peer.connected && peer.silent_ms < RESPONSE_TIMEOUT.as_millis() as u64);
         let is_whole = |other| self.parts(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
                 Err(self.alone(node))
             }
-            // That each part has a fellow is not enough: they may be of different instances.
+            // A healthy counterpart for each part is not enough: they may belong to different instances.
             Change::Remove if !self.fellows(node).into_iter().any(is_whole) => Err(format!(
                 "{name} was not removed: no other instance of its role is running with all its parts\n  \
                  help: fix the problems that `status` reports"
             )),
-            // Only the protocol knows who is needed.
+            // Only the protocol knows whether the node is needed, so leave stopping it to the operator.
             Change::Move(_) if self.runs(node) || heard => Err(format!(
                 "{name} is still running\n  \
                  help: check with `status` that the other nodes can work without it, stop it, and then \

@@ -1,114 +1,117 @@
-//! What a node counts and sees, what that means for whoever runs it, and how it is handed out.
+//! A node's statistics, the health problems that they indicate, and their export to Prometheus.
 //!
-//! Tools read it from nodes of other versions too: what those do not know is left at its default.
+//! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
 
 pub use anabranch_core::host::Counters;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Write as _};
 
-/// What takes longer than this is worth a word.
+/// Delays longer than this are reported.
 const SLOW_MS: u64 = 2000;
-/// So many bytes wait only for a node that is far behind.
+/// A peer with this many bytes queued is far behind.
 const FAR_BEHIND: u64 = 32 << 20;
-/// A disk that is busy with one write for so long hangs.
+/// A disk that takes this long for one write counts as hung.
 const HANGS_MS: u64 = 5000;
 
-/// [`Trouble::with`] of a disk that hangs.
+/// The [`Trouble::with`] of a slow or hung disk.
 pub const DISK: &str = "the disk";
-/// What the trouble is with when a node takes no requests.
+/// The [`Trouble::with`] of a node that accepts no requests.
 pub const REQUESTS: &str = "requests";
-/// How the alarm of a node at the restart barrier begins.
+/// The prefix of the alarm of a node that waits at the restart barrier.
 pub(crate) const WAITING: &str = "it waits for nodes that share its fate";
 
-/// A node's state as tools see it.
+/// A node's state, as reported to tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStats {
-    /// Its name, as in `participant.2`.
+    /// The node's name, such as `participant.2`.
     pub node: String,
-    /// Which version of the program it runs: what `compatible` in a deployment file names.
+    /// The program's fingerprint, as listed under `compatible` in a deployment file.
     pub version: String,
-    /// Which life this is.
+    /// The current incarnation.
     pub incarnation: u64,
-    /// Whether it has met all other nodes.
+    /// Whether the node has connected to all its peers.
     pub ready: bool,
-    /// How long it has run.
+    /// How long the node has been running.
     pub uptime_ms: u64,
-    /// What its rules take for the time, in milliseconds since 1970.
+    /// The clock that its rules see, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
     /// CPU time in user mode, of the process or, where several nodes share one, of the node's thread.
     pub cpu_user_us: u64,
     /// CPU time in the kernel.
     pub cpu_system_us: u64,
-    /// Memory of the process.
+    /// The process's resident memory.
     pub rss_bytes: u64,
-    /// Its process.
+    /// The process id.
     pub pid: u32,
-    /// The other nodes, as it sees them.
+    /// This node's view of its peers.
     pub peers: Vec<PeerStats>,
-    /// Those that are in the deployment file, and not there now.
+    /// The names of the empty member slots.
     pub absent: Vec<String>,
-    /// Who cuts off nodes that are silent, if anybody.
+    /// The arbiter, which fences silent nodes, if there is one.
     pub arbiter: Option<String>,
-    /// How long the oldest output has waited for logs: its own, and under speculative durability those of others.
+    /// How long the oldest held output has waited for durability: of this node's WAL and, under speculative durability,
+    /// of its peers'.
     pub lag_ms: u64,
-    /// Its log's disk, if it has one.
+    /// The disk under its WAL, if it has one.
     pub disk: Option<DiskStats>,
-    /// Whether too much waits for a node or for the disk: then no node takes requests.
+    /// Whether the node applies backpressure, because too much data waits for a peer or the disk. No node accepts
+    /// requests then.
     pub pressed: bool,
-    /// Whether it has as many clients as it has room for.
+    /// Whether the node has reached its limit of client connections.
     pub crowded: bool,
-    /// Under speculative durability: whether it keeps as much as it may of what is not certain.
+    /// Under speculative durability, whether the node's uncommitted data has reached its limit.
     pub full: bool,
-    /// And whether it works on nothing, since its program has broken its own rules in a state that may be void.
+    /// Under speculative durability, whether the node is stalled because its program broke its own rules in a state
+    /// that may be rolled back.
     pub in_doubt: bool,
-    /// Functions outside that fail whenever it calls them.
+    /// External functions whose calls keep failing.
     pub failing: Vec<CallStats>,
-    /// Why it cannot serve: the rows of `alarm`, or the members of its group that it waits for.
+    /// Why the node cannot serve: the rows of `alarm`, or the members of its group that it waits for.
     pub alarms: Vec<String>,
-    /// What they say somebody should see to, though the node serves: the rows of `warning`.
+    /// Problems that need attention although the node serves: the rows of `warning`.
     pub warnings: Vec<String>,
-    /// What it counted.
+    /// The node's counters.
     pub counters: Counters,
 }
 
-/// Another node, as one sees it.
+/// A node's view of one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerStats {
-    /// Its name.
+    /// The peer's name.
     pub node: String,
     /// Whether there is a connection to it.
     pub connected: bool,
-    /// How long nothing has come from it.
+    /// The time since anything was last received from the peer.
     pub silent_ms: u64,
-    /// Bytes that it has not confirmed.
+    /// Bytes that the peer has not acknowledged.
     pub queued_bytes: u64,
-    /// Whether it asks the others to take no requests, and is heeded.
+    /// Whether the peer applies backpressure, and this node honours it.
     pub pressed: bool,
-    /// Whether messages to it were dropped, so that it must be restarted.
+    /// Whether the peer was evicted: messages to it were dropped, so it must restart.
     pub given_up: bool,
-    /// Whether outputs wait for its log, which under speculative durability they rest on.
+    /// Under speculative durability, whether outputs wait for the peer's WAL.
     pub awaited: bool,
-    /// Whether it is the arbiter, without which no answer leaves.
+    /// Whether the peer is the arbiter, without which no response is released.
     pub arbiter: bool,
-    /// Whether the arbiter, which alone tells this, has cut it off.
+    /// Whether the peer is fenced. Only the arbiter reports this.
     pub cut_off: bool,
-    /// Whether it has told the arbiter that its disk hangs.
+    /// Whether the peer has reported to the arbiter that its disk hangs.
     pub stuck: bool,
-    /// Why the two do not talk, if one of them has said why.
+    /// Why the handshake was rejected, if either side gave a reason.
     pub refusal: Option<String>,
 }
 
-/// The disk of a node's log.
+/// The state of the disk under a node's WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DiskStats {
-    /// Bytes that are not stable: what depends on them may not leave.
+    /// Bytes that are not yet durable. Outputs that depend on them are held.
     pub waiting_bytes: u64,
-    /// How long the write that is under way has taken.
+    /// How long the write in flight has taken so far.
     pub busy_ms: u64,
-    /// Whether it is a replicated log (`storage`).
+    /// Whether the WAL is stored in the log service (`storage`).
     pub in_log: bool,
 }
 
@@ -116,25 +119,25 @@ pub struct DiskStats {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CallStats {
-    /// Their name.
+    /// The call's name.
     pub call: String,
-    /// How long none has done as it should.
+    /// How long all calls have been failing.
     pub failing_ms: u64,
-    /// What the last one said.
+    /// The last error.
     pub why: String,
 }
 
-/// Something that keeps a node from working well.
+/// A health problem of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// What it is with: the same for as long as it lasts.
+    /// The problem's subject, such as a peer's name. It identifies the problem for as long as that lasts.
     pub with: String,
-    /// What is known, and what to do.
+    /// A description, with advice.
     pub text: String,
 }
 
 impl PeerStats {
-    /// What follows for the others from its being away: the end of a sentence, or nothing.
+    /// The consequence of this peer being unreachable, as a clause to append to a message. May be empty.
     pub fn missed(&self) -> &'static str {
         match self {
             PeerStats { arbiter: true, connected: true, silent_ms: ..SLOW_MS, .. } => {
@@ -158,11 +161,12 @@ impl PeerStats {
 }
 
 impl NodeStats {
-    /// Why the node cannot be counted on, if it cannot: what `/ready`, the metrics and `status` go by.
+    /// Checks that the node is ready to serve, or returns the reason why not. `/ready`, the metrics and `status` use
+    /// this.
     pub fn serves(&self) -> Result<(), String> {
         let away = self.peers.iter().filter(|peer| !peer.connected);
         let away: Vec<&str> = away.map(|peer| &*peer.node).collect();
-        // A sick node must not keep all that start after it from being ready.
+        // One unhealthy node must not keep all nodes that start later from becoming ready.
         let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
         if !self.ready && !goes_without && !self.is_waiting() {
             return Err(format!("it has not connected to all other nodes yet: {}", away.join(", ")));
@@ -173,17 +177,17 @@ impl NodeStats {
         self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
     }
 
-    /// Whether it waits for the nodes that share its fate, and has run no tick since it started.
+    /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.
     pub fn is_waiting(&self) -> bool {
         self.alarms.first().is_some_and(|alarm| alarm.starts_with(WAITING))
     }
 
-    /// Whether its disk hangs.
+    /// Whether the node's disk hangs.
     pub fn hangs(&self) -> bool {
         self.disk.as_ref().is_some_and(|disk| disk.busy_ms >= HANGS_MS)
     }
 
-    /// What is wrong, as this node sees it.
+    /// The health problems that this node observes.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut troubles = Vec::new();
         let mut say = |with: &str, text: String| troubles.push(Trouble { with: with.to_string(), text });
@@ -232,7 +236,7 @@ impl NodeStats {
                  speculative nodes wait for it: add it again";
             say(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
         }
-        // Then no log counts, however well its disk works.
+        // Without the arbiter no WAL commits, so do not blame the peers' disks.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
         for peer in &self.peers {
@@ -311,13 +315,13 @@ impl NodeStats {
         troubles
     }
 
-    /// All of it in the text format of Prometheus.
+    /// The statistics in the Prometheus text format.
     pub fn prometheus(&self) -> String {
         let mut out = String::new();
         let mut put = |name: &str, kind: &str, rows: &[(&str, &dyn Display)]| {
             let _ = writeln!(out, "# TYPE {name} {kind}");
             for (peer, value) in rows {
-                // Names of nodes are identifiers and numbers: nothing in them needs an escape.
+                // Node names consist of identifiers and numbers, and need no escaping.
                 let peer = if peer.is_empty() { String::new() } else { format!(",peer=\"{peer}\"") };
                 let _ = writeln!(out, "{name}{{node=\"{}\"{peer}}} {value}", self.node);
             }
@@ -366,7 +370,7 @@ impl NodeStats {
     }
 }
 
-/// A number of bytes for people.
+/// Formats a number of bytes, such as `5 MiB`.
 pub fn size(bytes: u64) -> String {
     match bytes {
         0..0x400 => format!("{bytes} B"),
@@ -376,7 +380,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// A time for people.
+/// Formats a duration, such as `3 min`.
 pub fn time(ms: u64) -> String {
     match ms / 1000 {
         s @ 0..120 => format!("{s} s"),
@@ -400,7 +404,7 @@ pub fn cpu_us(thread: bool) -> (u64, u64) {
     (us(usage.user_time()), us(usage.system_time()))
 }
 
-/// Resident memory of this process in bytes; 0 where it cannot be told.
+/// The resident memory of this process in bytes, or 0 if it is unavailable.
 pub fn rss_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap_or("");
@@ -416,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn troubles_name_what_is_to_blame() {
+    fn troubles_name_their_cause() {
         let well =
             NodeStats { node: "a.0".into(), peers: vec![peer("b.0"), peer("b.1")], ..NodeStats::default() };
         let check = |change: &dyn Fn(&mut NodeStats), expect: &[(&str, &str)]| {
@@ -489,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_reads_it() {
+    fn prometheus_format() {
         let stats = NodeStats {
             node: "a.0".into(),
             peers: vec![PeerStats { queued_bytes: 7, ..peer("b.0") }],

@@ -1,10 +1,10 @@
-//! Looking at a node from outside its loop: a thread that logs what goes wrong, and answers over HTTP.
+//! Monitors a node from a separate thread, which logs health problems and serves HTTP.
 //!
-//! The loop publishes its figures a few times a second and is never asked, so nothing here can hold it up: no slow
-//! reader, no flood of connections. What is published also tells when the loop has stopped to turn.
-//!
-//! `/metrics` is for Prometheus; `/live` fails if the loop does not turn, when only a restart helps; `/ready` fails until the
-//! node has recovered and met the others, and while its disk hangs.
+//! The event loop publishes its statistics a few times per second and is never queried, so neither a slow reader nor a
+//! flood of connections can block it. Stale statistics show that the loop has stalled.
+//! - `/metrics` is for Prometheus.
+//! - `/live` fails if the loop has stalled, which only a restart fixes.
+//! - `/ready` fails until the node has recovered and connected to its peers, and while its disk hangs.
 
 pub(crate) mod http;
 
@@ -15,24 +15,24 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often a loop publishes, at most.
+/// The minimum interval between publications.
 const EVERY: Duration = Duration::from_millis(250);
-/// How often this thread looks.
+/// How often the monitor checks the statistics.
 const LOOK: Duration = Duration::from_millis(500);
-/// Trouble that is seen so often in a row is worth a line: a full queue comes and goes.
+/// A problem is logged after this many consecutive checks, since a full queue is often transient.
 const LASTS: u32 = 6;
-/// A loop that has published nothing for so long does not turn.
+/// An event loop that has published nothing for this long has stalled.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// What a node's loop last published.
+/// The statistics that a node's event loop last published.
 #[derive(Default)]
 pub(crate) struct Board(Mutex<Option<(Instant, NodeStats)>>);
 
 impl Board {
-    /// Shows figures to whoever looks, and gives the time for the next ones.
+    /// Publishes statistics, and returns the time at which the next are due.
     #[cold]
     pub fn publish(&self, now: Duration, stats: impl FnOnce() -> NodeStats) -> Duration {
-        // While somebody reads, the loop has better things to do than to wait.
+        // Never block the event loop on a reader.
         let Ok(mut last) = self.0.try_lock() else { return now };
         *last = Some((Instant::now(), stats()));
         now + EVERY
@@ -43,7 +43,7 @@ impl Board {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// What `/ready` says.
+    /// Whether `/ready` would succeed.
     pub fn is_ready(&self) -> bool {
         self.look().ready().is_ok()
     }
@@ -58,12 +58,12 @@ impl Board {
     }
 }
 
-/// What a node's loop is at.
+/// The state of a node's event loop.
 enum Look {
-    /// It has not begun: the node reads its log.
+    /// The loop has not started: the node is replaying its WAL.
     Recovers,
     Turns(Box<NodeStats>),
-    /// For so long, since these figures.
+    /// The loop has stalled for this long, since it published these statistics.
     Stuck(Duration, Box<NodeStats>),
 }
 
@@ -72,7 +72,7 @@ impl Look {
         match self {
             Look::Recovers => Vec::new(),
             Look::Turns(stats) => stats.troubles(),
-            // Nothing is known to be well again.
+            // Keep the last problems: none is known to be resolved.
             Look::Stuck(_, stats) => {
                 let stuck = Trouble { with: "the loop".into(), text: self.live().unwrap_err() };
                 [stats.troubles(), vec![stuck]].concat()
@@ -80,7 +80,7 @@ impl Look {
         }
     }
 
-    /// Why the node should be killed, if it should.
+    /// Fails if the node should be killed.
     fn live(&self) -> Result<(), String> {
         match self {
             Look::Recovers | Look::Turns(_) => Ok(()),
@@ -91,7 +91,7 @@ impl Look {
         }
     }
 
-    /// Why the node cannot be counted on, if it cannot.
+    /// Fails if the node is not ready to serve.
     fn ready(&self) -> Result<(), String> {
         self.live()?;
         match self {
@@ -101,7 +101,8 @@ impl Look {
     }
 }
 
-/// Begins to look at a node, whose loop is to publish on the board; answers over HTTP if there is an address.
+/// Starts the monitor thread, and returns the board that the event loop publishes to. Serves HTTP if `address` is
+/// given.
 pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
     let board = Arc::new(Board::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -124,12 +125,12 @@ pub(crate) fn start(address: Option<SocketAddr>) -> io::Result<Arc<Board>> {
     Ok(board)
 }
 
-/// What the log says of troubles: each once when it lasts, and once when it is over.
+/// Tracks problems, so that each is logged once when it persists and once when it ends.
 #[derive(Default)]
 struct Told(BTreeMap<String, u32>);
 
 impl Told {
-    /// Those that have lasted long enough by now, and what those were with that are over.
+    /// Returns the problems that have just become persistent, and the subjects of those that have ended.
     fn look<'t>(&mut self, troubles: &'t [Trouble]) -> (Vec<&'t Trouble>, Vec<String>) {
         let (mut lasting, mut over) = (Vec::new(), Vec::new());
         for trouble in troubles {
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trouble_is_told_when_it_lasts_and_when_it_is_over() {
+    fn a_problem_is_logged_when_it_persists_and_when_it_ends() {
         let mut told = Told::default();
         let trouble = [Trouble { with: "the disk".into(), text: "hangs".into() }];
         let mut looks = |troubles: &[Trouble], times: u32| {

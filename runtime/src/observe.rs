@@ -1,8 +1,8 @@
-//! What nodes tell the application beside them: rows of `durable event` relations.
+//! Delivers the rows of `durable event` relations to the application that hosts a node.
 //!
-//! Rows are handed over once the log record that holds them is stable, in the order of ticks, and again
-//! after a crash those of records behind the last snapshot: at least once. An observer that returns has taken them
-//! over: the node may then forget them.
+//! Delivery is at least once, and in tick order. A row is delivered when its WAL record is durable. After a crash, the
+//! rows of all records since the last snapshot are delivered again. Once an observer returns, it is responsible for the
+//! rows, and the node may forget them.
 
 use crate::storage::{open_lines, sync_directories, unwritten};
 use anabranch_core::data::Schema;
@@ -15,16 +15,16 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A row that a node tells.
+/// One row of a durable event.
 #[derive(Clone, Debug)]
 pub struct Told<'a> {
-    /// The node.
+    /// The node that emitted it.
     pub seat: Seat,
     /// The event's name.
     pub name: &'a str,
-    /// Its columns, encoded one behind the other.
+    /// The encoded columns, concatenated.
     pub columns: &'a [u8],
-    /// Their shape.
+    /// The schema of the columns.
     pub schema: &'a Schema,
 }
 
@@ -35,11 +35,12 @@ impl Told<'_> {
     }
 }
 
-/// Takes rows over. It runs on the node's thread: the node waits for it. An error stops the node.
+/// Receives durable events. An observer runs on the node's thread, and blocks the node until it returns. An error stops
+/// the node.
 pub trait Observer: Send {
-    /// One row.
+    /// Receives one row.
     fn told(&mut self, row: &Told<'_>) -> io::Result<()>;
-    /// The end of a round: what was told so far must be taken over now.
+    /// Called at the end of a round. When it returns, the node may forget all rows delivered so far.
     fn settle(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -82,7 +83,7 @@ impl Telling {
     }
 }
 
-/// Appends rows to a file as text, one a line: `applied(#0.100000001, b"payload")`.
+/// Appends rows to a file as text, one per line: `applied(#0.100000001, b"payload")`.
 pub(crate) struct EventFile {
     path: PathBuf,
     file: Arc<File>,
@@ -97,7 +98,7 @@ impl EventFile {
         Ok(EventFile { path: path.to_owned(), file, roles: protocol.roles().to_vec(), lines: String::new() })
     }
 
-    /// What has to be synced before the node forgets rows. A pipe has nothing of the kind.
+    /// The file to fsync before the node forgets rows. `None` for a pipe, which cannot be fsynced.
     pub fn unsynced(&self) -> Option<Arc<File>> {
         self.file.metadata().is_ok_and(|it| it.is_file()).then(|| self.file.clone())
     }

@@ -1,10 +1,9 @@
-//! A node whose durable state is lost: somebody decides that it begins without.
+//! Replaces a node that has lost its durable state: the operator allows it to restart with empty state.
 //!
-//! The node is told in its first tick (`replaced()`), so that a protocol can recover what it knew from the others. The
-//! incarnation is later than any before, since ids and other nodes go by it.
-//!
-//! Nodes that share fate are one to the protocol: if one has lost its disk, all begin without theirs. Else a part would remember what
-//! another has forgotten, and nobody would be told.
+//! - The node sees `replaced()` in its first tick, so that the protocol can recover its state from its peers.
+//! - Its incarnation is higher than any earlier one, since ids and peers rely on that order.
+//! - Nodes that share fate are replaced together, because the protocol treats them as one. Otherwise one part would
+//!   remember what another has forgotten, and the protocol would not be notified.
 
 use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, LOCK};
@@ -20,19 +19,19 @@ use std::time::{Duration, Instant};
 /// Why a node cannot be replaced.
 #[derive(Debug)]
 pub enum ReplaceError {
-    /// It has nothing to lose.
+    /// The node has no durable state.
     Nothing {
-        /// Its name.
+        /// The node's name.
         node: String,
-        /// Its folder, if it has one: that counts its starts.
+        /// Its data directory, if it has one. The directory counts the node's starts.
         folder: Option<PathBuf>,
     },
-    /// Its folder is in a log, and not lost with a machine.
+    /// The node's state is in the log service, so losing a machine does not lose it.
     InLog {
-        /// Its name.
+        /// The node's name.
         node: String,
     },
-    /// Its folder cannot be used: the node runs, or the disk fails.
+    /// The data directory cannot be used: the node is running, or the disk has failed.
     Store(StoreError),
 }
 
@@ -70,17 +69,18 @@ impl From<DiskError> for ReplaceError {
     }
 }
 
-/// A launcher that keeps trying a node starts those with it that share its fate, each time for at most so long.
+/// How long a node may hold its lock when a supervisor briefly starts it, while retrying another node that shares its
+/// fate.
 pub const BRIEF_START: Duration = Duration::from_secs(3);
 
-/// Whether there is something in a node's folder that [`replace`] would give up, and that the node may yet go on with.
+/// Whether a node's data directory has state that the node could still use, and that [`replace`] would discard.
 pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
     let folder = deployment.node_dir(seat);
     let filled = || storage::open_disk(&folder).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
     folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
 }
 
-/// Fails unless a node has something to lose on a disk of its own.
+/// Fails unless the node has durable state on a local disk.
 pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Result<(), ReplaceError> {
     let node = deployment.seat_name(seat);
     if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, seat) {
@@ -95,7 +95,8 @@ pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) ->
     }
 }
 
-/// The members of a node's group that have state to lose: those on the node's host, itself included, and the others.
+/// The members of a node's group that have durable state: first those on the node's host, including the node, then the
+/// others.
 pub fn durable_members(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -110,8 +111,10 @@ pub fn durable_members(
         .partition(|member| host(*member) == host(seat) || deployment.node_dir(*member).is_dir())
 }
 
-/// Prepares a node's folder for a start without the state that it had, and those of the local nodes that share its fate. None of them
-/// may run. What is still in a folder is moved into a folder within it; gives where to, for the node itself.
+/// Prepares a node, and the local nodes that share its fate, to restart with empty state. None of them may be running.
+///
+/// Any remaining files of a data directory are moved into a subdirectory. Returns that subdirectory for the node
+/// itself, if there is one.
 pub fn replace(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -119,7 +122,7 @@ pub fn replace(
 ) -> Result<Option<PathBuf>, ReplaceError> {
     has_disk(protocol, deployment, seat)?;
     let (seats, _) = durable_members(protocol, deployment, seat);
-    // Their locks tell whether they run: all are taken before anything is changed.
+    // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &Seat| loop {
         match storage::open_disk(&deployment.node_dir(*one)) {
@@ -132,7 +135,7 @@ pub fn replace(
     let disks: Vec<_> = seats.iter().map(lock).collect::<Result<_, _>>()?;
     let mut kept = None;
     for (one, disk) in seats.into_iter().zip(disks) {
-        let aside = begin_anew(protocol, deployment, one, disk)?;
+        let aside = start_empty(protocol, deployment, one, disk)?;
         if one == seat {
             kept = aside;
         }
@@ -140,8 +143,9 @@ pub fn replace(
     Ok(kept)
 }
 
-/// The same for one node, whose folder is locked. The folder itself stays: it may be a mount point, or a link to another disk.
-fn begin_anew(
+/// Empties one node's locked data directory. The directory itself stays, since it may be a mount point or a link to
+/// another disk.
+fn start_empty(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     seat: Seat,
@@ -173,7 +177,7 @@ fn begin_anew(
         Ok(claim(&mut disk, &store::identity(protocol, deployment, seat), last, true)?)
     };
     if let Err(error) = begin() {
-        // A full disk, say. The state may be whole, and the node can go on with it when there is room.
+        // For example, the disk is full. Restore the files: the state may be intact, and usable once there is space.
         if !empty {
             moved(&aside, &folder).and_then(|()| remove_dir(&aside)).map_err(own)?;
         }

@@ -1,17 +1,19 @@
-//! Another number of partitions for a role, while nothing runs: durable rows move to the partitions that their
-//! `routed ..` now names.
+//! Changes a role's number of partitions offline, and moves durable rows to the partitions that `routed ..` then names.
 //!
-//! Everything is read and checked first; then the new folders are written beside the old ones (`rescaling`), the old
-//! ones are moved to `before-rescaling`, where they stay, and the new ones take their places. (What was there
-//! becomes `before-rescaling.1`, and so on.) Ids drawn by `unique()`
-//! name a node by its number in the layout, and numbers change: so every node of the deployment begins in a later
-//! incarnation than any that ran before.
+//! 1. All data directories are read and checked.
+//! 2. The new directories are written under `rescaling`.
+//! 3. The old directories are moved to `before-rescaling`, and kept. An existing `before-rescaling` becomes
+//!    `before-rescaling.1`, and so on.
+//! 4. The new directories take their places.
 //!
-//! No `logged` message may be under way to or from the role, since it is kept for a partition's number. Then its nodes need not remember which they
-//! have taken: later incarnations number theirs anew.
+//! Ids from `unique()` contain the node's number in the layout, which changes. So every node of the deployment restarts
+//! with a higher incarnation than any node has had.
 //!
-//! Omitted: rescaling while nodes run; machines, which no partition has; durable events of a node that crashed and
-//! were not yet handed to the application (stop the nodes in good order).
+//! No `logged` message may be in flight to or from the role, because it is addressed by partition number. The role's
+//! nodes then need not remember which messages they have received: later incarnations restart the numbering.
+//!
+//! Not supported: rescaling running nodes; state machines, which cannot be partitioned; and durable events that a
+//! crashed node has not yet delivered to the application (stop the nodes gracefully).
 
 use crate::deploy::{Deployment, Durability, RoleDeployment};
 use crate::start;
@@ -31,56 +33,56 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// What was done.
+/// The result of a rescaling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rescaled {
     /// The role.
     pub role: String,
     /// Partitions of each instance, before and after.
     pub partitions: (u32, u32),
-    /// By table: how many rows each instance's partitions have now, one list after the other.
+    /// For each table, the new number of rows in each partition, ordered by instance and then by partition.
     pub rows: BTreeMap<&'static str, Vec<usize>>,
-    /// How many rows lie in another partition than before.
+    /// The number of rows that moved to another partition.
     pub moved: usize,
-    /// Where the folders as they were are kept.
+    /// The directory that holds the old data directories.
     pub before: PathBuf,
 }
 
-/// Why nothing was done.
+/// Why rescaling failed.
 #[derive(Debug)]
 pub enum RescaleError {
-    /// The deployment or the role does not allow it: one text for each problem.
+    /// The deployment or the role does not allow rescaling. Has one message per problem.
     Impossible(Vec<String>),
-    /// A table's rows belong to no partition in particular.
+    /// A table has rows, but declares no routing.
     Unrouted {
         /// The table.
         table: String,
         /// A node that has rows.
         node: String,
-        /// How many.
+        /// The number of rows.
         rows: usize,
     },
-    /// Partitions disagree: about a table of which all have the same rows, or about the row of a key.
+    /// Partitions disagree about a table that is `routed to all`, or about the row for a key.
     Disagree {
         /// The table.
         table: String,
-        /// Whose instance.
+        /// The instance that the partitions belong to.
         instance: String,
     },
-    /// A node has yet to hear that `logged` messages have arrived.
+    /// A node has `logged` messages in flight, which are not yet acknowledged.
     UnderWay {
-        /// Their name.
+        /// The message's name.
         message: String,
         /// The sender.
         node: String,
     },
     /// An earlier rescaling was interrupted.
     Leftover(PathBuf),
-    /// A node's folder cannot be opened: it runs, or is damaged.
+    /// A node's data directory cannot be opened: the node is running, or the directory is damaged.
     Open(String, Box<StoreError>),
-    /// A node's log does not fit this program.
+    /// A node's WAL does not match this program.
     Rebuild(String, RebuildError),
-    /// A folder cannot be written.
+    /// A directory cannot be written.
     Write(String, String),
 }
 
@@ -122,8 +124,8 @@ impl fmt::Display for RescaleError {
 }
 impl std::error::Error for RescaleError {}
 
-/// Gives the instances of a role another number of partitions. All nodes of the deployment must be stopped; the
-/// deployment says how many partitions there were, and the caller changes it afterwards.
+/// Changes the number of partitions of each instance of `role`. All nodes of the deployment must be stopped.
+/// `deployment` gives the old number, and the caller updates it afterwards.
 pub fn rescale(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -135,14 +137,14 @@ pub fn rescale(
     let begun = Nodes::of(&deployment.data_dir).map_err(io)?;
     let in_file = &deployment.roles[usize::from(number)];
     let mut deployment = deployment.clone();
-    // The file may have new numbers already, also for roles whose turn is yet to come.
+    // The file may already have the new numbers, even for roles that are not yet rescaled.
     for role in &mut deployment.roles {
         role.partitions = begun.partitions(&role.name).unwrap_or(role.partitions);
     }
     let deployment = &deployment;
     let mut after = deployment.clone();
     after.roles[usize::from(number)].partitions = partitions;
-    // Addresses are of the old nodes.
+    // The addresses belong to the old nodes.
     after.roles.iter_mut().for_each(|r| r.addresses.clear());
     let (staging, before) =
         (deployment.data_dir.join(store::RESCALING), deployment.data_dir.join("before-rescaling"));
@@ -153,14 +155,14 @@ pub fn rescale(
     let (layout, directory) = (deployment.layout(), deployment.directory().map_err(io)?);
     all_here(protocol, deployment, &begun)?;
     let reseated = reseat(deployment, &directory, &after, number, in_file)?;
-    // Who has left begins anew if it joins again.
+    // A node that has left restarts with empty state if it rejoins.
     let (left, stay): (Vec<u32>, Vec<u32>) =
         (0..layout.nodes()).partition(|&node| directory.is_absent(node) && directory.version(node) > 0);
     let seats = |nodes: &[u32]| -> Vec<Seat> {
         nodes.iter().filter_map(|&node| layout.seat(NodeIndex(node))).collect()
     };
 
-    // Folders are renamed: a link would leave its disk behind, and a mount point would stop the work half way.
+    // Data directories are renamed: a link would lose its connection to its disk, and a mount point would fail halfway.
     let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
     for (either, left) in [(deployment, seats(&left)), (&after, Vec::new())] {
         let layout = either.layout();
@@ -180,12 +182,12 @@ pub fn rescale(
         }
     }
 
-    // Everything is read before anything is written; the logs' locks are held meanwhile.
+    // Read everything before writing anything, and hold the WALs' locks meanwhile.
     let mut old = Vec::new();
     let mut least = left.iter().map(|&node| directory.since(node)).max().unwrap_or(0);
     for seat in seats(&stay) {
         let (recovered, log) = open(protocol, deployment, seat, 0)?;
-        // Of any role: new folders do not say where the old logs ended, and nodes get other numbers.
+        // Check every role: the new directories do not record where the old WALs ended, and nodes are renumbered.
         if recovered.is_uncertain() {
             return Err(RescaleError::Rebuild(deployment.seat_name(seat), RebuildError::Uncertain));
         }
@@ -210,7 +212,7 @@ pub fn rescale(
                 });
             }
         }
-        // Of any role: new folders do not know what the old ones have met.
+        // Check every role: the new directories do not remember the peers' incarnations.
         if store::may_lose(protocol, deployment, seat) {
             let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
             judged.map_err(|error| RescaleError::Open(deployment.seat_name(seat), Box::new(error)))?;
@@ -231,7 +233,7 @@ pub fn rescale(
         before: before.clone(),
     };
 
-    // Who recovers from an interruption must find nothing there but what this rescaling has moved.
+    // After an interruption, the operator must find only this rescaling's directories there.
     if before.exists() {
         let free = (1..).map(|n| before.with_extension(n.to_string())).find(|older| !older.exists());
         std::fs::rename(&before, free.expect("numbers do not end")).map_err(io)?;
@@ -251,7 +253,7 @@ pub fn rescale(
         fresh
             .replay(&mut Reader::new(record))
             .map_err(|e| RescaleError::Rebuild(name.clone(), RebuildError::Unreadable(e)))?;
-        // Two rows of one key, from two partitions, would have become one.
+        // Replay would have merged two rows with the same key from different partitions.
         let merged = |(table, counts): &(&&str, &Vec<usize>)| {
             fresh.rows(table).is_none_or(|rows| rows.len() != counts[at])
         };
@@ -269,7 +271,7 @@ pub fn rescale(
         log.snapshot(0, &image).and_then(|()| log.close()).map_err(|e: LogError| failed(&e))?;
     }
     for (seat, log) in others {
-        // To one that shares their fate, new folders would look as if they had been replaced without it.
+        // To a node that shares their fate, the new directories would look as if they had been replaced without it.
         let fate = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
         if fate.into_iter().any(|node| layout.seat(node).is_some_and(|seat| seat.role == number)) {
             log.beside().and_then(|disk| store::forget_lives(disk, role)).map_err(|e| write(seat, &e))?;
@@ -278,7 +280,7 @@ pub fn rescale(
         let (_, log) = open(protocol, deployment, seat, least)?;
         log.close().map_err(|e| write(seat, &e))?;
     }
-    // Closed, so that what is kept could be used again; and unlocked.
+    // Close the old WALs, so that they are unlocked and could be used again.
     for (seat, _, log) in mine {
         log.close().map_err(|e| write(seat, &e))?;
     }
@@ -289,7 +291,7 @@ pub fn rescale(
     }
     for (_, (seat, _)) in records {
         let name = after.seat_name(*seat);
-        // Of a time with as many partitions as there will be.
+        // A leftover from an earlier configuration that had this partition.
         let found = deployment.data_dir.join(&name);
         if found.exists() {
             std::fs::rename(found, before.join(format!("{name}.older"))).map_err(io)?;
@@ -300,7 +302,7 @@ pub fn rescale(
         }
     }
     begun.set_size(&after.roles[usize::from(number)]).map_err(io)?;
-    // Until then no node starts.
+    // No node starts while the staging directory exists.
     std::fs::remove_dir(&staging).map_err(io)?;
     for folder in [&before, &deployment.data_dir] {
         sync(folder).map_err(io)?;
@@ -308,13 +310,13 @@ pub fn rescale(
     Ok(rescaled)
 }
 
-/// Fails if only some nodes have their folders in this data folder. Opening the others would make them, empty.
+/// Fails if only some nodes have their data directories in this `data_dir`. Opening the others would create them empty.
 fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> Result<(), RescaleError> {
     let layout = deployment.layout();
     let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
     let seats = seats.filter(|seat| store::may_lose(protocol, deployment, *seat));
     let (here, away): (Vec<Seat>, _) = seats.partition(|seat| deployment.node_dir(*seat).exists());
-    // The deployment file cannot say how many partitions there were.
+    // The node list must have the old numbers of partitions: the deployment file may have changed.
     let with_rows = here.iter().filter(|seat| !Catalog::of(protocol, seat.role).is_empty());
     let mut roles = with_rows.map(|seat| &deployment.roles[usize::from(seat.role)].name);
     let lacks = match (roles.find(|role| begun.partitions(role).is_none()), away.first()) {
@@ -330,7 +332,7 @@ fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> 
     )]))
 }
 
-/// The directory afterwards: new partitions have joined, or left, if their instance has.
+/// The membership after rescaling. New partitions have joined or left if their instance has.
 fn reseat(
     before: &Deployment,
     known: &Directory,
@@ -373,7 +375,8 @@ fn reseat(
     Ok(directory)
 }
 
-/// A `logged` message: its name, the table in which senders keep it, and that in which receivers note what they have taken.
+/// A `logged` message: its name, the table in which senders keep it, and the table in which receivers record its
+/// receipt.
 type Outbox<'t> = (&'t str, &'t TableInfo, &'t TableInfo);
 
 fn outboxes(tables: &[TableInfo]) -> impl Iterator<Item = Outbox<'_>> {
@@ -386,7 +389,7 @@ fn outboxes(tables: &[TableInfo]) -> impl Iterator<Item = Outbox<'_>> {
     })
 }
 
-/// The tables of a role whose rows go where their routing says.
+/// The tables of `role` whose rows are redistributed by their routing.
 fn movable(tables: &[TableInfo], role: u16) -> impl Iterator<Item = &TableInfo> {
     let of_outbox = |table: &TableInfo| {
         outboxes(tables)
@@ -395,7 +398,8 @@ fn movable(tables: &[TableInfo], role: u16) -> impl Iterator<Item = &TableInfo> 
     tables.iter().filter(move |t| t.role == role && t.durable && !t.ghost && !of_outbox(t))
 }
 
-/// A table of which a node has rows that belong to other partitions. Another routing moves most rows, so a sample tells.
+/// A table in which `node` has rows that belong to other partitions. A change of routing moves most rows, so a sample
+/// suffices.
 pub(crate) fn misplaced(
     protocol: &dyn Protocol,
     seat: Seat,
@@ -410,7 +414,7 @@ pub(crate) fn misplaced(
     movable(&protocol.tables(), seat.role).find(has_strays).map(|table| table.name)
 }
 
-/// The name of another table of the outbox that has this one.
+/// The name of another table of the outbox that `kept` belongs to.
 fn beside(kept: &TableInfo, table: &str) -> String {
     format!("{}_{table}", kept.name.trim_end_matches("_kept"))
 }
@@ -419,7 +423,7 @@ fn sync(folder: &Path) -> std::io::Result<()> {
     std::fs::File::open(folder)?.sync_all()
 }
 
-/// What can be told without looking at the disk; the role's number.
+/// Runs the checks that need no disk access, and returns the role's number.
 fn check(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -478,13 +482,13 @@ fn open(
 ) -> Result<(Recovered, Log<Box<dyn Disk>>), RescaleError> {
     let failed = |error: StoreError| RescaleError::Open(deployment.seat_name(seat), Box::new(error));
     let (mut disk, floor) = store::folder(protocol, deployment, seat).map_err(failed)?;
-    // Rows that were cut off must not be passed on, and the arbiter may have another name afterwards.
+    // Fenced rows must not be carried over, and the arbiter may have another name afterwards.
     store::follow_arbiter(&mut disk, None).map_err(failed)?;
     let identity = store::identity(protocol, deployment, seat);
     Log::open_from(disk, &identity, LogOptions::default(), least.max(floor)).map_err(|e| failed(e.into()))
 }
 
-/// A node as its log has it, or a fresh one.
+/// Builds a node from `recovered`, or with empty state.
 fn node(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -506,13 +510,13 @@ fn node(
 }
 
 struct Plan {
-    /// Every new node with a log record of all its rows.
+    /// Each new node, with a WAL record that holds all its rows.
     records: Vec<(Seat, Vec<u8>)>,
     counts: BTreeMap<&'static str, Vec<usize>>,
     moved: usize,
 }
 
-/// Which rows go where.
+/// Assigns the rows to the new partitions.
 fn distribute(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -571,7 +575,7 @@ fn distribute(
                 }
             }
         }
-        // A row that two partitions had would be one too many.
+        // Reject a row that was in two partitions.
         for ((instance, _), mut rows) in seen {
             let n = rows.len();
             rows.sort_unstable();
@@ -586,7 +590,7 @@ fn distribute(
     Ok(Plan { records, counts, moved })
 }
 
-/// A row as an entry of a log record.
+/// Appends a row to a WAL record.
 fn put(table: &TableInfo, row: &Value, record: &mut Vec<u8>) {
     anabranch_core::code::log(record, u64::from(table.tag), anabranch_core::code::PUT);
     let items = anabranch_core::code::items(row, table.columns.len()).expect("a row of this table");

@@ -1,10 +1,10 @@
-//! What workflows of three steps take, with every result on disk: one client, and many. And how many that sleep fit into memory, and how soon
-//! those go on that a program left unfinished.
+//! Measures three-step workflows whose results are all durable: throughput and latency for one client and for many, the
+//! memory of sleeping workflows, and the time to resume unfinished ones.
 //!
-//! `state` changes three rows of keyed state, `outside` keeps the results of three effects outside. Other libraries do that in turn with them: a
-//! `--beside` is a command that reads lines with clients and seconds, keeps so many busy for so long, and answers with workflows a second and what the
-//! median and the slowest hundredth took, in milliseconds (`peers`). One small write with its `fdatasync` is measured before each, since disks differ
-//! by a factor of a hundred.
+//! `state` changes three rows of keyed state, and `outside` records the results of three external side effects. Runs of
+//! other libraries (`peers`) are interleaved with these. Each `--beside` command reads lines with a number of clients
+//! and of seconds, runs that load, and prints workflows per second and the p50 and p99 latencies in milliseconds. One
+//! small write with its `fdatasync` is timed before each run, since disks differ by a factor of 100.
 
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows};
 use std::error::Error;
@@ -28,7 +28,7 @@ const GATE: Workflow<u64, ()> = Workflow::new("gate");
 
 const COUNTS: Table<u64, i64> = Table::new("counts");
 const LAST: Table<u64, i64> = Table::new("last");
-/// Other runs use the same rows, and few at a time.
+/// Runs reuse this many rows, so that few use the same row concurrently.
 const ROWS: u64 = 100_000;
 
 async fn state(mut ctx: Ctx, n: u64) -> i64 {
@@ -50,10 +50,10 @@ async fn sleep(mut ctx: Ctx, _: u64) {
     ctx.sleep(Duration::from_secs(86_400)).await;
 }
 
-/// When the first `gate` went on.
+/// When the first `gate` workflow resumed.
 static FIRST: OnceLock<Instant> = OnceLock::new();
 
-/// What it does outside comes to an end if it `is_open`.
+/// A workflow whose external step finishes only if `is_open`.
 async fn gate(mut ctx: Ctx, n: u64, is_open: bool) {
     ctx.add(COUNTS, n, 1).await;
     ctx.run("gate", |_| async move {
@@ -72,17 +72,17 @@ async fn open(folder: &Path, gates: bool) -> Result<Arc<Workflows>, Box<dyn Erro
     Ok(Arc::new(Workflows::open(folder, functions).await?))
 }
 
-/// Who runs workflows of three steps.
+/// The system that runs the three-step workflows.
 enum Target {
     Own(Workflow<u64, i64>),
     Beside(Child, BufReader<ChildStdout>),
 }
 
-/// Workflows a second, and what the median and the slowest hundredth took, in milliseconds.
+/// Workflows per second, and the p50 and p99 latencies in milliseconds.
 #[derive(Clone, Copy)]
 struct Figures([f64; 3]);
 
-/// Keeps so many clients busy with runs of a function, whose keys begin with `name`.
+/// Runs `function` with `clients` closed-loop clients. The runs' keys start with `name`.
 async fn load(
     workflows: &Arc<Workflows>,
     function: Workflow<u64, i64>,
@@ -90,20 +90,20 @@ async fn load(
     clients: usize,
     time: Duration,
 ) -> Figures {
-    let (start, mut took, mut under_way, mut next) = (Instant::now(), Vec::new(), JoinSet::new(), 0);
-    let mut begin = |under_way: &mut JoinSet<Duration>| {
+    let (start, mut took, mut in_flight, mut next) = (Instant::now(), Vec::new(), JoinSet::new(), 0);
+    let mut begin = |in_flight: &mut JoinSet<Duration>| {
         let (begun, n, workflows, key) = (Instant::now(), next, workflows.clone(), format!("{name}-{next}"));
         next += 1;
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             workflows.run(function, &key, n).await.expect("a result");
             begun.elapsed()
         });
     };
-    (0..clients).for_each(|_| begin(&mut under_way));
-    while let Some(ended) = under_way.join_next().await {
+    (0..clients).for_each(|_| begin(&mut in_flight));
+    while let Some(ended) = in_flight.join_next().await {
         took.push(ended.expect("no run panics"));
         if start.elapsed() < time {
-            begin(&mut under_way);
+            begin(&mut in_flight);
         }
     }
     let rate = took.len() as f64 / start.elapsed().as_secs_f64();
@@ -116,7 +116,7 @@ impl Target {
     fn beside(command: &str) -> Result<Target, Box<dyn Error>> {
         let mut child =
             Command::new("sh").args(["-c", command]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let said = BufReader::new(child.stdout.take().ok_or("it says nothing")?);
+        let said = BufReader::new(child.stdout.take().ok_or("the command has no stdout")?);
         Ok(Target::Beside(child, said))
     }
 
@@ -130,18 +130,18 @@ impl Target {
         match self {
             Target::Own(function) => Ok(load(workflows, *function, name, clients, time).await),
             Target::Beside(child, said) => {
-                let asks = child.stdin.as_mut().ok_or("it hears nothing")?;
+                let asks = child.stdin.as_mut().ok_or("the command has no stdin")?;
                 writeln!(asks, "{clients} {}", time.as_secs_f64())?;
                 let mut line = String::new();
                 said.read_line(&mut line)?;
                 let figures = line.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
-                Ok(Figures(figures.try_into().map_err(|_| format!("it says {line:?}"))?))
+                Ok(Figures(figures.try_into().map_err(|_| format!("the command printed {line:?}"))?))
             }
         }
     }
 }
 
-/// The median of one small write with its sync.
+/// The median time of one small write and its fsync.
 fn disk(folder: &Path) -> std::io::Result<Duration> {
     let (path, mut took) = (folder.join("disk"), Vec::new());
     let mut file = File::create(&path)?;
@@ -197,7 +197,7 @@ async fn compare(
     }
     for (_, target) in targets {
         if let Target::Beside(mut child, _) = target {
-            // It ends when nobody asks any more.
+            // The child exits when its input is closed.
             drop(child.stdin.take());
             child.wait()?;
         }
@@ -205,28 +205,28 @@ async fn compare(
     Ok(())
 }
 
-/// Begins so many runs, a thousand at a time.
+/// Starts `runs` workflows, 1,000 at a time.
 async fn begin(
     workflows: &Arc<Workflows>,
     workflow: Workflow<u64, ()>,
     runs: u64,
 ) -> Result<(), Box<dyn Error>> {
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     for n in 0..runs {
         let workflows = workflows.clone();
-        under_way
+        in_flight
             .spawn(async move { workflows.start(workflow, &format!("{}-{n}", workflow.name()), n).await });
-        if under_way.len() >= 1000 {
-            under_way.join_next().await.expect("there are some")??;
+        if in_flight.len() >= 1000 {
+            in_flight.join_next().await.expect("there are some")??;
         }
     }
-    while let Some(begun) = under_way.join_next().await {
+    while let Some(begun) = in_flight.join_next().await {
         begun??;
     }
     Ok(())
 }
 
-/// What this process has in memory (`VmRSS`), or has had at most (`VmHWM`), in MiB.
+/// This process's current (`VmRSS`) or peak (`VmHWM`) resident memory, in MiB.
 fn memory(what: &str) -> f64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let kib =

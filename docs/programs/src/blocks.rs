@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// A fenced block.
 pub struct Block {
-    /// What stands behind its fence, such as `rust`.
+    /// The info string after the opening fence, such as `rust`.
     pub kind: String,
     /// The line of the page on which its text begins, from 1.
     pub line: usize,
@@ -12,7 +12,7 @@ pub struct Block {
     pub text: Range<usize>,
 }
 
-/// All blocks of a page.
+/// All fenced blocks of a page.
 pub fn blocks(page: &str) -> Vec<Block> {
     let (mut found, mut open, mut at) = (Vec::new(), None::<Block>, 0);
     for (number, line) in page.split_inclusive('\n').enumerate() {
@@ -29,7 +29,7 @@ pub fn blocks(page: &str) -> Vec<Block> {
     found
 }
 
-/// The name of the protocol that a block defines, if it does.
+/// The name of the protocol that a block defines, if any.
 pub fn protocol(text: &str) -> Option<&str> {
     text.lines().find_map(|line| line.strip_prefix("protocol ")?.strip_suffix(';'))
 }

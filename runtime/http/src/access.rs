@@ -1,4 +1,4 @@
-//! Who may use a server, and whether its connections are encrypted.
+//! A server's authentication and encryption.
 
 use crate::Refusal;
 use crate::tls::Acceptor;
@@ -36,7 +36,7 @@ impl Access {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// What is unsafe about serving other machines in this way.
+    /// A warning if these settings are unsafe for serving other machines.
     pub(crate) fn warning(&self) -> Option<&'static str> {
         match (self.token.is_some(), self.tls.is_some()) {
             (false, _) => Some(

@@ -172,7 +172,7 @@ impl Endpoint {
         let token = self.token.as_ref().map(Token::current).transpose()?;
         let mut reused = None;
         if let Some(connection) = self.take_idle() {
-            // The server may have closed it just now. That is no failure of the server.
+            // The server may have just closed the idle connection, so retry on a new one.
             let request = self.request(&method, &body, token.as_deref())?;
             reused = exchange(connection, request).await.ok();
         }

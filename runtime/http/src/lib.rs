@@ -1,7 +1,9 @@
-//! What services have in common that take HTTP requests.
+//! The HTTP server and client that Anabranch's services share.
 //!
-//! A request is read to its end before it is answered: to many clients a connection that closes while they still send is broken, and they do not
-//! read why. Pages of other sites, which a browser on this machine may show, are refused. [`HOSTS`] names the sites that are not others.
+//! - The server reads a request completely before it responds. Many clients treat a connection that closes while they
+//!   are sending as broken, and never read the error response.
+//! - The server rejects cross-site requests, which a browser on this machine could send. [`HOSTS`] lists further
+//!   trusted host names.
 //!
 //! [`Access`] adds a token and TLS to a server. [`Endpoint`] is the matching client.
 
@@ -29,26 +31,26 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 
-/// An answer.
+/// An HTTP response.
 pub type Answer = Response<Full<Bytes>>;
 
-/// Of a body that is too long, so much is read and dropped until the connection is closed all the same.
+/// The most bytes of an oversized body that are read and discarded before the connection is closed.
 const DROPPED: usize = 1 << 30;
 
-/// For so long a client may send nothing of its request, or read nothing of its answer.
+/// How long a client may stall while it sends a request or reads a response.
 const STALLED: Duration = Duration::from_secs(30);
 
-/// This variable of the environment has the names under which a proxy passes requests on, with commas between.
+/// The environment variable with the comma-separated host names under which a proxy forwards requests.
 pub const HOSTS: &str = "ANABRANCH_HOSTS";
 
-/// An answer with a status.
+/// Builds a response from a status and a body.
 pub fn answer(status: StatusCode, body: impl Into<Bytes>) -> Answer {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response
 }
 
-/// Takes requests for as long as it is polled. Bodies have at most so many bytes.
+/// Serves requests for as long as the future is polled. Rejects bodies of more than `most` bytes.
 pub async fn serve<R>(
     listener: TcpListener,
     most: usize,
@@ -81,7 +83,7 @@ pub async fn serve_with<R>(
         let socket = match listener.accept().await {
             Ok((socket, _)) => socket,
             Err(error) => {
-                // Out of descriptors, say.
+                // For example, the process is out of file descriptors.
                 if !std::mem::replace(&mut full, true) {
                     tracing::warn!(
                         "HTTP clients have to wait, since no more connections can be taken: {error}"
@@ -92,7 +94,7 @@ pub async fn serve_with<R>(
             }
         };
         full = false;
-        // It holds what it is sent in memory.
+        // A client that stops reading would keep its response in memory.
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(STALLED));
         let _ = socket.set_nodelay(true);
@@ -145,7 +147,7 @@ type Refusal = (StatusCode, String);
 /// The checks that a request passes before the service sees it.
 struct Gate {
     access: Access,
-    /// The longest body.
+    /// The maximum body length, in bytes.
     most: usize,
     /// The server listens on loopback.
     here: bool,
@@ -156,13 +158,13 @@ impl Gate {
     async fn admit(&self, request: Request<Incoming>) -> Result<Request<Bytes>, Refusal> {
         let (parts, body) = request.into_parts();
         let authenticated = self.access.authenticate(&parts.headers);
-        // The body of a stranger is read, but not stored.
+        // An unauthenticated request's body is read, but not stored.
         let body = whole(body, if authenticated.is_ok() { self.most } else { 0 }).await;
         authenticated?;
         let body = body.map_err(|why| (StatusCode::BAD_REQUEST, why))?;
-        if let Err(site) = ours(&parts.headers, self.here, &self.hosts) {
+        if let Err(site) = check_site(&parts.headers, self.here, &self.hosts) {
             let mut why = format!("pages of other sites may not ask, and this request names {site:?}\n");
-            // Any site can have its pages say that.
+            // Any site can send the origin `null`, so do not suggest trusting it.
             if site != "null" {
                 why +=
                     &format!("  help: if that is your proxy's name, start the service with {HOSTS}={site}\n");
@@ -187,7 +189,7 @@ fn for_browsers(mut response: Answer) -> Answer {
     response
 }
 
-/// A body, or why it cannot be taken.
+/// Reads a complete body of at most `most` bytes.
 async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, String> {
     let (mut taken, mut dropped) = (Vec::new(), 0);
     let next = async |body: &mut Incoming| {
@@ -212,12 +214,14 @@ async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, String> {
     }
 }
 
-/// Browsers say from which site's page a request comes. Programs say nothing. `here`: only this machine can reach the address. Gives the
-/// site if it is none of `hosts`, which are in lower case: names of hosts have none.
-fn ours(headers: &HeaderMap, here: bool, hosts: &[String]) -> Result<(), String> {
+/// Rejects a cross-site request, with the offending site as the error. Browsers send an `Origin` header; other programs
+/// do not.
+///
+/// `here` means that the server listens on loopback. `hosts` are the trusted names, in lower case.
+fn check_site(headers: &HeaderMap, here: bool, hosts: &[String]) -> Result<(), String> {
     let text = |name| headers.get(name).map(|v: &HeaderValue| v.to_str().unwrap_or("?").to_ascii_lowercase());
     let host = &text(HOST).unwrap_or_default();
-    // A page can have its own site's name lead to this machine, but not a number.
+    // DNS rebinding can point a site's name at this machine, but cannot forge an IP address.
     let name = without_port(host);
     let number = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let known = |name: &str| hosts.iter().any(|host| host == name);
@@ -239,7 +243,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
-    /// A client that sends everything before it reads hears why that was too much, and may ask again.
+    /// A client that sends its whole body before it reads still gets the error, and can reuse the connection.
     #[test]
     fn a_body_that_is_too_long_is_read_to_its_end() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -289,23 +293,23 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_may_not_ask() {
+    fn cross_site_requests_are_rejected() {
         let asks = |host: &'static str, origin: Option<&'static str>, here, hosts: &[&str]| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static(host));
             origin.map(|origin| headers.insert(ORIGIN, HeaderValue::from_static(origin)));
             let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-            ours(&headers, here, &hosts).is_ok()
+            check_site(&headers, here, &hosts).is_ok()
         };
         for host in ["localhost:7490", "LocalHost", "127.0.0.1:7490", "[::1]:7490", "[::1]"] {
             assert!(asks(host, None, true, &[]), "{host}");
         }
         assert!(asks("localhost:7490", Some("http://localhost:7490"), true, &[]));
         assert!(!asks("localhost:7490", Some("http://example.org"), true, &[]));
-        // Its name has become this machine's.
+        // DNS rebinding: the site's name resolves to this machine.
         assert!(!asks("example.org:7490", Some("http://example.org:7490"), true, &[]));
         assert!(asks("example.org:7490", Some("http://example.org:7490"), false, &[]));
-        // Through a proxy, with the name that it has, or with its own.
+        // A proxy may send the service's address, the public name or its own name as `Host`.
         let mine = ["orders", "example.org"];
         for host in ["127.0.0.1:7490", "example.org", "Orders:80"] {
             assert!(asks(host, Some("https://example.org"), true, &mine) && asks(host, None, true, &mine));

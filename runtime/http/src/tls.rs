@@ -69,7 +69,7 @@ impl Connector {
     }
 }
 
-/// The cryptography: that of *ring*, which compiles in a fraction of the time that AWS-LC takes.
+/// Uses *ring*, which compiles in a fraction of the time that AWS-LC takes.
 #[expect(deprecated, reason = "no key exchange that withstands quantum computers")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
