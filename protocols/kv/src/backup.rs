@@ -1,4 +1,4 @@
-//! Backups: all keys, taken while the store serves, and put back by ordinary commands. Those of one group of nodes are as of one moment.
+//! Online backup and restore. A backup holds a point-in-time snapshot of each shard. A restore uses ordinary commands.
 
 use crate::commands::Op;
 use crate::kv::{COPY_MS, NO_COPY, Row, Saved, rows};
@@ -14,31 +14,31 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// What a backup begins with. It ends with the CRC-32 of what is between.
+/// The header of a backup file. The file ends with the CRC-32 of everything after the header.
 const MARK: &[u8] = b"anabranch kv 2\n";
-/// Those that begin so have no checksum.
+/// The header of format 1, which has no checksum.
 const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
-/// Requests that are longer wait for their replies before there are more.
+/// Once this many bytes of requests are buffered, they are sent and their replies awaited.
 const AT_ONCE: usize = 4 << 20;
-/// What a restore leaves of a key that it has not finished goes after so many seconds.
+/// TTL, in seconds, of the temporary keys that an interrupted restore leaves behind.
 const DAY: &[u8] = b"86400";
 
-/// A backup asks again for so long what was not done.
+/// How long a backup retries a request that gets `-TRYAGAIN`.
 const PATIENCE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection to a store.
 pub struct Store {
     socket: BufReader<TcpStream>,
-    /// Requests that have not left yet.
+    /// Requests that have not been sent yet.
     next: Requests,
-    /// Those that may leave once these have succeeded.
+    /// Requests to send once those in `next` have succeeded.
     later: Requests,
 }
 
 #[derive(Default)]
 struct Requests {
-    /// A request is written as a reply is that has an array of byte strings.
+    /// In RESP, a request is encoded like a reply that is an array of bulk strings.
     out: Replies,
     count: usize,
 }
@@ -52,22 +52,22 @@ impl Requests {
 }
 
 impl Store {
-    /// Connects, and says the password if there is one.
+    /// Connects, and authenticates if `password` is given.
     pub fn connect(address: SocketAddr, password: Option<&[u8]>) -> io::Result<Store> {
         let socket = BufReader::new(TcpStream::connect(address)?);
         let mut store = Store { socket, next: Requests::default(), later: Requests::default() };
         if let Some(password) = password {
             store.next.push(&[b"AUTH", password]);
         }
-        // So it says at once if it wants a password, or is a Redis, whose usual port is ours, too.
+        // Fails early if the server needs a password, or is a real Redis, which has the same default port.
         store.next.push(&[b"SHARD"]);
         store.settle()?;
         Ok(store)
     }
 
-    /// Writes all keys into a file, which has its name only once it is whole and on the disk. Gives its length.
+    /// Writes all keys to `file`, and returns its length. The file gets its name only once it is complete and fsynced.
     pub fn backup(&mut self, file: &Path) -> io::Result<u64> {
-        // Another backup may be on its way to the same name.
+        // The name is unique, because a concurrent backup may have the same target.
         let part = file.with_added_extension(format!("{}.part", unique()));
         let length =
             self.write(File::create_new(&part)?).and_then(|length| fs::rename(&part, file).map(|()| length));
@@ -82,7 +82,7 @@ impl Store {
         let groups = number(&self.ask(&[b"SHARD"])?, ':')?;
         for group in 0..groups {
             self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
-            // Its length comes first, and is known last.
+            // Reserves room for the shard's length, which is known only at the end.
             let at = out.metadata()?.len();
             out.write_all(&[0; 8])?;
             let of_group = self.write_group(&mut out).map_err(|error| match groups {
@@ -99,7 +99,8 @@ impl Store {
         Ok(out.metadata()?.len())
     }
 
-    /// Has all replicas keep a copy at one place in the log, and reads that piece by piece. Gives its checksum.
+    /// Makes all replicas retain a snapshot at one log position, and copies it to `out` in pieces. Returns its
+    /// checksum.
     fn write_group(&mut self, out: &mut File) -> io::Result<crc32fast::Hasher> {
         let (name, mut sum, mut cursor) = (unique(), crc32fast::Hasher::new(), 0);
         let (name, mut kept, mut piece, mut unsynced) = (name.as_bytes(), Instant::now(), Vec::new(), 0);
@@ -115,7 +116,7 @@ impl Store {
             if cursor == 0 {
                 return self.ask(&[b"BACKUPKEEP", name, b"0"]).map(|_| sum);
             }
-            // Logs on the same disk would wait for all of it at the end.
+            // One large fsync at the end would stall WALs on the same disk.
             unsynced += piece.len();
             if unsynced > 2 * AT_ONCE {
                 out.sync_data()?;
@@ -128,7 +129,7 @@ impl Store {
         }
     }
 
-    /// The first line of the reply to a request.
+    /// Sends a request, retries it on `-TRYAGAIN`, and returns the first line of the reply.
     fn ask(&mut self, words: &[&[u8]]) -> io::Result<String> {
         let began = Instant::now();
         loop {
@@ -144,8 +145,8 @@ impl Store {
         }
     }
 
-    /// Puts the keys of a backup back, each in the place of what is there under its name, and each at once. Gives how many there
-    /// were that have not expired since.
+    /// Restores the keys of a backup. Each key atomically replaces the current key of that name. Returns the number of
+    /// keys that have not expired since the backup.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
         let malformed = || Error::new(ErrorKind::InvalidData, "this file is not a backup, or is damaged");
         let image = Bytes::from(fs::read(file)?);
@@ -157,13 +158,13 @@ impl Store {
         while !rest.is_empty() {
             let length = rest.array().map(u64::from_le_bytes);
             let mut group = length.and_then(|length| rest.part(length as usize)).map_err(|_| malformed())?;
-            // The time and the number of changes are the store's own.
+            // Skips the time and the change counter: the target store keeps its own.
             <(u64, u64)>::decode(&mut group).map_err(|_| malformed())?;
             groups.push(group);
         }
         let all = || groups.iter().cloned().flat_map(rows).map(|row| row.map_err(|_| malformed()));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        // Nothing is written unless all can be.
+        // Validates every key before writing any.
         for row in all() {
             let row = row?;
             let refused = |why| {
@@ -183,7 +184,7 @@ impl Store {
 
     fn put_back(&mut self, mut rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
         let (tags, own, mut keys) = (tags(), unique(), 0);
-        // A pipeline waits whenever it comes to a key of another group.
+        // Sorts keys by slot, because a pipeline waits at each change of shard.
         let by_slot = std::iter::from_fn(|| {
             let mut some: Vec<_> = rows.by_ref().take(SLOTS).collect();
             some.sort_by_cached_key(|row| row.as_ref().map(|row| slot(&row.key)).ok());
@@ -203,19 +204,19 @@ impl Store {
         Ok(keys)
     }
 
-    /// Gives how many replies there will be.
+    /// Sends the requests in `next`, and returns the number of replies to expect.
     fn send(&mut self) -> io::Result<usize> {
         let requests = std::mem::replace(&mut self.next, std::mem::take(&mut self.later));
         self.socket.get_mut().write_all(&requests.out.bytes).map_err(gone)?;
         Ok(requests.count)
     }
 
-    /// Has all requests done, whose replies are a line each.
+    /// Sends all buffered requests and checks their replies, which must be one line each.
     fn settle(&mut self) -> io::Result<()> {
         while self.next.count + self.later.count > 0 {
             for _ in 0..self.send()? {
                 let line = self.line()?;
-                // A key may expire before it gets its name.
+                // A temporary key may expire before it is renamed.
                 if !line.starts_with(['+', ':']) && line != "-ERR no such key" {
                     return Err(unexpected(&line));
                 }
@@ -233,15 +234,16 @@ impl Store {
     }
 }
 
-/// When a command may leave.
+/// When a command may be sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     Next,
-    /// Once those have succeeded.
+    /// After the `Next` commands have succeeded.
     Later,
 }
 
-/// Gives the commands that write a key. One that takes several is put together `aside`, so that nobody finds a part of it.
+/// Passes the commands that restore one key to `give`. A value that needs several commands is assembled under the
+/// temporary name `aside`, so that clients never see a partial value.
 fn commands(
     row: &Row,
     aside: &[u8],
@@ -255,7 +257,7 @@ fn commands(
             let args = [key, text, b"PXAT", due.as_bytes()];
             return give(Turn::Next, Op::Set, if row.due == 0 { &args[..2] } else { &args });
         }
-        // It may have grown beyond what a request takes.
+        // `APPEND` can grow a string beyond the size limit of a request.
         Saved::Text(text) => Box::new(text.chunks(AT_ONCE).map(|more| (Op::Append, vec![aside, more]))),
         Saved::Hash(fields) => {
             Box::new(fields.iter().map(|(field, value)| (Op::HSet, vec![aside, field, value])))
@@ -270,7 +272,7 @@ fn commands(
     }
     match row.due {
         0 => give(Turn::Later, Op::Persist, &[aside])?,
-        // If it expires before it gets its name, what has the name now goes with it.
+        // If the temporary key expires before it is renamed, the key that it would replace must expire too.
         _ => [aside, key]
             .into_iter()
             .try_for_each(|key| give(Turn::Later, Op::PExpireAt, &[key, due.as_bytes()]))?,
@@ -278,7 +280,7 @@ fn commands(
     give(Turn::Later, Op::Rename, &[aside, key])
 }
 
-/// For each slot a number that puts a key there, if it stands between braces.
+/// Returns, for each slot, a number that maps to that slot when used as a hash tag (`{number}`).
 fn tags() -> Vec<u32> {
     let (mut tags, mut missing) = (vec![0; SLOTS], SLOTS);
     for number in 1u32.. {
@@ -291,7 +293,7 @@ fn tags() -> Vec<u32> {
     tags
 }
 
-/// A name that no other process uses.
+/// Returns a random name that no other process uses.
 fn unique() -> String {
     format!("{:016x}", RandomState::new().hash_one(()))
 }
@@ -304,7 +306,7 @@ fn gone(error: Error) -> Error {
     )
 }
 
-/// The number behind this mark.
+/// Parses the number that follows the RESP type marker `mark`.
 fn number(line: &str, mark: char) -> io::Result<u64> {
     line.strip_prefix(mark).and_then(|number| number.parse().ok()).ok_or_else(|| unexpected(line))
 }

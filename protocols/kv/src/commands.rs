@@ -1,23 +1,24 @@
-//! Commands that go through the log, by name and as bytes.
+//! The commands that the state machine executes: their names, properties and binary encoding.
 
 use crate::resp::{KEY_BYTES, REQUEST_BYTES, Replies, integer};
 use anabranch::core::wire::{Reader, WireError, put_varint};
 
 macro_rules! commands {
     ($($name:ident $arity:literal),* $(,)?) => {
-        /// A command that the store carries out.
+        /// A command that the store executes.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[expect(missing_docs, reason = "each is what Redis calls so")]
         pub enum Op { $($name),* }
 
-        /// All of them, in their order.
+        /// All commands with their names and arities, indexed by opcode.
         const ALL: &[(Op, &str, i8)] = &[$((Op::$name, stringify!($name), $arity)),*];
     };
 }
 
-// Each with its number of words as Redis counts them: exactly so many, or at least so many if negative; 0 is what no client
-// can name. Their places in this list are in logs on disk: new ones go to the end, and so does one whose effect changes.
-// `SPopByHash` is what `SPOP` was before it drew uniformly, and `Backup` gave all keys in one reply.
+// Each command has its Redis arity: the exact number of words, or the minimum if negative. Clients cannot call a
+// command with arity 0. The position in this list is the opcode, which is stored in WALs. So append new commands, and
+// also append a command whose effect changes. `SPopByHash` (a non-uniform `SPOP`) and `Backup` (all keys in one reply)
+// are legacy opcodes.
 commands! {
     Exec 0, Versions 0,
     Get 2, Set -3, SetNx 3, SetEx 4, PSetEx 4, GetSet 3, GetDel 2, GetEx -2, MGet -2, MSet -3, MSetNx -3,
@@ -36,17 +37,17 @@ commands! {
 }
 
 impl Op {
-    /// The command that a client calls so.
+    /// Looks up a command by its name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Op> {
         let known =
             |(_, own, arity): &&(Op, &str, i8)| *arity != 0 && own.as_bytes().eq_ignore_ascii_case(name);
         ALL.iter().find(known).map(|known| known.0)
     }
-    /// All that clients can name.
+    /// All commands that clients can call.
     pub fn all() -> impl Iterator<Item = Op> {
         ALL.iter().filter(|known| known.2 != 0).map(|known| known.0)
     }
-    /// What `COMMAND` says of it. Clients and proxies find the keys of a request by that.
+    /// Writes the command's entry in the reply to `COMMAND`. Clients and proxies use it to find the keys of a request.
     pub fn describe(self, out: &mut Replies) {
         use Op::*;
         let reads = self.reads() || matches!(self, Ttl | PTtl | SRandMember | RandomKey | Time);
@@ -63,7 +64,7 @@ impl Op {
             out,
         );
     }
-    /// Whether it changes nothing, whatever its arguments are, and speaks neither of time nor of chance.
+    /// Whether the command is read-only for all arguments, and depends on neither the current time nor randomness.
     pub fn reads(self) -> bool {
         use Op::*;
         matches!(
@@ -105,13 +106,14 @@ impl Op {
                 | SInterCard
         )
     }
-    /// Whether it can say the same at length as often as it is asked; `SPOP` can, of a set that is copied each time. Versions are shorter than
-    /// the question, and an edge would take an error for some.
+    /// Whether repeating the command can produce a long reply each time, so that the limit on reply size applies.
+    /// `SPOP` can, if the set is copied again each time. `Versions` is exempt: its reply is shorter than its request,
+    /// and the RESP proxy would parse an error as version numbers.
     pub fn repeats(self) -> bool {
         (self.reads() && self != Op::Versions)
             || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
     }
-    /// Those of its arguments that are keys. Commands without any are about all keys that there are.
+    /// The arguments that are keys. A command without key arguments applies to the whole keyspace.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         let (first, (most, step)) = match self {
             Op::SInterCard => {
@@ -122,12 +124,12 @@ impl Op {
         };
         args.iter().skip(first).take(most).step_by(step).copied()
     }
-    /// Whether the keys that it may write, and the rest, are as short as they must be.
+    /// Checks the size limits for the keys that the command may write, and for its other arguments.
     pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
         let all: usize = args.iter().map(|arg| arg.len()).sum();
-        // The sum may be longer than what is added, and a backup has to write it with its field.
+        // The sum may be longer than the increment, and a restore must fit the sum and its field into one request.
         let sum = if matches!(self, Op::HIncrBy | Op::HIncrByFloat) { KEY_BYTES } else { 0 };
-        // Earlier versions have stored longer keys.
+        // Existing stores may hold keys above the limit, which must remain readable and deletable.
         if all <= KEY_BYTES || self.reads() || matches!(self, Op::Del | Op::Unlink) {
             Ok(())
         } else if self.keys(args).any(|key| key.len() > KEY_BYTES) {
@@ -142,7 +144,7 @@ impl Op {
             Ok(())
         }
     }
-    /// Among how many of its first arguments keys are, and how far apart, where that does not depend on the arguments.
+    /// For commands with fixed key positions: how many leading arguments may be keys, and the step between keys.
     fn key_places(self) -> (usize, usize) {
         use Op::*;
         match self {
@@ -155,23 +157,24 @@ impl Op {
             _ => (1, 1),
         }
     }
-    /// Its name in messages.
+    /// The command's name in lower case, as used in error messages.
     pub fn name(self) -> String {
         ALL[self as usize].1.to_ascii_lowercase()
     }
-    /// Whether it can have so many arguments.
+    /// Whether the command accepts `args` arguments.
     pub fn takes(self, args: usize) -> bool {
         fits(ALL[self as usize].2, args)
     }
 }
 
-/// Whether a command with this number of words, as Redis counts them, can have so many arguments.
+/// Whether a command with the Redis arity `arity` accepts `args` arguments.
 pub fn fits(arity: i8, args: usize) -> bool {
     let (least, words) = (usize::from(arity.unsigned_abs()), args + 1);
     words == least || arity < 0 && words > least
 }
 
-/// An entry of the reply to `COMMAND`, as Redis 7 has it. `keys` are the places of the first and the last one, and how far apart they are.
+/// Writes an entry of the reply to `COMMAND`, in the format of Redis 7. `keys` holds the positions of the first and the
+/// last key, and the step between keys.
 pub fn describe(name: &str, arity: i8, flags: &[&str], keys: [i64; 3], out: &mut Replies) {
     out.array(10);
     out.bulk(name.as_bytes());
@@ -179,11 +182,11 @@ pub fn describe(name: &str, arity: i8, flags: &[&str], keys: [i64; 3], out: &mut
     out.set(flags.len());
     flags.iter().for_each(|flag| out.simple(flag));
     keys.into_iter().for_each(|place| out.int(place));
-    // Categories, tips, specifications of keys, subcommands.
+    // ACL categories, tips, key specifications and subcommands are empty.
     (0..4).for_each(|_| out.array(0));
 }
 
-/// Appends a command.
+/// Appends an encoded command to `out`.
 pub fn write(op: Op, args: &[&[u8]], out: &mut Vec<u8>) {
     out.push(op as u8);
     put_varint(args.len() as u64, out);
@@ -193,7 +196,7 @@ pub fn write(op: Op, args: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a command. `args` is emptied first: one list serves for many commands.
+/// Decodes a command. Clears `args` first, so that the caller can reuse one buffer.
 #[inline]
 pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, WireError> {
     args.clear();
@@ -204,7 +207,8 @@ pub fn read<'a>(input: &mut Reader<'a>, args: &mut Vec<&'a [u8]>) -> Result<Op, 
     Ok(op)
 }
 
-/// Passes over a command, and says whether this version has it, and those within it.
+/// Skips an encoded command. Returns whether this version knows its opcode and, for `Exec`, those of the nested
+/// commands.
 #[inline]
 pub fn skip(input: &mut Reader<'_>) -> Result<bool, WireError> {
     let number = usize::from(input.byte()?);

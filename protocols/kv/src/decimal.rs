@@ -1,9 +1,9 @@
-//! Numbers with a fraction, exactly: all replicas agree, and 0.1 + 0.2 is 0.3.
+//! Exact fixed-point decimals, so that all replicas agree, and 0.1 + 0.2 is 0.3.
 
-/// Digits behind the point, as many as Redis prints.
+/// Number of decimal places, the same as Redis prints.
 const DIGITS: i32 = 17;
 
-/// A number in units of its last digit; `None` if the text is none, or has more than 21 digits before the point.
+/// Parses a decimal into units of 10^-17. Returns `None` if `text` is not a number, or has more than 21 integer digits.
 pub fn parse(text: &[u8]) -> Option<i128> {
     let text = std::str::from_utf8(text).ok()?;
     let (number, exponent) = match text.split_once(['e', 'E']) {
@@ -28,7 +28,7 @@ pub fn parse(text: &[u8]) -> Option<i128> {
     Some(if number.starts_with('-') { -size } else { size })
 }
 
-/// Its text, without zeros at the end.
+/// Formats a decimal without trailing zeros.
 pub fn print(number: i128) -> String {
     let unit = 10u128.pow(DIGITS as u32);
     let (whole, fraction) = (number.unsigned_abs() / unit, number.unsigned_abs() % unit);

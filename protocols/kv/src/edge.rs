@@ -1,12 +1,11 @@
-//! The edge: sockets of Redis clients on one side, the log on the other.
+//! The RESP proxy: accepts Redis clients, and submits their commands to the replicated log in batches.
 //!
-//! What clients have sent goes to a free *lane*, as one command of the log. A client has at most one unit in flight
-//! in each shard, since two could change places on their way; so its pipeline keeps its [`Order`].
-//!
-//! A lane is a client of the deployment, with one request open at a time: replicas remember outcomes for as long as a session's
-//! requests follow each other without a break, and these may be long.
-//!
-//! Units that change nothing have lanes of their own, to replicas that answer without a place in the log.
+//! - A [`Unit`] is a run of commands from one client. A client has at most one unit in flight per shard, because two
+//!   could be reordered. This preserves the [`Order`] of its pipeline.
+//! - A free [`Lane`] takes the waiting units, and submits them as one log command.
+//! - Each lane is a client of the deployment with one request in flight at a time. Replicas keep a session's outcomes
+//!   as long as its requests overlap, and outcomes can be large.
+//! - Read-only units have separate lanes to the replicas, which respond without using a log slot.
 
 use crate::kv::{Command, Outcome, Unit};
 use crate::resp::REQUEST_BYTES;
@@ -31,44 +30,44 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// Batches under way at once: while one is put in order, the next is carried out.
+/// Number of batches in flight, so that ordering one batch overlaps with executing another.
 const LANES: usize = 4;
-/// A batch that is longer takes no further unit: replicas keep many of them.
+/// A batch of this size takes no further unit, because replicas keep many batches in memory.
 const BATCH_BYTES: usize = 256 << 10;
-/// Units that are longer than a batch have so much under way, or go alone. More would only wait in queues between the nodes, where
-/// it holds up other clients, and makes a leader seem to be stuck.
+/// Limit on the bytes in flight in units that exceed [`BATCH_BYTES`]. A unit above this limit is sent alone. More data
+/// would only queue between the nodes, where it delays other clients and makes the leader appear stalled.
 const LONG_BYTES: usize = LANES * BATCH_BYTES;
-/// The least `frame_bytes` that has room for every batch.
+/// The smallest `frame_bytes` that fits every batch.
 pub const FRAME_BYTES: usize = REQUEST_BYTES + 4 * BATCH_BYTES;
-/// Units wait for others for so long at most: a lane may be held up by a node that has died.
+/// The longest time that a unit waits for its batch to fill. A dead node may be blocking one of the lanes.
 const GATHER: Duration = Duration::from_millis(5);
-/// If units have waited for lanes for so long when a batch fails, they fail with it.
+/// When a batch fails, the queued units fail too if they have waited this long for a lane.
 const BACKLOG: Duration = Duration::from_secs(1);
-/// Room for what a socket has, at least.
+/// Minimum free buffer space for a socket read.
 const READ_BYTES: usize = 64 << 10;
-/// What a client may send ahead while it takes no replies.
+/// Limit on the input buffered for a client that is not reading its replies.
 const AHEAD_BYTES: usize = 8 * REQUEST_BYTES;
-/// Input that is shorter keeps no room for more: most clients are silent most of the time.
+/// An input buffer with less data than this releases its spare capacity, because most clients are usually idle.
 const SHORT_BYTES: usize = 4 << 10;
-/// What all clients may have here, in requests that are not taken and replies that are not sent. Beyond it, those go who have more than
-/// their share; so there is never twice as much.
+/// Memory budget for the unprocessed requests and unsent replies of all clients. Above it, clients that exceed their
+/// share are disconnected, so the total stays below twice the budget.
 const ALL_BYTES: usize = 1 << 30;
-/// A replica that may have the copy for a backup is waited for so long.
+/// Timeout for asking another replica whether it has a backup's snapshot.
 const OTHER_REPLICA: Duration = Duration::from_secs(1);
-/// The most clients at a time.
+/// Maximum number of concurrent clients.
 const CLIENTS: usize = 10_000;
 
-/// Where batches are put in order and carried out: one at a time.
+/// A connection that submits one batch at a time for ordering and execution.
 pub trait Lane: Send + 'static {
-    /// Has an encoded [`Command`] carried out.
+    /// Submits an encoded [`Command`], and returns its outcome.
     fn submit(&mut self, command: Bytes) -> impl Future<Output = Result<Outcome, CallError<Bytes>>> + Send;
 }
 
-/// All lanes.
+/// The lanes to one shard.
 pub struct Lanes<L> {
-    /// To the log.
+    /// Lanes to the replicated log.
     pub log: Vec<L>,
-    /// For what changes nothing; without any, that goes to the log too.
+    /// Lanes for read-only units. If there are none, reads go through the log too.
     pub reads: Vec<L>,
 }
 
@@ -76,7 +75,8 @@ pub struct Lanes<L> {
 pub struct Remote {
     client: Client,
     request: u16,
-    /// How many seats of replicas may be asked the same: none for the log, which would execute it again.
+    /// Number of replica slots that may be sent the same request. Zero for a log lane, where a resend would execute
+    /// twice.
     replicas: u32,
 }
 
@@ -88,7 +88,7 @@ impl Lane for Remote {
                 .map_err(|error| CallError::Unknown(format!("the response is malformed: {error}")))
         };
         let (mut outcome, mut replicas) = (ask(&self.client).await?, 0..self.replicas);
-        // A client stays with the replica that answered last.
+        // The client sticks to the replica that responded last, so the others must be addressed explicitly.
         while outcome.lacks_copy()
             && let Some(replica) = replicas.next()
         {
@@ -99,7 +99,7 @@ impl Lane for Remote {
     }
 }
 
-/// Lanes to a deployment that runs, or is about to.
+/// Opens lanes to a deployment. Keeps retrying while its nodes are unreachable.
 pub async fn connect(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -112,9 +112,9 @@ pub async fn connect(
     let lane = |deployment: Deployment, request: u16, number: u32| async move {
         let replicas = if Some(request) == read { replicas } else { 0 };
         loop {
-            // Replicas share the reads.
+            // Spreads the reads over the replicas.
             match Client::connect_at(protocol, &deployment, number).await {
-                // Nodes with much on their disks take a while. Each attempt does, too.
+                // Nodes with a lot of data start slowly. Each attempt takes time, so the loop needs no sleep.
                 Err(error @ ConnectError::Unreachable { .. }) if number == 0 => {
                     tracing::warn!("{error}; trying again")
                 }
@@ -123,7 +123,7 @@ pub async fn connect(
             }
         }
     };
-    // Side by side, since each waits a second for a node that is silent.
+    // Connects concurrently, because each lane waits a second for an unresponsive node.
     let begin = |request: Option<u16>| -> JoinSet<_> {
         (0..LANES as u32).filter_map(|number| Some(lane(deployment.clone(), request?, number))).collect()
     };
@@ -134,8 +134,8 @@ pub async fn connect(
     })
 }
 
-/// Serves Redis clients, for ever, with lanes to each group of nodes that has a share of the keys. `durable` is what clients hear if
-/// they ask, the password what they must say first.
+/// Serves Redis clients forever. `shards` holds the lanes to each shard. `durable` is reported by
+/// `CONFIG GET appendonly`. If `password` is set, clients must authenticate first.
 pub async fn serve(
     listener: TcpListener,
     shards: Vec<Lanes<impl Lane>>,
@@ -163,7 +163,7 @@ pub async fn serve_in_order(
         match listener.accept().await {
             Ok((socket, _)) => {
                 let Some(share) = Share::of(&room) else {
-                    // Who cannot be told at once is not told.
+                    // Best effort: the write does not block.
                     let full = b"-ERR max number of clients reached\r\n";
                     let _ = socket.into_std().and_then(|mut socket| io::Write::write(&mut socket, full));
                     continue;
@@ -179,43 +179,43 @@ pub async fn serve_in_order(
             }
             Err(error) => {
                 tracing::warn!("a client cannot be accepted: {error}");
-                // Too many files are open, perhaps: some are closed soon.
+                // The process may be out of file descriptors. Waits for some to be closed.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-/// How many clients there may be, by the limit of open files, which is raised as far as it may be. Without room beside them nobody
-/// could be told that there is none, and a node that comes back could not be reached.
+/// Raises the limit on open files as far as allowed, and derives the maximum number of clients from it. Some
+/// descriptors are reserved, to reject further clients with an error and to reconnect to restarted nodes.
 fn most_clients(stores: usize) -> usize {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return CLIENTS };
     let files = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    // Each lane has a connection to each node, and there are few of them.
+    // Each lane has a connection to each node, and a shard has few nodes.
     let others = 128 * stores + 64;
     CLIENTS.min(usize::try_from(files).unwrap_or(CLIENTS).saturating_sub(others).max(16))
 }
 
-/// The memory that clients may take.
+/// Tracks the number of clients and their total memory use.
 #[derive(Default)]
 struct Room {
-    /// How many clients there may be.
+    /// Maximum number of clients.
     most: usize,
     clients: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-/// What one client has of it.
+/// One client's part of the memory budget.
 struct Share {
     room: Arc<Room>,
     bytes: usize,
 }
 
 impl Share {
-    /// For one more client, if there may be one.
+    /// Admits a new client, or returns `None` if there are too many.
     fn of(room: &Arc<Room>) -> Option<Share> {
         if room.clients.load(Relaxed) >= room.most {
             return None;
@@ -224,12 +224,13 @@ impl Share {
         Some(Share { room: room.clone(), bytes: 0 })
     }
 
-    /// Says how much the client has now. An error if it has to go.
+    /// Records the client's current memory use. Returns an error if the client must be disconnected.
     fn hold(&mut self, bytes: usize) -> io::Result<()> {
         self.room.bytes.fetch_add(bytes, Relaxed);
         let all = self.room.bytes.fetch_sub(self.bytes, Relaxed) - self.bytes;
         self.bytes = bytes;
-        // Silent clients keep the larger shares of a time when there were fewer. So the last half is shared by all who may come.
+        // Idle clients keep the larger shares that they got when there were fewer clients. So above 1.5 times the
+        // budget, the remaining half is divided by the maximum number of clients.
         let shares =
             if all > ALL_BYTES / 2 * 3 { 2 * self.room.most } else { self.room.clients.load(Relaxed) };
         if all > ALL_BYTES && bytes >= ALL_BYTES / shares.max(1) {
@@ -248,17 +249,17 @@ impl Drop for Share {
     }
 }
 
-/// Where units go.
+/// The queues of one shard.
 struct Store {
-    /// For messages: which group it is, if there are several. Their nodes have the same names.
+    /// Names the shard in messages if there are several, because node names are the same in all shards.
     place: String,
     log: Arc<Queue>,
     reads: Option<Arc<Queue>>,
-    /// What is left of [`LONG_BYTES`].
+    /// The unused part of [`LONG_BYTES`].
     room: Semaphore,
-    /// Backups take one lane at a time: one that looks for its copy waits for each replica that is away.
+    /// Limits backups to one lane at a time, because the search for a snapshot waits for each replica that is down.
     backups: Semaphore,
-    /// How many long units have failed.
+    /// Number of long units that have failed.
     failed: AtomicUsize,
 }
 
@@ -285,9 +286,9 @@ impl Store {
         if let (false, Some(reads)) = (unit.writes, &self.reads) {
             let _turn = if unit.backup { Some(self.backups.acquire().await) } else { None };
             match reads.submit(unit.clone()).await {
-                // Something is due, and goes in the order of commands.
+                // A key is due to expire, and expiry must happen in log order.
                 Err(CallError::Refused(_)) => {}
-                // What changes nothing may be asked once more, whatever became of it.
+                // A read is safe to retry whatever its outcome, so it is reported as not sent.
                 Err(CallError::Unknown(why)) => {
                     let needs =
                         "a read needs a leader and a majority of acceptors, too: see `anabranch status`";
@@ -301,7 +302,7 @@ impl Store {
         }
         let failed = self.failed.load(Relaxed);
         let _room = self.room.acquire_many(unit.commands.len().min(LONG_BYTES) as u32).await;
-        // Or each would wait out its time limit, one after the other.
+        // Fails fast. Otherwise the waiting units would time out one after another.
         if self.failed.load(Relaxed) > failed {
             return Err(CallError::NotSent(
                 "a long command before it got no answer: see `anabranch status`".into(),
@@ -316,18 +317,18 @@ impl Store {
 struct Queue {
     waiting: Mutex<Waiting>,
     news: Notify,
-    /// Whether the last batch got no answer.
+    /// Whether the last batch got no response.
     fails: AtomicBool,
 }
 
 #[derive(Default)]
 struct Waiting {
     jobs: Vec<Job>,
-    /// Of their commands.
+    /// Total size of the commands in `jobs`.
     bytes: usize,
-    /// When they go, however few they are.
+    /// The deadline at which `jobs` are sent, however few they are.
     until: Option<Instant>,
-    /// Units that lanes have taken, and have no answer for.
+    /// Number of units in flight on lanes.
     under_way: usize,
 }
 
@@ -337,8 +338,8 @@ struct Job {
 }
 
 impl Waiting {
-    /// A batch costs a dozen messages and three syncs, however short it is. So beside others that are under way it is worth them
-    /// only if it is as large; alone it goes at once.
+    /// Whether to send a batch now. Even a small batch costs a dozen messages and three fsyncs, so it waits until it
+    /// has as many units as are in flight. With nothing in flight, it is sent at once.
     fn are_enough(&self) -> bool {
         self.jobs.len() >= self.under_way || self.bytes >= BATCH_BYTES
     }
@@ -377,7 +378,8 @@ impl Queue {
         answered.await.unwrap_or_else(|_| Err(CallError::Unknown("no answer came".into())))
     }
 
-    /// A batch got no answer. Those behind it would each wait out a time limit of their own, long after their clients have gone.
+    /// Fails the queued units after a batch got no response. Otherwise their batches would time out one after another,
+    /// long after the clients have disconnected.
     fn fail_backlog(&self) {
         let mut waiting = self.waiting();
         if waiting.until.take_if(|until| until.elapsed() >= BACKLOG).is_some() {
@@ -389,7 +391,7 @@ impl Queue {
         }
     }
 
-    /// The next batch's units, for a lane that has ended so many.
+    /// Waits for the units of the next batch. `ended` is the number of units that the calling lane has just completed.
     async fn next(&self, ended: usize) -> Vec<Job> {
         self.waiting().under_way -= ended;
         loop {
@@ -412,7 +414,7 @@ impl Queue {
     }
 }
 
-/// What a lane does all its life.
+/// The main loop of a lane: takes a batch, submits it, and distributes the replies.
 async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
     let mut taken = 0;
     loop {
@@ -441,16 +443,16 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
                 }
                 Err(error) => Err(error.clone()),
             };
-            // A client that went away does not care.
+            // The client may have disconnected.
             let _ = job.answer.send(answer);
         }
     }
 }
 
-/// For so long the input of a client is thrown away that was told its last error.
+/// How long a client's input is read and discarded after its final reply, before the connection is closed.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Serves one client until it goes, or until nobody knows whether what it asked for was done.
+/// Serves one client until it disconnects, or until the outcome of one of its commands is unknown.
 async fn converse(
     mut socket: TcpStream,
     mut session: Session,
@@ -462,7 +464,7 @@ async fn converse(
     loop {
         let (used, next) = session.take(&input);
         input.advance(used);
-        // What was used keeps its memory, which no share counts.
+        // Consumed input still occupies the buffer's allocation, which the client's share does not count.
         spent += used;
         if input.len() < SHORT_BYTES.max(spent) {
             (input, spent) = (BytesMut::from(&input[..]), 0);
@@ -482,10 +484,12 @@ async fn converse(
                 share.hold(input.len() + session.bytes())?;
                 let ended = carry_out(session.units(), stores).await;
                 if !session.all_ended(&ended) {
-                    // An error would say that it was not done. What came before has its replies.
+                    // Closes without a reply, because an error would mean "not executed". Earlier replies are still
+                    // sent.
                     return send(&mut socket, &mut session, &mut input, &mut share).await;
                 }
-                // The rest of the pipeline may take many rounds, and a client that hears nothing for long sends it again.
+                // Sends replies early: the rest of the pipeline may take many rounds, and a client that times out
+                // resends it.
                 if !input.is_empty()
                     && let Ok(sent) = socket.try_write(&session.out.bytes)
                 {
@@ -498,7 +502,8 @@ async fn converse(
             }
             Next::Close => {
                 send(&mut socket, &mut session, &mut input, &mut share).await?;
-                // With input unread the connection would be reset, and a client that still sends would not learn why.
+                // Closing with unread input would reset the connection, and a client that is still sending would miss
+                // the error.
                 socket.shutdown().await?;
                 let _ =
                     tokio::time::timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await;
@@ -508,7 +513,7 @@ async fn converse(
     }
 }
 
-/// Submits units to their shards at the same time, and gives how each has ended, with its shard.
+/// Submits units to their shards concurrently. Returns the shard and the result of each.
 async fn carry_out(mut units: Vec<Unit>, stores: &[Store]) -> Vec<(usize, Ended)> {
     let one = async |unit: Unit| {
         let (shard, store @ Store { place, .. }) = (unit.shard, &stores[unit.shard]);
@@ -535,15 +540,15 @@ async fn carry_out(mut units: Vec<Unit>, stores: &[Store]) -> Vec<(usize, Ended)
     all
 }
 
-/// Waits for input; false at its end. There is room for a whole unit, since a pipeline that is read in two parts goes through the
-/// log twice.
+/// Waits for input, and returns false at end of stream. Reserves room for a whole unit, because a pipeline that is read
+/// in two parts needs two rounds through the log.
 async fn receive(reader: &mut ReadHalf<'_>, input: &mut BytesMut) -> io::Result<bool> {
     reader.readable().await?;
     input.reserve(READ_BYTES);
     Ok(reader.read_buf(input).await? > 0)
 }
 
-/// Sends replies, and receives meanwhile: a client may take none before it has sent all that it has to say.
+/// Sends replies, and keeps receiving meanwhile: a client may not read until it has written its whole pipeline.
 async fn send(
     socket: &mut TcpStream,
     session: &mut Session,
@@ -562,7 +567,7 @@ async fn send(
         }
     }
     replies.clear();
-    // One long reply is no reason to keep room for others.
+    // Releases the capacity left over from a long reply.
     replies.shrink_to(READ_BYTES);
     share.hold(kept + input.len())
 }

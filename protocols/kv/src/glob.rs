@@ -1,9 +1,9 @@
-//! Patterns of KEYS and SCAN: `*`, `?`, `[a-c]`, `[^a]`, and `\` before what stands for itself.
+//! Glob patterns for `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]`, and `\` to escape a character.
 
-/// Whether a pattern fits all of a text.
+/// Whether `pattern` matches the whole of `text`.
 pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
-    // What follows the last `*`, and where in the text that is tried.
+    // The backtracking point: the pattern position after the last `*`, and the text position being tried for it.
     let mut star = None;
     while t < text.len() {
         if pattern.get(p) == Some(&b'*') {
@@ -21,7 +21,7 @@ pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
     pattern[p..].iter().all(|byte| *byte == b'*')
 }
 
-/// How much of a pattern stands for its first byte, if that may be this one.
+/// If the first element of `pattern` matches `byte`, returns the length of that element.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,

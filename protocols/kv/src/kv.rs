@@ -1,11 +1,10 @@
-//! The store as a deterministic machine.
+//! The store as a deterministic state machine.
 //!
-//! A command of the log is a batch: what several clients have sent, each in a row. So a slot, which costs a round of messages
-//! and a write to disk, serves many commands. Its outcome is the replies as clients get them, so that the edge copies and does
-//! not translate.
+//! A log command is a batch of [`Unit`]s from several clients, so one log slot (a round of messages and a disk write)
+//! serves many Redis commands. The outcome holds the replies in RESP, which the RESP proxy only has to copy.
 //!
-//! No replica reads a clock. Commands carry the time of whoever sent them, the greatest so far is the store's, and a key goes
-//! when that passes its end. An idle store frees memory with the next command.
+//! Replicas never read a clock. Each batch carries its sender's time, and the store's time is the greatest seen so far.
+//! A key expires when the store's time reaches its deadline, so an idle store frees memory only at the next command.
 
 use crate::commands::{self, Op};
 use crate::decimal;
@@ -23,16 +22,16 @@ use std::hash::{Hash, Hasher};
 use std::hint::black_box;
 use std::iter::{from_fn, once};
 
-/// A batch.
+/// A batch of Redis commands, which takes one log slot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Data)]
 pub struct Command {
-    /// What time it is, in milliseconds since 1970.
+    /// The sender's time, in milliseconds since 1970.
     pub now: u64,
-    /// [`Unit`]s, one behind the other.
+    /// The encoded [`Unit`]s, concatenated.
     pub batch: Bytes,
 }
 
-// Tables and events hash what they hold. Two batches of one moment and one length are hardly ever met.
+// Tables and events hash their rows. Hashing only the time and the length is enough: two batches rarely share both.
 impl Hash for Command {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.now.hash(state);
@@ -41,52 +40,53 @@ impl Hash for Command {
 }
 
 impl Command {
-    /// The batch of these units as it travels, without another copy of them.
+    /// Encodes a `Command` directly from `units`, without an intermediate copy.
     pub fn encoded<'a>(now: u64, units: impl Iterator<Item = &'a Unit> + Clone) -> Bytes {
         let length: usize = units.clone().map(Unit::length).sum();
-        // Two numbers, and what `put_varint` writes beyond its end.
+        // The extra bytes are for two varints, and for what `put_varint` writes past the end of a number.
         let mut out = Vec::with_capacity(length + 32);
         put_varint(now, &mut out);
         put_varint(length as u64, &mut out);
         units.for_each(|unit| unit.write(&mut out));
         out.into()
     }
-    /// How many bytes of memory it takes, more or less.
+    /// Approximate memory use, in bytes.
     pub fn weight(&self) -> u64 {
         (size_of::<Command>() + self.batch.len()) as u64
     }
 }
 
-/// What a batch gives.
+/// The result of executing a batch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Outcome {
     /// The replies to all units.
     pub replies: Bytes,
-    /// Where those to each unit end.
+    /// For each unit, the offset in `replies` at which its replies end.
     pub ends: Vec<u64>,
 }
 
 impl Outcome {
-    /// Whether it is that of a `BACKUPREAD` which another replica may be able to answer.
+    /// Whether this is a `BACKUPREAD` that failed because the replica lacks the snapshot. Another replica may have it.
     pub(crate) fn lacks_copy(&self) -> bool {
         self.replies.strip_prefix(b"-").is_some_and(|why| why.starts_with(NO_COPY.as_bytes()))
     }
 }
 
-/// Commands of one client that are carried out in a row.
+/// Commands of one client that are executed consecutively.
 #[derive(Clone, Debug, Default)]
 pub struct Unit {
-    /// The version of RESP that the client speaks.
+    /// Whether the client uses RESP3.
     pub resp3: bool,
-    /// How many commands.
+    /// The number of commands.
     pub count: u64,
-    /// The commands.
+    /// The encoded commands.
     pub commands: Vec<u8>,
-    /// Whether one of them may change something.
+    /// Whether any of the commands is not [read-only](Op::reads).
     pub writes: bool,
-    /// Whether one of them reads a backup. It goes in a batch of its own, since other reads may have to go through the log.
+    /// Whether the unit has a `BACKUPREAD`. It then gets its own batch, because other reads may need to go through the
+    /// log.
     pub backup: bool,
-    /// Which group of nodes has their keys.
+    /// The shard that owns the commands' keys.
     pub shard: usize,
 }
 
@@ -98,11 +98,11 @@ impl Unit {
         self.backup |= op == Op::BackupRead;
         commands::write(op, args, &mut self.commands);
     }
-    /// How many bytes it takes in a batch.
+    /// The unit's encoded size in bytes.
     fn length(&self) -> usize {
         1 + varint_len(self.count) + self.commands.len()
     }
-    /// Appends it to a batch.
+    /// Appends the encoded unit to `batch`.
     pub fn write(&self, batch: &mut Vec<u8>) {
         batch.push(u8::from(self.resp3));
         put_varint(self.count, batch);
@@ -110,15 +110,15 @@ impl Unit {
     }
 }
 
-/// Where a key is: by the stable hash of its bytes, which all replicas agree on. So SCAN's cursor is a place that stays where
-/// it is, whatever comes and goes, and whichever replica answers.
+/// Returns the sort position of a key, which is based on a hash that is the same on all replicas. A `SCAN` cursor is
+/// such a hash, so it stays valid across insertions and deletions, and on every replica.
 fn place(key: &[u8]) -> Place<'_> {
     let mut hasher = StableHasher::new(0);
     hasher.bytes(key);
     (hasher.finish() & u64::from(u32::MAX), key)
 }
 
-/// What stays is a copy: a slice of a batch would hold on to all of it.
+/// Copies bytes that will be stored, because a slice would keep its whole batch in memory.
 fn own(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
@@ -143,46 +143,47 @@ impl Value {
 #[derive(Clone, Debug)]
 struct Entry {
     value: Value,
-    /// When it goes, in milliseconds since 1970; 0 for never.
+    /// Expiry time, in milliseconds since 1970; 0 if the key does not expire.
     due: u64,
-    /// The number of its last change: what WATCH compares.
+    /// The value of the change counter at the key's last change. `WATCH` compares it.
     version: u64,
 }
 
-/// The store.
+/// The state machine: all keys and their values.
 #[derive(Clone, Debug, Default)]
 pub struct KvStore {
     now: u64,
     changes: u64,
     keys: Sorted<Entry>,
-    /// Keys that go, by when they do.
+    /// The keys that expire, ordered by expiry time.
     due: Sorted<()>,
-    /// The same while an image is loaded: sorting them at its end is faster than looking for the place of each.
+    /// Collects the rows of `due` while a snapshot loads. Sorting once at the end is faster than inserting each.
     loaded_due: Vec<(u64, Bytes, ())>,
-    /// For what is drawn at random: begins anew with each slot.
+    /// RNG state, seeded with the slot number for each batch.
     dice: u64,
-    /// Of backups under way. No image has them, so nothing that goes through the log may depend on them.
+    /// Snapshots for backups in progress. They are not saved with the state, so commands in the log must not depend on
+    /// them.
     copies: Vec<Frozen>,
 }
 
-/// The keys as they were when a backup began. They share memory with those that have not changed since.
+/// A snapshot of the keys at the start of a backup. It shares memory with the keys that have not changed since.
 #[derive(Clone, Debug)]
 struct Frozen {
     name: Bytes,
-    /// When it is dropped.
+    /// When the snapshot is dropped.
     due: u64,
     head: Vec<u8>,
     keys: Sorted<Entry>,
 }
 
-/// So many are kept, each for so long after it was last asked to be.
+/// At most `COPIES` backup snapshots are retained, each for at most `COPY_MS` after its last renewal.
 const COPIES: usize = 4;
 pub(crate) const COPY_MS: u64 = 60_000;
 
 static NO_FIELDS: Sorted<Bytes> = Sorted::new();
 static NO_MEMBERS: Sorted<()> = Sorted::new();
 
-/// Why a command was not done: Redis' own words, which clients know.
+/// The error of a rejected command, in Redis' wording, which clients recognize.
 type Refused = Cow<'static, str>;
 type Done<T = ()> = Result<T, Refused>;
 
@@ -198,7 +199,7 @@ const LONG_PATTERN: &str = "ERR a pattern takes at most 1024 bytes here";
 pub(crate) const NO_COPY: &str = "TRYAGAIN no replica within reach has the copy for this backup";
 const MALFORMED: &str = "ERR malformed command";
 
-/// A command with too few or too many arguments.
+/// The error message for a command with too few or too many arguments.
 pub fn wrong_number(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")
 }
@@ -219,13 +220,14 @@ impl Machine for KvStore {
         })
     }
 
-    /// Whether a key has expired is decided in the order of commands. So if one is due by now, this takes a place there.
+    /// Serves a read-only batch outside the log. Returns `None` if a key is due to expire, because expiry is decided in
+    /// log order.
     fn ask(&self, command: &Command) -> Option<Outcome> {
         let is_due = self.due.first().is_some_and(|(due, _)| due <= command.now);
         let (mut reads, mut ahead) = (true, self.ahead(&command.batch));
         let outcome = each(&command.batch, |op, args, out| {
             ahead.step(&self.keys);
-            // A backup says of each key when it goes.
+            // Backups are exempt, because they record each key's expiry time.
             reads &= op.reads() && (!is_due || matches!(op, Op::Backup | Op::BackupRead));
             if !reads {
                 return;
@@ -239,7 +241,7 @@ impl Machine for KvStore {
         reads.then_some(outcome)
     }
 
-    /// A batch that is whole, and has a command whose number is beyond ours, comes from a later edge.
+    /// Returns false for a well-formed batch with an unknown opcode, which must come from a newer RESP proxy.
     fn knows(command: &Command) -> bool {
         let later = || -> Result<bool, WireError> {
             let (mut input, mut later) = (Reader::new(&command.batch), false);
@@ -265,7 +267,7 @@ impl Machine for KvStore {
         let (keys, mut from) = (self.keys.clone(), 0);
         let piece = move || {
             let mut piece = Vec::with_capacity(PIECE.min(length.0));
-            // A row that fits no more has the piece copied.
+            // Leaves headroom, because a row that exceeds the capacity reallocates the piece.
             from = write_rows(&keys, from, PIECE - PIECE / 8, &mut piece);
             (!piece.is_empty()).then(|| piece.into())
         };
@@ -302,10 +304,11 @@ impl Machine for KvStore {
     }
 }
 
-/// Writes the rows of an image from a number on, until there are enough bytes. Gives the number to go on from.
+/// Writes snapshot rows, starting at the hash `from`, until `out` has `enough` bytes. Returns the hash to continue
+/// from.
 fn write_rows(keys: &Sorted<Entry>, mut from: u64, enough: usize, out: &mut Vec<u8>) -> u64 {
     for ((number, key), entry) in prefetched(keys.rows_from(from)) {
-        // Those with one number stay together.
+        // Rows with the same hash must be in the same piece.
         if out.len() >= enough && number >= from {
             break;
         }
@@ -315,7 +318,7 @@ fn write_rows(keys: &Sorted<Entry>, mut from: u64, enough: usize, out: &mut Vec<
     from
 }
 
-/// The same rows. Their texts lie anywhere in memory, so those of a group are fetched at a time.
+/// Yields `rows` unchanged, but prefetches their string values in groups, because these are scattered in memory.
 fn prefetched<'a>(mut rows: Rows<'a, Entry>) -> impl Iterator<Item = ((u64, &'a Bytes), &'a Entry)> {
     let group = move || {
         let group: Vec<_> = rows.by_ref().take(Ahead::GROUP).collect();
@@ -329,7 +332,7 @@ fn prefetched<'a>(mut rows: Rows<'a, Entry>) -> impl Iterator<Item = ((u64, &'a 
     from_fn(group).flatten()
 }
 
-/// What a row of an image is written to.
+/// A sink for snapshot rows.
 trait Out {
     fn number(&mut self, n: u64);
     fn bytes(&mut self, bytes: &[u8]);
@@ -345,7 +348,7 @@ impl Out for Vec<u8> {
     }
 }
 
-/// How long it would be.
+/// A sink that only counts bytes.
 #[derive(Clone, Copy)]
 struct Length(usize);
 
@@ -359,7 +362,7 @@ impl Out for Length {
 }
 
 impl Entry {
-    /// As a [`Row`] is encoded, without making one.
+    /// Writes the encoding of a [`Row`] without building one.
     fn write(&self, key: &[u8], out: &mut impl Out) {
         out.bytes(key);
         match &self.value {
@@ -386,7 +389,7 @@ impl Entry {
     }
 }
 
-/// The keys of an image, behind its first two numbers. An error is the last.
+/// Decodes the rows that follow a snapshot's header of two numbers. Stops after the first error.
 pub(crate) fn rows(mut input: Reader<'_>) -> impl Iterator<Item = Result<Row, WireError>> {
     let mut sound = true;
     from_fn(move || {
@@ -396,7 +399,7 @@ pub(crate) fn rows(mut input: Reader<'_>) -> impl Iterator<Item = Result<Row, Wi
     })
 }
 
-/// A key in an image, where they stand in the order of their places: equal stores have equal images.
+/// A key in a snapshot. Rows are sorted by [`place`], so equal stores have equal snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub(crate) struct Row {
     pub(crate) key: Bytes,
@@ -426,7 +429,7 @@ impl Saved {
     }
 }
 
-/// Has all commands of a batch carried out. What no edge has written ends where it cannot be read, at all replicas alike.
+/// Calls `run` for each command of a batch. A malformed batch stops at the first decoding error, on all replicas alike.
 fn each(batch: &[u8], mut run: impl FnMut(Op, &[&[u8]], &mut Replies)) -> Outcome {
     let (mut out, mut ends, mut args) = (Replies::default(), Vec::new(), Vec::new());
     let mut input = Reader::new(batch);
@@ -450,10 +453,10 @@ fn unit<'a>(
     Ok(())
 }
 
-/// So many keys stay in the processor's cache by themselves.
+/// Up to this many keys fit in the CPU cache, and need no prefetching.
 const CACHED_KEYS: usize = 20_000;
 
-/// The hashes of keys that will be used one after the other.
+/// The hashes of the keys that will be accessed next, in order, for prefetching.
 #[derive(Default)]
 struct Ahead {
     numbers: Vec<u64>,
@@ -463,7 +466,7 @@ struct Ahead {
 impl Ahead {
     const GROUP: usize = 32;
 
-    /// Before each use: prefetches the next group when it begins.
+    /// Call this before each access. It prefetches a group of keys when that group begins.
     fn step(&mut self, keys: &Sorted<Entry>) {
         if self.used.is_multiple_of(Ahead::GROUP)
             && let Some(group @ [_, _, ..]) = self.numbers.chunks(Ahead::GROUP).nth(self.used / Ahead::GROUP)
@@ -476,7 +479,7 @@ impl Ahead {
 
 type Found<'a, V> = Vec<(&'a Bytes, &'a V)>;
 
-/// What SCAN and its kin look for.
+/// The options of `SCAN`, `HSCAN` and `SSCAN`.
 struct Filter<'a> {
     count: usize,
     pattern: Option<&'a [u8]>,
@@ -501,12 +504,13 @@ impl Filter<'_> {
         }
         Ok(filter)
     }
-    /// Some rows from a cursor on, and the next cursor. What is there all the time is found once.
+    /// Returns some rows from `cursor` on, and the next cursor. A row that exists throughout a scan is returned exactly
+    /// once.
     fn scan<'a, V: Clone>(&self, dict: &'a Sorted<V>, cursor: &[u8]) -> Done<(u64, Found<'a, V>)> {
         let cursor = integer(cursor).and_then(|n| u32::try_from(n).ok()).ok_or("ERR invalid cursor")?;
         let (mut found, mut seen, mut last) = (Vec::new(), 0, u64::from(cursor));
         for ((hash, key), value) in dict.rows_from(last) {
-            // Those with one hash have one cursor.
+            // Rows with the same hash share a cursor, so they must be returned together.
             if seen >= self.count && hash != last {
                 return Ok((hash, found));
             }
@@ -519,12 +523,13 @@ impl Filter<'_> {
     }
 }
 
-/// A pattern is compared with all keys, at worst byte by byte with each place in them, and everybody waits.
+/// Limits a pattern's length. Matching can cost the pattern's length times the size of all keys, and blocks all
+/// clients.
 fn checked(pattern: &[u8]) -> Done<&[u8]> {
     if pattern.len() <= 1024 { Ok(pattern) } else { Err(LONG_PATTERN.into()) }
 }
 
-/// The reply to a command that names what it wants. It may name a long value many times, so the data are no bound.
+/// Writes the reply to `MGET` or `HMGET`. The size needs a limit, because a request can name one long value many times.
 fn named<'a>(out: &mut Replies, values: impl Iterator<Item = Option<&'a Bytes>>) -> Done {
     let values: Vec<Option<&Bytes>> = values.collect();
     if values.iter().flatten().map(|value| value.len()).sum::<usize>() > REPLIES_BYTES {
@@ -535,15 +540,15 @@ fn named<'a>(out: &mut Replies, values: impl Iterator<Item = Option<&'a Bytes>>)
     Ok(())
 }
 
-/// The reply to a scan, up to its items.
+/// Writes the start of a scan's reply. The caller appends the items.
 fn scanned(out: &mut Replies, next: u64, items: usize) {
     out.array(2);
     out.bulk(next.to_string().as_bytes());
     out.array(items);
 }
 
-/// A number that nobody foresees and all replicas agree on (Steele, Lea, Flood: *Fast splittable pseudorandom number
-/// generators*, OOPSLA 2014).
+/// Returns the next pseudorandom number, which is the same on all replicas (Steele, Lea, Flood: *Fast splittable
+/// pseudorandom number generators*, OOPSLA 2014).
 fn roll(dice: &mut u64) -> u64 {
     *dice = dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let z = (*dice ^ *dice >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -551,7 +556,7 @@ fn roll(dice: &mut u64) -> u64 {
     z ^ z >> 31
 }
 
-/// All rows in a random order: a shuffle that keeps only the places which it has changed.
+/// Yields all names in random order. This is a lazy Fisher-Yates shuffle that stores only the swapped positions.
 fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> {
     let mut moved = BTreeMap::new();
     (0..dict.len()).rev().filter_map(move |last| {
@@ -561,7 +566,7 @@ fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> 
     })
 }
 
-/// Takes a member at random.
+/// Removes and returns a random member.
 fn pop(op: Op, members: &mut Sorted<()>, dice: u64) -> Option<Bytes> {
     let member = match op {
         Op::SPopByHash => {
@@ -577,7 +582,7 @@ fn natural(text: &[u8]) -> Done<u64> {
     Ok(integer(text).and_then(|n| u64::try_from(n).ok()).ok_or(NOT_POSITIVE)?)
 }
 
-/// A key that is absent is as good as an empty text.
+/// Treats an absent key as an empty string.
 fn bytes(text: Option<&Bytes>) -> &[u8] {
     match text {
         Some(text) => text,
@@ -585,7 +590,7 @@ fn bytes(text: Option<&Bytes>) -> &[u8] {
     }
 }
 
-/// Which part of a text GETRANGE means: both ends count, negative ones from behind.
+/// The byte range that `GETRANGE` selects. Both ends are inclusive, and negative indices count from the end.
 fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
     let len = len as i64;
     let from_front = |n: i64| if n < 0 { n.saturating_add(len).max(0) } else { n };
@@ -601,19 +606,19 @@ impl KvStore {
     pub fn len(&self) -> usize {
         self.keys.len()
     }
-    /// Whether there are none.
+    /// Whether the store has no keys.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// What an image has before its rows.
+    /// Encodes the snapshot header: the time and the change counter.
     fn head(&self) -> Vec<u8> {
         let mut head = Vec::new();
         (self.now, self.changes).encode(&mut head);
         head
     }
 
-    /// The first argument of each command, which is nearly always its key.
+    /// Prepares to prefetch the first argument of each command, which is nearly always its key.
     fn ahead(&self, batch: &[u8]) -> Ahead {
         let mut ahead = Ahead::default();
         if self.len() > CACHED_KEYS {
@@ -622,7 +627,8 @@ impl KvStore {
         ahead
     }
 
-    /// All that is `within` a transaction is done, also if not all can be told: nobody is to try that again.
+    /// Executes a command, and writes its reply or error. In a transaction (`within`), a command takes effect even if
+    /// its reply is too long to send, and the error does not invite a retry.
     fn run(&mut self, op: Op, args: &[&[u8]], out: &mut Replies, within: bool) {
         let done = match op {
             Op::GetEx | Op::SPop | Op::SPopByHash if within && out.is_long() => {
@@ -637,14 +643,14 @@ impl KvStore {
         self.expire();
     }
 
-    /// Takes out what is due.
+    /// Removes the expired keys.
     fn expire(&mut self) {
         while let Some((due, key)) = self.due.first()
             && due <= self.now
         {
             let key = key.clone();
             self.remove(&key);
-            // That did it, unless an image was wrong: then this must end all the same.
+            // `remove` has already done this, unless a snapshot was corrupt. The loop must end in that case too.
             self.due.remove((due, &key));
         }
     }
@@ -674,7 +680,7 @@ impl KvStore {
         }
     }
 
-    /// Writes a key, whatever was there.
+    /// Writes a key, and replaces any previous value.
     fn put(&mut self, key: &[u8], value: Value, due: u64) {
         self.changes += 1;
         let entry = Entry { value, due, version: self.changes };
@@ -694,7 +700,7 @@ impl KvStore {
             self.put_text(pair[0], pair[1], 0);
         }
     }
-    /// Writes a text that keeps the time when it goes.
+    /// Writes a string, and keeps the key's expiry time.
     fn change_text(&mut self, key: &[u8], text: Bytes) {
         let due = self.entry(key).map_or(0, |entry| entry.due);
         self.put(key, Value::Text(text), due);
@@ -716,7 +722,7 @@ impl KvStore {
             self.due.insert((due, key), ());
         }
     }
-    /// Changes when a key goes. It must be there.
+    /// Sets the expiry time of an existing key.
     fn set_due(&mut self, key: &[u8], due: u64) {
         let Some(entry) = self.keys.get_mut(place(key)) else { return };
         self.changes += 1;
@@ -725,7 +731,8 @@ impl KvStore {
         self.reschedule(key, old, due);
     }
 
-    /// A key's value for a change; `empty` if there is none. Whoever may leave it empty removes it.
+    /// Returns a key's value for modification, inserting `empty` if it is absent. The caller must remove a value left
+    /// empty.
     fn open(&mut self, key: &[u8], empty: Value) -> &mut Value {
         if self.entry(key).is_none() {
             self.keys.insert(place(key), Entry { value: empty, due: 0, version: 0 });
@@ -751,7 +758,8 @@ impl KvStore {
     fn set_field(&mut self, key: &[u8], field: &[u8], value: Bytes) -> Done<bool> {
         Ok(self.open_hash(key)?.insert(place(field), value).is_none())
     }
-    /// Counts so many changes of a key. Logs have versions in them, so each field and member has to count as one, as it always has.
+    /// Adds `changes` to the change counter, and updates the key's version. Each field or member must count as one
+    /// change, because existing logs contain versions that were computed this way.
     fn count_changes(&mut self, key: &[u8], changes: usize) {
         if changes > 0
             && let Some(entry) = self.keys.get_mut(place(key))
@@ -760,7 +768,8 @@ impl KvStore {
             entry.version = self.changes;
         }
     }
-    /// Has members taken out of a set, and says how many. A key may be long, so it is not looked for again with each.
+    /// Lets `take` remove members from a set, and returns how many it removed. Looks up the key once, since it may be
+    /// long.
     fn shrink(&mut self, key: &[u8], take: impl FnOnce(&mut Sorted<()>, &mut u64)) -> Done<usize> {
         let members = match self.keys.get_mut(place(key)).map(|entry| &mut entry.value) {
             Some(Value::Set(members)) => members,
@@ -778,7 +787,7 @@ impl KvStore {
     }
     /// The union, intersection or difference of sets.
     fn combine(&self, op: Op, keys: &[&[u8]]) -> Done<Sorted<()>> {
-        // Each once, however often it is named; but the first may be taken from itself.
+        // Deduplicates all keys but the first, because `SDIFF` may subtract the first set from itself.
         let others: BTreeSet<&&[u8]> = keys.iter().skip(1).collect();
         let keys = keys.first().into_iter().chain(others);
         let sets = keys.map(|key| self.members(key)).collect::<Done<Vec<&Sorted<()>>>>()?;
@@ -798,7 +807,8 @@ impl KvStore {
         }
         Ok(found)
     }
-    /// The moment that a time means: `EX` and `PX` from now on, `EXAT` and `PXAT` since 1970.
+    /// Converts a time argument to milliseconds since 1970. `EX` and `PX` are relative to now; `EXAT` and `PXAT` are
+    /// absolute.
     fn moment(&self, op: Op, unit: &[u8], time: &[u8]) -> Done<i64> {
         let now = i64::try_from(self.now).unwrap_or(i64::MAX);
         let (scale, from) = match unit {
@@ -812,7 +822,7 @@ impl KvStore {
         let moment = time.checked_mul(scale).and_then(|time| time.checked_add(from));
         moment.ok_or_else(|| invalid_time(op))
     }
-    /// The same where the time must be positive.
+    /// Like `moment`, but rejects an argument that is not positive.
     fn end(&self, op: Op, unit: &[u8], time: &[u8]) -> Done<u64> {
         let moment = self.moment(op, unit, time)?;
         if integer(time).is_some_and(|time| time > 0) { Ok(moment as u64) } else { Err(invalid_time(op)) }
@@ -893,7 +903,7 @@ impl KvStore {
             return Err("ERR GT and LT options at the same time are not compatible".into());
         }
         let Some(entry) = self.entry(key) else { return Ok(false) };
-        // What is past is as good as the first moment: the key goes with this command.
+        // 0 means "never", so earlier times are clamped to 1. The key then expires with this command.
         let due = u64::try_from(moment).unwrap_or(0).max(1);
         let never = entry.due == 0;
         let old = if never { u64::MAX } else { entry.due };
@@ -904,12 +914,12 @@ impl KvStore {
         Ok(true)
     }
 
-    /// What WATCH remembers of a key: 0 while it is absent.
+    /// The version that `WATCH` records for a key; 0 if the key is absent.
     fn version(&self, key: &[u8]) -> u64 {
         self.entry(key).map_or(0, |entry| entry.version)
     }
 
-    /// Carries out a transaction, unless a key that was watched has changed.
+    /// Executes a transaction, unless a watched key has changed.
     fn transact(&mut self, watched: &[u8], commands: &[&[u8]], out: &mut Replies) -> Done {
         let watched = Vec::<(Bytes, u64)>::decode_all(watched).map_err(|_| MALFORMED)?;
         if watched.iter().any(|(key, version)| self.version(key) != *version) {
@@ -927,7 +937,7 @@ impl KvStore {
         Ok(())
     }
 
-    /// Carries out one command. Either it refuses and has done nothing, or it replies.
+    /// Executes one command. Either writes a reply, or returns an error without any effect.
     fn execute(&mut self, op: Op, args: &[&[u8]], out: &mut Replies) -> Done {
         match (op, args) {
             (Op::BackupStart, [name]) => {
@@ -1182,11 +1192,11 @@ impl KvStore {
         Ok(())
     }
 
-    /// The same for one that [reads](Op::reads).
+    /// Like `execute`, for a [read-only](Op::reads) command.
     fn read(&self, op: Op, args: &[&[u8]], out: &mut Replies) -> Done {
         match (op, args) {
             (Op::Versions, keys) => keys.iter().for_each(|key| put_varint(self.version(key), &mut out.bytes)),
-            // What the edge has answered itself, at its place within a transaction.
+            // A reply that the RESP proxy computed, inserted at its position in a transaction.
             (Op::Say, [reply]) => out.bytes.extend_from_slice(reply),
             (Op::Get, [key]) => out.maybe(self.text(key)?),
             (Op::MGet, keys) => named(out, keys.iter().map(|key| self.text(key).unwrap_or(None)))?,
@@ -1316,7 +1326,7 @@ impl KvStore {
     }
 }
 
-/// A time in milliseconds, or to the nearest second.
+/// Returns `time` in milliseconds, or rounded to the nearest second.
 fn in_unit(time: i64, milliseconds: bool) -> i64 {
     if milliseconds { time } else { time.saturating_add(500) / 1000 }
 }

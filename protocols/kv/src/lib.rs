@@ -1,11 +1,12 @@
-//! A replicated key-value store that Redis clients talk to.
+//! A replicated key-value store that speaks the Redis protocol (RESP).
 //!
 //! ```text
-//! clients ──RESP──▶ edge ──batches──▶ MultiPaxos ──one order──▶ a KvStore at each replica
+//! clients ──RESP──▶ RESP proxy ──batches──▶ MultiPaxos ──total order──▶ a KvStore at each replica
 //! ```
 //!
-//! [`kv`] is the state machine, [`session`] what the edge knows of a client, [`edge`] its sockets. The rules are those of
-//! the library's MultiPaxos, word for word: they take their machine from `crate::kv`, which is this crate's own here.
+//! [`kv`] is the state machine. [`edge`] is the RESP proxy, and [`session`] holds its state for one client. The rules
+//! are the library's MultiPaxos, unchanged: they take their state machine from `crate::kv`, which here is this crate's
+//! module.
 
 pub mod backup;
 pub mod commands;
@@ -34,7 +35,7 @@ pub mod multi_paxos {
         anabranch_multi_paxos::__multi_paxos_scaled!(multi_paxos_scaled, crate);
     }
 }
-// The rules find these at the root of their crate.
+// The rules import these functions from the crate root.
 use multi_paxos::{bears, majority, nth_largest, toward};
 pub use named::protocol;
 
@@ -43,19 +44,20 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use std::path::Path;
 
-/// Batches that replicas keep for those that are behind, as far as `keep_bytes` permits: enough for one that starts with a
-/// gigabyte. Whoever is further behind gets an image.
+/// Number of batches that a replica keeps for lagging peers, within the limit `keep_bytes`. This is enough for a peer
+/// that restarts with a gigabyte of data. A peer that lags further receives a snapshot.
 const KEPT: i128 = 100_000;
 
-/// The same where no node ever starts again. One that stands still for a while may then be sent an image.
+/// Replaces [`KEPT`] when nodes are not durable, and so never restart. A stalled replica may then need a snapshot.
 const KEPT_IN_MEMORY: i128 = 64;
 
-/// Batches that a replica executes in one tick. Each may have 64 MiB of replies.
+/// Number of batches that a replica executes in one tick. Each may produce 64 MiB of replies.
 const AT_ONCE: i128 = 4;
 
-/// So many proposers, acceptors and replicas each, on this machine, with a name of their own, and room for `spare` more of each that join later.
-/// Without a folder they keep nothing: none of them may start again then, since an acceptor that forgets what it accepted loses what was
-/// acknowledged.
+/// Returns a local deployment called `name`, with `nodes` members and `spare` empty member slots in each role.
+///
+/// Without `dir`, nodes store nothing and must not restart: an acceptor that forgets its votes loses acknowledged
+/// writes.
 pub fn deployment(
     protocol: &dyn Protocol,
     name: &str,

@@ -1,5 +1,5 @@
-//! The rules of MultiPaxos under the names that deployment files have for the store: with another machine they are another
-//! protocol than `multi_paxos`.
+//! Wraps the MultiPaxos rules under the names that deployment files use for the store, `kv` and `kv_scaled`. With a
+//! different state machine, the rules are a different protocol from `multi_paxos`.
 
 use crate::multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
 use anabranch::core::node::{
@@ -15,7 +15,7 @@ struct Named(&'static str, &'static dyn Protocol);
 static PLAIN: LazyLock<Named> = LazyLock::new(|| Named("kv", multi_paxos::protocol()));
 static SCALED: LazyLock<Named> = LazyLock::new(|| Named("kv_scaled", multi_paxos_scaled::protocol()));
 
-/// What puts the store's commands in order; or its scaled form, which `anabranch rewrite` made of it.
+/// The protocol that orders the store's commands: the original or, if `scaled`, the output of `anabranch rewrite`.
 pub fn protocol(scaled: bool) -> &'static dyn Protocol {
     if scaled { &*SCALED } else { &*PLAIN }
 }

@@ -1,43 +1,46 @@
-//! RESP, the protocol of Redis: requests as clients write them, and replies in both versions.
+//! RESP, the Redis protocol: a parser for requests, and an encoder for replies in RESP2 and RESP3.
 //!
-//! Of a codec, a server needs the reading of one kind of frame. The crate `redis-protocol` (6.0) is not safe for that: it begins a
-//! request anew with each packet (ten seconds for one of 2 MB), and 256 KiB of `*1\r\n` overflow its stack. It also takes eight times as
-//! long over a `SET`. `resp-rs` (0.3) limits the depth, and begins anew as well (eight seconds).
+//! A server needs to parse only one kind of frame, and these crates are not safe for that:
+//! - `redis-protocol` 6.0 reparses a request from its start at each packet (ten seconds for 2 MB), and 256 KiB of
+//!   `*1\r\n` overflow its stack. It is also eight times slower on a `SET`.
+//! - `resp-rs` 0.3 limits the depth, but reparses too (eight seconds).
 
 use std::borrow::Cow;
 use std::io::Write;
 use std::ops::Range;
 
-/// The most that a command may take beside its key. So whatever is stored can be written again under any name, as `restore` does.
+/// Maximum size of a command, excluding its key. Any stored value can thus be written under another name, as `restore`
+/// does.
 pub const REQUEST_BYTES: usize = 8 << 20;
-/// The longest key.
+/// Maximum size of a key.
 pub const KEY_BYTES: usize = 64 << 10;
-/// The most that is read of one request. With what is around it, it must fit into a frame.
+/// Maximum size of a whole request. It must fit into a frame together with the batch around it.
 pub(crate) const WHOLE_BYTES: usize = REQUEST_BYTES + 2 * KEY_BYTES;
-/// Replies to one batch that are longer get no others that only repeat what is stored.
+/// Once the replies to a batch exceed this size, commands that only return stored data are rejected.
 pub(crate) const REPLIES_BYTES: usize = 64 << 20;
-/// The longest line.
+/// Maximum size of an inline command.
 const LINE_BYTES: usize = 64 << 10;
 
-/// Reads requests. One that comes in pieces is read on where the last piece ended, so that tiny ones cost no more than large ones.
+/// An incremental request parser. It resumes where the last fragment ended, so fragmentation adds no parsing cost.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// How much of the request is done with.
+    /// Number of bytes of the current request that have been parsed.
     at: usize,
-    /// How many words it has, once that is known.
+    /// The request's number of words, once known.
     count: Option<usize>,
-    /// Where those are that are complete.
+    /// Byte ranges of the words parsed so far.
     words: Vec<Range<usize>>,
 }
 
 impl Parser {
-    /// What it takes beside the input.
+    /// The parser's heap memory in bytes, excluding the input.
     pub fn bytes(&self) -> usize {
         self.words.capacity() * size_of::<Range<usize>>()
     }
 
-    /// Reads the first request of `input`, of at most so many bytes: its length and, in `words`, its words. `None` while it is not
-    /// complete; then the next input begins with the same bytes.
+    /// Parses the first request in `input`, which may have at most `most` bytes. Returns its length, and puts its words
+    /// in `words`. Returns `None` if the request is incomplete; the next call's `input` must then begin with the same
+    /// bytes.
     pub fn request<'a>(
         &mut self,
         input: &'a [u8],
@@ -46,7 +49,7 @@ impl Parser {
     ) -> Result<Option<usize>, Cow<'static, str>> {
         words.clear();
         if input.first().is_some_and(|first| *first != b'*') {
-            // As typed into a terminal.
+            // An inline command, as typed into a terminal.
             let most = most.min(LINE_BYTES);
             let line = &input[..input.len().min(most)];
             let Some(end) = line[self.at..].iter().position(|byte| *byte == b'\n') else {
@@ -95,7 +98,7 @@ impl Parser {
     }
 }
 
-/// The words of a typed line. Those with spaces stand between quotes.
+/// Splits an inline command into words. A word that contains spaces must be quoted.
 fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'static str> {
     loop {
         line = line.trim_ascii_start();
@@ -122,10 +125,10 @@ fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'stat
     }
 }
 
-/// The number of the line at `at`, which begins with `mark`; `at` is behind it then.
+/// Parses the line at `at`, which must be `mark` followed by a number, and advances `at` past it.
 #[inline(always)]
 fn number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow<'static, str>> {
-    // Nearly all have few digits, and something behind them.
+    // Fast path: nearly all numbers are short, and are followed by more input.
     if let Some([first, b'1'..=b'9', ..]) = input[*at..].first_chunk::<8>()
         && *first == mark
     {
@@ -161,7 +164,7 @@ fn any_number(input: &[u8], at: &mut usize, mark: u8) -> Result<Option<i64>, Cow
     integer(&rest[..end]).map(Some).ok_or(wrong.into())
 }
 
-/// An integer in its only form: without `+`, spaces and leading zeros.
+/// Parses an integer in canonical form: no `+`, spaces or leading zeros.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
@@ -171,7 +174,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Splits off the first of some [`Replies`].
+/// Splits encoded [`Replies`] into the first reply and the rest.
 pub(crate) fn first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
     let (mut at, mut open) = (0, 1_usize);
     while open > 0 {
@@ -188,24 +191,24 @@ pub(crate) fn first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
     replies.split_at_checked(at)
 }
 
-/// Replies, one behind the other.
+/// A buffer of encoded replies.
 #[derive(Debug, Default)]
 pub struct Replies {
-    /// As they are sent.
+    /// The replies in wire format.
     pub bytes: Vec<u8>,
-    /// In version 3, which tells maps and sets from arrays, and has one null for all.
+    /// Whether to use RESP3, which distinguishes maps and sets from arrays, and has a single null type.
     pub resp3: bool,
 }
 
 impl Replies {
-    /// Whether there are so many that nobody should be able to ask for more at one go: replicas have them in memory, all at once.
+    /// Whether the replies exceed the limit for one batch. Replicas hold all replies to a batch in memory.
     pub fn is_long(&self) -> bool {
         self.bytes.len() > REPLIES_BYTES
     }
     fn line(&mut self, mark: char, text: impl std::fmt::Display) {
         write!(self.bytes, "{mark}{text}\r\n").expect("memory takes everything");
     }
-    /// A line with a length, without the machinery of formatting: every value has one.
+    /// Writes a length line. Avoids `fmt` for speed, because every value has such a line.
     fn head(&mut self, mark: char, mut n: usize) {
         let (mut line, mut at) = ([b'\n'; 23], 21);
         line[at] = b'\r';
@@ -217,57 +220,58 @@ impl Replies {
         line[at - 1] = mark as u8;
         self.bytes.extend_from_slice(&line[at - 1..]);
     }
-    /// `OK`
+    /// Writes `OK`.
     pub fn ok(&mut self) {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
-    /// A word.
+    /// Writes a simple string.
     pub fn simple(&mut self, word: &str) {
         self.line('+', word);
     }
-    /// An error: a code in capitals, and why. It is a line, whatever clients wrote into it.
+    /// Writes an error: an upper-case code, then the reason. Replaces line breaks, since `why` may contain client
+    /// input.
     pub fn error(&mut self, why: &str) {
         self.line('-', why.replace(['\r', '\n'], " "));
     }
-    /// An integer.
+    /// Writes an integer.
     pub fn int(&mut self, n: i64) {
         self.line(':', n);
     }
-    /// How many.
+    /// Writes a count as an integer.
     pub fn count(&mut self, n: usize) {
         self.head(':', n);
     }
-    /// A byte string.
+    /// Writes a bulk string.
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.bytes.reserve(bytes.len() + 16);
         self.head('$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
-    /// A byte string, or null.
+    /// Writes a bulk string, or null.
     pub fn maybe(&mut self, bytes: Option<impl AsRef<[u8]>>) {
         match bytes {
             Some(bytes) => self.bulk(bytes.as_ref()),
             None => self.null(),
         }
     }
-    /// Null in the place of a byte string.
+    /// Writes a null bulk string.
     pub fn null(&mut self) {
         self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
-    /// Null in the place of an array.
+    /// Writes a null array.
     pub fn null_array(&mut self) {
         self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
-    /// The beginning of an array; its items follow.
+    /// Writes the header of an array. The caller appends `len` items.
     pub fn array(&mut self, len: usize) {
         self.head('*', len);
     }
-    /// The beginning of a set.
+    /// Writes the header of a set. The caller appends `len` members.
     pub fn set(&mut self, len: usize) {
         self.head(if self.resp3 { '~' } else { '*' }, len);
     }
-    /// The beginning of a map with so many pairs.
+    /// Writes the header of a map. The caller appends `pairs` keys, each followed by its value.
     pub fn map(&mut self, pairs: usize) {
         if self.resp3 { self.head('%', pairs) } else { self.head('*', 2 * pairs) }
     }

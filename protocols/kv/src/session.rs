@@ -1,9 +1,10 @@
-//! What the edge knows of one client, without I/O: bytes come in; units for the log and replies go out.
+//! The RESP proxy's state for one client, without I/O. It takes request bytes, and produces [`Unit`]s and replies.
 //!
-//! Commands of the store gather in a unit as long as they follow each other. Everything else (PING, MULTI, HELLO …) is answered
-//! here, in its turn: after the replies to what came before it. Transactions and PING do not end a unit; their replies wait for its.
-//!
-//! With [`Order::Shard`], consecutive data commands gather in one unit for each shard. Any other command is a barrier.
+//! - Consecutive data commands are collected in one unit.
+//! - Other commands (`PING`, `MULTI`, `HELLO` …) are handled here. Their replies follow those of earlier commands.
+//! - Transactions and `PING` do not end a unit. Their replies are held until the unit's replies arrive.
+//! - With [`Order::Shard`], consecutive data commands are collected in one unit per shard. Any other command is a
+//!   barrier.
 
 use crate::commands::{self, Op};
 use crate::glob::fits;
@@ -15,19 +16,19 @@ use anabranch::Data;
 use anabranch::core::wire::Reader;
 use std::sync::{Arc, Once};
 
-/// Clients that look for a version find that of the Redis whose replies the tests compare with.
+/// The Redis version reported to clients. The tests compare replies with that version.
 const VERSION: &str = "7.0.15";
-/// A unit that is longer goes before more is taken.
+/// A unit of this size is submitted before more requests are parsed.
 const UNIT_BYTES: usize = 64 << 10;
-/// Replies that are longer are sent before more is done.
+/// Replies above this size are sent before more requests are parsed.
 const REPLY_BYTES: usize = 1 << 20;
-/// What a request may take of somebody who has not said the password yet.
+/// Maximum size of a request before authentication.
 const STRANGER_BYTES: usize = 16 << 10;
-/// What a key or command that is kept takes beside its own bytes.
+/// Memory overhead counted for each buffered key or command.
 const KEPT_BYTES: usize = 40;
 /// No key ever has this version.
 const NO_VERSION: u64 = u64::MAX;
-/// What is answered without the store, each with its number of words as Redis counts them.
+/// The commands that the session handles without the store, each with its Redis arity.
 #[rustfmt::skip]
 const OWN: [(&str, i8); 17] = [
     ("auth", -2), ("client", -2), ("command", -1), ("config", -2), ("discard", 1), ("echo", 2), ("exec", 1), ("hello", -1), ("info", -1),
@@ -40,59 +41,61 @@ const NO_DATABASE: &str = "ERR this connection asked for another database, and t
 /// The commands that load or run scripts.
 const SCRIPTING: [&str; 7] = ["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "script"];
 
-/// What is to be done next.
+/// What the caller of [`Session::take`] must do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
     /// Send the replies, and receive more.
     Read,
-    /// Send the replies, let others have their turn, and go on with what was received.
+    /// Send the replies, yield to other clients, and continue with the buffered input.
     Send,
-    /// Have the unit carried out, and say how that ended.
+    /// Submit the units, and report their results to the session.
     Submit,
     /// Send the replies, and close the connection.
     Close,
 }
 
-/// In which order the pipelined commands of one connection take effect. Their replies always keep the order of the requests.
+/// The order in which one connection's pipelined commands take effect. Replies are always in the order of the requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Order {
-    /// All keep their order, so a pipeline waits at each change of shard.
+    /// All commands keep their order, so a pipeline waits at each change of shard.
     #[default]
     Connection,
-    /// Those of one shard keep their order, and shards work at the same time.
+    /// Commands keep their order within each shard, and shards work in parallel.
     Shard,
 }
 
-/// How a unit has ended.
+/// The result of submitting a unit.
 #[derive(Debug)]
 pub enum Ended {
-    /// With these replies.
+    /// The unit was executed, and produced these replies.
     Done(Bytes),
-    /// It was not carried out, and will not be: the shard's name for messages, and the reason.
+    /// The unit was not executed, and never will be. Holds the shard's name for messages, and the reason.
     NotDone(String, String),
-    /// It may have been carried out.
+    /// The unit may or may not have been executed.
     Unknown,
 }
 
-/// One client.
+/// The state of one client connection.
 #[derive(Debug, Default)]
 pub struct Session {
     id: u64,
     durable: bool,
-    /// What clients must say first, if anything.
+    /// The password that clients must send first, if any.
     password: Option<Arc<[u8]>>,
-    /// Whether this one has.
+    /// Whether the client has authenticated.
     known: bool,
-    /// Whether the last `SELECT` was refused. Some libraries ignore that error, and would take database 0 for their own.
+    /// Whether the last `SELECT` was refused. Some libraries ignore that error, and would then use database 0 by
+    /// mistake.
     select_refused: bool,
-    /// How many groups of nodes share the keys; 0 is one as well.
+    /// The number of shards; 0 also means one.
     shards: usize,
-    /// The one that commands without keys are for.
+    /// The shard selected by `SHARD`, for commands without keys.
     chosen: Option<usize>,
-    /// Of replies that were made for transactions since others last had their turn: they take as long to make as those that are sent.
+    /// Size of the replies computed for transactions since the last yield. They cost as much time as replies that are
+    /// sent.
     aside_bytes: usize,
-    /// The slot of all keys of a transaction, with those that it watches.
+    /// The hash slot that all keys of the current transaction must share, including watched keys.
     slot: Option<usize>,
     parser: Parser,
     name: Vec<u8>,
@@ -100,21 +103,21 @@ pub struct Session {
     pub out: Replies,
     order: Order,
     unit: Unit,
-    /// The open units of other shards than that of `unit`.
+    /// The open units for shards other than that of `unit`.
     others: Vec<Unit>,
     /// With [`Order::Shard`]: the shard of each data command in the open units, unless it is in a transaction.
     sequence: Vec<usize>,
-    /// How many replies the unit that was taken owes.
+    /// Number of replies expected for the submitted unit.
     owed: u64,
-    /// Replies that were made here while the unit was open, each with the number of the unit's replies before it.
+    /// Local replies produced while the unit was open, each with the number of the unit's replies that precede it.
     between: Vec<(u64, Vec<u8>)>,
     between_bytes: usize,
-    /// Between MULTI and EXEC.
+    /// Set between `MULTI` and `EXEC`.
     transaction: Option<Transaction>,
-    /// Keys that the unit asks the versions of.
+    /// The keys of a `WATCH` whose versions the unit is fetching.
     watching: Vec<Bytes>,
     watched: Vec<(Bytes, u64)>,
-    /// What the keys under WATCH take.
+    /// Memory used by the watched keys.
     watched_bytes: usize,
 }
 
@@ -122,22 +125,22 @@ pub struct Session {
 struct Transaction {
     commands: Vec<Vec<u8>>,
     bytes: usize,
-    /// One of them was no command: none is carried out.
+    /// Whether a queued command was invalid, so that `EXEC` must abort.
     broken: bool,
 }
 
 impl Session {
-    /// A new client, with a number of its own. `durable` is what it hears if it asks.
+    /// Creates the session of a client with the unique `id`. `durable` is reported by `CONFIG GET appendonly`.
     pub fn new(id: u64, durable: bool) -> Session {
         Session { id, durable, ..Session::default() }
     }
 
-    /// Has the client say this password before anything else.
+    /// Requires the client to authenticate with `password`, if one is given.
     pub fn with_password(self, password: Option<Arc<[u8]>>) -> Session {
         Session { password, ..self }
     }
 
-    /// For a store whose keys are shared by so many groups of nodes.
+    /// Sets the number of shards.
     pub fn with_shards(self, shards: usize) -> Session {
         Session { shards, ..self }
     }
@@ -147,14 +150,15 @@ impl Session {
         Session { order, ..self }
     }
 
-    /// The group that a command is for, or why none takes it. Its keys must have one slot, also if one group has them all now: so another number of groups
-    /// changes no program. Within a transaction it is the slot of the others, too.
+    /// Returns the shard for a command, or the error to reply with. With several shards, all keys must share a hash
+    /// slot even if one shard owns all their slots, so that programs keep working when the number of shards changes. In
+    /// a transaction (`within`), they must also share the slot of its other keys.
     fn shard(&mut self, op: Op, args: &[&[u8]], within: bool) -> Result<usize, &'static str> {
         if self.select_refused && op != Op::Time {
             return Err(NO_DATABASE);
         }
         op.has_room(args)?;
-        // Each knows what time it is.
+        // Any shard can respond to `TIME`.
         if self.shards <= 1 || op == Op::Time {
             return Ok(self.chosen.unwrap_or(0));
         }
@@ -181,9 +185,9 @@ impl Session {
         self.password.is_some() && !self.known
     }
 
-    /// Whether that is the password. Without one, whatever the default user says is right, as with Redis.
+    /// Checks the credentials. As in Redis, if no password is set, the default user may send any.
     fn admit(&mut self, user: &[u8], said: &[u8]) -> Result<(), &'static str> {
-        // It takes the same time wherever the first difference is.
+        // Constant-time comparison: the duration does not reveal where the first difference is.
         let same = |own: &Arc<[u8]>| {
             own.len() == said.len() && own.iter().zip(said).fold(0, |all, (a, b)| all | (a ^ b)) == 0
         };
@@ -194,7 +198,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes requests: says how much of the input was used, and what is next.
+    /// Processes requests from `input`. Returns the number of bytes consumed, and what the caller must do next.
     pub fn take(&mut self, input: &[u8]) -> (usize, Next) {
         let (mut words, mut at) = (Vec::new(), 0);
         loop {
@@ -205,7 +209,7 @@ impl Session {
             let most = if self.is_stranger() { STRANGER_BYTES } else { WHOLE_BYTES };
             let length = match self.parser.request(&input[at..], most, &mut words) {
                 Ok(Some(length)) => length,
-                // What came before is answered first.
+                // Earlier commands get their replies first.
                 _ if self.unit.count > 0 => return (at, Next::Submit),
                 Ok(None) => return (at, Next::Read),
                 Err(why) => {
@@ -221,7 +225,7 @@ impl Session {
             let next = match op {
                 Some(op) if self.transaction.is_none() => {
                     let shard = self.shard(op, args, false);
-                    // What is for others has its turn after what came before.
+                    // A command for another shard, or an invalid one, waits until the open unit has completed.
                     if self.unit.count > 0
                         && shard != Ok(self.unit.shard)
                         && !shard.is_ok_and(|shard| self.switch_to(shard))
@@ -232,7 +236,7 @@ impl Session {
                         Ok(shard) => {
                             self.unit.shard = shard;
                             if self.unit.count == 0 {
-                                // Commands are shorter than their requests.
+                                // Encoded commands are shorter than their RESP requests.
                                 let units = if self.order == Order::Shard { self.shards.max(1) } else { 1 };
                                 self.unit.commands.reserve((input.len() - at).min(UNIT_BYTES) / units);
                             }
@@ -276,7 +280,8 @@ impl Session {
         true
     }
 
-    /// Whether a command of the connection needs no outcome of the open unit, and leaves its group and its version of RESP as they are.
+    /// Whether a connection command can be handled while a unit is open: it must not depend on the unit's outcome, or
+    /// change the unit's shard or RESP version.
     fn joins_unit(&self, name: &[u8]) -> bool {
         match own(name) {
             Some(("multi" | "discard" | "ping" | "echo", _)) => true,
@@ -285,7 +290,7 @@ impl Session {
         }
     }
 
-    /// Without any key, any group will do.
+    /// The shard of the current transaction. A transaction without keys can run on any shard.
     fn transaction_shard(&self) -> usize {
         self.slot.map_or(self.chosen.unwrap_or(0), |slot| shard(slot, self.shards.max(1)))
     }
@@ -295,26 +300,26 @@ impl Session {
         self.unit.commands.len() + others + self.between_bytes
     }
 
-    /// What is kept for this client, without replies.
+    /// Memory held for this client in bytes, excluding unsent replies.
     pub fn bytes(&self) -> usize {
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
         self.parser.bytes() + self.unit_bytes() + self.watched_bytes + queued + self.name.len()
     }
 
-    /// The unit that is to be carried out.
+    /// Takes the unit to submit.
     pub fn unit(&mut self) -> Unit {
         let unit = std::mem::take(&mut self.unit);
         self.owed = unit.count;
         Unit { resp3: self.out.resp3, ..unit }
     }
 
-    /// The units that are to be carried out, each in another shard.
+    /// Takes the units to submit, at most one per shard.
     pub fn units(&mut self) -> Vec<Unit> {
         let (last, resp3) = (self.unit(), self.out.resp3);
         self.others.drain(..).map(|unit| Unit { resp3, ..unit }).chain([last]).collect()
     }
 
-    /// Takes how each of the [units](Session::units) has ended, with its shard. Returns false if an outcome is unknown: the
+    /// Records the shard and result of each of the [units](Session::units). Returns false if an outcome is unknown: the
     /// replies then end before that unit's first command, and the connection must be closed.
     pub fn all_ended(&mut self, ended: &[(usize, Ended)]) -> bool {
         match ended {
@@ -344,7 +349,7 @@ impl Session {
         true
     }
 
-    /// Takes the replies to the unit.
+    /// Records the replies to the submitted unit.
     pub fn done(&mut self, replies: &[u8]) {
         if self.watching.is_empty() {
             return self.merge(replies);
@@ -356,7 +361,7 @@ impl Session {
         self.out.ok();
     }
 
-    /// The unit was not carried out, and will not be. `place` names its group, if that is needed.
+    /// Records that the unit was not executed, and never will be. `place` names its shard if there are several.
     pub fn not_done(&mut self, place: &str, why: &str) {
         if !std::mem::take(&mut self.watching).is_empty() {
             self.watch_failed();
@@ -366,7 +371,7 @@ impl Session {
         self.merge(&errors.bytes);
     }
 
-    /// Puts the unit's replies and those that were made here in the order of their requests.
+    /// Merges the unit's replies with the local ones, in the order of the requests.
     fn merge(&mut self, mut replies: &[u8]) {
         let mut sent = 0;
         for (before, own) in std::mem::take(&mut self.between) {
@@ -382,7 +387,8 @@ impl Session {
         self.out.bytes.extend_from_slice(replies);
     }
 
-    /// The transaction may have been sent already, and must not be carried out without its guard.
+    /// Makes the next `EXEC` abort. The client may have pipelined the transaction, which must not run without its
+    /// `WATCH`.
     fn watch_failed(&mut self) {
         let failed = (Bytes::new(), NO_VERSION);
         if self.watched.last() != Some(&failed) {
@@ -390,13 +396,14 @@ impl Session {
         }
     }
 
-    /// What concerns the connection, transactions, and mistakes.
+    /// Handles connection commands, transactions and invalid commands.
     fn answer(&mut self, op: Option<Op>, name: &[u8], args: &[&[u8]]) -> Option<Next> {
         if op.is_none() && !self.is_stranger() {
             warn_about_scripts(name);
         }
         match (name.to_ascii_uppercase().as_slice(), args) {
-            // A web page can have a browser send a request here, with commands in its body.
+            // Guards against cross-protocol attacks: a web page can make a browser send an HTTP request with commands
+            // in its body.
             (b"POST" | b"HOST:", _) => return Some(Next::Close),
             (upper, _) if self.is_stranger() && !matches!(upper, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") => {
                 self.out.error("NOAUTH Authentication required.");
@@ -467,7 +474,7 @@ impl Session {
                     Some(reply) => (Some(Op::Say), &[reply.as_slice()][..]),
                     None => (op, args),
                 };
-                // With its watched keys it is one command of a batch, which others share.
+                // A transaction and its watched keys form one command, in a batch that other clients share.
                 let room = REQUEST_BYTES.saturating_sub(self.watched_bytes);
                 let length: usize = args.iter().map(|arg| arg.len() + 1).sum();
                 let Some(transaction) = &mut self.transaction else { return None };
@@ -502,13 +509,13 @@ impl Session {
         None
     }
 
-    /// The reply to a command of the connection that stands within a transaction; `None` if it cannot. It is made before
-    /// anybody knows whether the transaction is carried out: so the command must change nothing.
+    /// Computes the reply to a connection command in a transaction, or returns `None` if the command is not allowed
+    /// there. The transaction may still abort, so the command must have no effect.
     fn aside(&mut self, name: &[u8], args: &[&[u8]]) -> Option<Vec<u8>> {
         let upper = name.to_ascii_uppercase();
         let before = self.out.bytes.len();
         match upper.as_slice() {
-            // The keys are watched until then.
+            // The keys stay watched until `EXEC`.
             b"UNWATCH" if args.is_empty() => self.out.ok(),
             b"CLIENT" if args.first().is_some_and(|what| what.eq_ignore_ascii_case(b"SETNAME")) => {
                 return None;
@@ -543,7 +550,7 @@ impl Session {
         self.unit.push(Op::Exec, &args);
     }
 
-    /// Commands that the store has nothing to do with.
+    /// Handles the commands that do not involve the store.
     fn alone(&mut self, upper: &[u8], name: &[u8], args: &[&[u8]]) {
         let out = &mut self.out;
         match (upper, args) {
@@ -555,7 +562,7 @@ impl Session {
             }
             (b"SELECT", [number]) => {
                 let number = integer(number);
-                // A queued `SELECT 0` lifts no refusal, since its transaction may be discarded.
+                // A queued `SELECT 0` does not clear the flag, because its transaction may be discarded.
                 self.select_refused = number != Some(0) || (self.select_refused && self.transaction.is_some());
                 match number {
                     Some(0) => out.ok(),
@@ -725,12 +732,12 @@ fn own(name: &[u8]) -> Option<&'static (&'static str, i8)> {
     OWN.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Of all commands.
+/// The names of all commands.
 fn names() -> Vec<String> {
     Op::all().map(Op::name).chain(OWN.iter().map(|own| own.0.to_string())).collect()
 }
 
-/// The reply to `COMMAND INFO`.
+/// Writes the reply to `COMMAND INFO`.
 fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
     out.array(names.len());
     for name in names.iter().map(AsRef::as_ref) {
@@ -743,7 +750,7 @@ fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
     }
 }
 
-/// What is wrong with a command that nobody knows, or not with these arguments.
+/// The error message for an unknown command, or for a known one with the wrong number of arguments.
 fn mistake(name: &[u8], args: &[&[u8]]) -> String {
     let known = Op::named(name).is_some() || own(name).is_some();
     let name = String::from_utf8_lossy(name);

@@ -1,9 +1,9 @@
-//! Where keys are if there are several groups of nodes: as in a Redis Cluster, by one of 16384 slots.
+//! Maps keys to shards through 16384 hash slots, as Redis Cluster does.
 
-/// How many there are.
+/// The number of hash slots.
 pub const SLOTS: usize = 16384;
 
-/// The slot of a key. If it has something between braces, that alone decides, so that keys can be kept together.
+/// The hash slot of a key. If the key has a hash tag (`{…}`), only the tag is hashed, so related keys can share a slot.
 pub fn slot(key: &[u8]) -> usize {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];
@@ -12,12 +12,12 @@ pub fn slot(key: &[u8]) -> usize {
     usize::from(crc16(tag.unwrap_or(key))) % SLOTS
 }
 
-/// The group that has a slot, of so many: each has a range of them.
+/// The shard that owns `slot`. Each of the `shards` shards owns a contiguous range of slots.
 pub fn shard(slot: usize, shards: usize) -> usize {
     slot * shards / SLOTS
 }
 
-/// CRC-16 with the polynomial 0x1021, from 0 on.
+/// CRC-16 with the polynomial 0x1021 and the initial value 0.
 fn crc16(bytes: &[u8]) -> u16 {
     const TABLE: [u16; 256] = {
         let mut table = [0; 256];

@@ -1,32 +1,33 @@
-//! A sorted map whose growth never stalls and whose copies share what has not changed.
+//! A copy-on-write sorted map that grows without long pauses.
 //!
-//! A node takes a copy of its state for each snapshot, between two ticks. This is a B+ tree: a copy shares its nodes, and whoever
-//! changes a row first copies those on the way to it. A node goes when it is empty; none are merged.
+//! A replica clones its state between two ticks for each snapshot. The map is a B+ tree whose clones share nodes: a
+//! write first copies the shared nodes on the path to its row. Empty nodes are removed, and nodes are never merged.
 
 use anabranch::Bytes;
 use std::hint::black_box;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-/// The most rows of a node.
+/// Maximum number of rows in a node.
 const FULL: usize = 32;
-/// So many has one of rows that came in order.
+/// Number of rows per node when bulk-loading sorted rows.
 const LOADED: usize = FULL * 3 / 4;
 
-/// What rows are sorted by: a number, and a name for those with the same. So most comparisons follow no pointer.
+/// The sort key of a row: a number, then a name to break ties. Most comparisons therefore follow no pointer.
 pub type Place<'a> = (u64, &'a [u8]);
 
-/// The map.
+/// A sorted map from [`Place`] to `V` that is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Sorted<V> {
     root: Option<Arc<Node<V>>>,
 }
 
-/// None is empty.
+/// A tree node, which is never empty.
 #[derive(Clone, Debug)]
 enum Node<V> {
     Leaf(Page<V>),
-    /// Each child has its least possible place, which says nothing for the first. With the number of rows below them.
+    /// The children, each with a lower bound of its sort keys (unused for the first), and the number of rows below
+    /// them.
     Inner(Children<V>, usize),
 }
 
@@ -46,16 +47,16 @@ impl<T> Row<T> {
     }
 }
 
-/// The rows of a node. In a large map each line of memory that is read is a cache miss, and a row is longer than one. So rows stay
-/// where they were put, and a search reads their slots.
+/// The rows of a node. In a large map, every cache line read is a miss, and a row is larger than a cache line. So rows
+/// stay in insertion order, and searches read the compact `slots` array.
 #[derive(Clone, Debug)]
 struct Page<T> {
-    /// In the order of the rows: the [`prefix`] of each, plus its index in `rows`.
+    /// For each row in sorted order: its [`prefix`] plus its index in `rows`.
     slots: [u32; FULL],
     rows: Vec<Row<T>>,
 }
 
-/// As much of a number as a slot has room for: nearly all of a key's hash.
+/// The bits of `number` that fit in a slot, which is nearly all of a key's hash.
 fn prefix(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX) / FULL as u32 * FULL as u32
 }
@@ -78,13 +79,13 @@ impl<T> Page<T> {
         (0..self.len()).map(|at| &self[at])
     }
 
-    /// How many rows from `first` on have a lesser prefix.
+    /// Counts the rows from index `first` on whose prefix is less than that of `number`.
     fn below(&self, first: usize, number: u64) -> usize {
         self.slots[first..self.len()].iter().map(|slot| u32::from(*slot < prefix(number))).sum::<u32>()
             as usize
     }
 
-    /// Where a row is, or would be, among those from `first` on.
+    /// Searches the rows from index `first` on. The result is like that of `binary_search`.
     fn find(&self, first: usize, place: Place) -> Result<usize, usize> {
         let (slots, prefix) = (&self.slots[first..self.len()], prefix(place.0));
         let less = self.below(first, place.0);
@@ -94,15 +95,15 @@ impl<T> Page<T> {
         found.map(|at| first + less + at).map_err(|at| first + less + at)
     }
 
-    /// The child that has a place, if any has.
+    /// The index of the child whose range includes `place`.
     fn child(&self, place: Place) -> usize {
         self.find(1, place).unwrap_or_else(|at| at - 1)
     }
 
-    /// Adds a row, and gives the upper half of the rows if they have become too many.
+    /// Inserts a row. If the page becomes full, splits it and returns the upper half.
     fn add(&mut self, at: usize, row: Row<T>) -> Option<Page<T>> {
         let len = self.len();
-        // Most memory of a store with short values is in rows: so they do not grow by doubling.
+        // Grows in small steps instead of doubling, because rows take most of the memory when values are short.
         if len == self.rows.capacity() {
             self.rows.reserve_exact(len.clamp(1, FULL / 4));
         }
@@ -189,7 +190,7 @@ impl<V: Clone> Node<V> {
         Row { number, name, value: Arc::new(self) }
     }
 
-    /// Gives the value before; or else the node that was split off, if one was.
+    /// Returns `Ok` with the replaced value. For a new row, returns `Err` with the node that was split off, if any.
     fn insert(
         &mut self,
         place: Place,
@@ -224,7 +225,8 @@ impl<V: Clone> Node<V> {
         }
     }
 
-    /// Adds a leaf behind all others. If there is no room, gives a node as high as this one that has it.
+    /// Appends a leaf after all others. If this node has no room, returns a new sibling of the same height that holds
+    /// the leaf.
     fn append(&mut self, leaf: Node<V>) -> Option<Node<V>> {
         let Node::Inner(children, len) = self else { return Some(leaf) };
         let (rows, last) = (leaf.len(), children.len() - 1);
@@ -238,7 +240,7 @@ impl<V: Clone> Node<V> {
         None
     }
 
-    /// Gives the value, and whether it was the last one here.
+    /// Returns the removed value, and whether this node is now empty.
     fn remove(&mut self, place: Place) -> Option<(V, bool)> {
         match self {
             Node::Leaf(rows) => {
@@ -259,7 +261,7 @@ impl<V: Clone> Node<V> {
 }
 
 impl<V> Sorted<V> {
-    /// Without rows.
+    /// Creates an empty map.
     pub const fn new() -> Sorted<V> {
         Sorted { root: None }
     }
@@ -267,16 +269,17 @@ impl<V> Sorted<V> {
     pub fn len(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.len())
     }
-    /// The name of the row that has so many before it.
+    /// The name of the row at index `n` in sorted order.
     pub fn nth(&self, n: usize) -> Option<&Bytes> {
         self.root.as_ref()?.nth(n)
     }
-    /// Whether there are none.
+    /// Whether the map has no rows.
     pub fn is_empty(&self) -> bool {
         self.root.is_none()
     }
-    /// Brings the ways to some numbers into the cache. A search waits for memory twice at each level; here the waits of all overlap,
-    /// since each loop has few instructions between its reads (Chen et al.: *Improving hash join performance through prefetching*, ICDE 2004).
+    /// Prefetches the search paths to `numbers`. A single search has two cache misses per level. Here the misses of all
+    /// searches overlap, because each loop has few instructions between its loads (Chen et al.: *Improving hash join
+    /// performance through prefetching*, ICDE 2004).
     pub fn prefetch(&self, numbers: &[u64]) {
         let Some(root) = self.root.as_deref() else { return };
         let mut ways = vec![(root, 0); numbers.len()];
@@ -313,7 +316,7 @@ impl<V> Default for Sorted<V> {
 }
 
 impl<V: Clone> Sorted<V> {
-    /// The value at a place.
+    /// Returns the value at `place`.
     pub fn get(&self, place: Place) -> Option<&V> {
         let mut node = self.root.as_deref()?;
         loop {
@@ -323,7 +326,7 @@ impl<V: Clone> Sorted<V> {
             }
         }
     }
-    /// The value at a place, to be changed.
+    /// Returns the value at `place` for modification.
     pub fn get_mut(&mut self, place: Place) -> Option<&mut V> {
         let mut node = self.root.as_mut()?;
         loop {
@@ -336,11 +339,11 @@ impl<V: Clone> Sorted<V> {
             }
         }
     }
-    /// Puts a value at a place and gives the one before.
+    /// Inserts a value at `place`, and returns the previous value.
     pub fn insert(&mut self, place: Place, value: V) -> Option<V> {
         self.insert_named(place, || Bytes::copy_from_slice(place.1), value)
     }
-    /// The same with a name that may be shared.
+    /// Like [`insert`](Self::insert), but shares the name's buffer instead of copying it.
     pub fn insert_shared(&mut self, (number, name): (u64, &Bytes), value: V) -> Option<V> {
         self.insert_named((number, name), || name.clone(), value)
     }
@@ -353,7 +356,7 @@ impl<V: Clone> Sorted<V> {
         }
         None
     }
-    /// Puts a node beside the root.
+    /// Adds `upper` as a sibling of the root, under a new root.
     fn grow(&mut self, upper: Child<V>) {
         self.root = Some(match self.root.take() {
             Some(value) => {
@@ -370,7 +373,7 @@ impl<V: Clone> Sorted<V> {
         };
         upper.into_iter().for_each(|upper| self.grow(upper.into_child()));
     }
-    /// Takes a row out.
+    /// Removes the row at `place`, and returns its value.
     pub fn remove(&mut self, place: Place) -> Option<V> {
         let (value, was_last) = Arc::make_mut(self.root.as_mut()?).remove(place)?;
         self.root.take_if(|_| was_last);
@@ -381,7 +384,7 @@ impl<V: Clone> Sorted<V> {
         }
         Some(value)
     }
-    /// The first place.
+    /// The smallest sort key.
     pub fn first(&self) -> Option<(u64, &Bytes)> {
         let mut node = self.root.as_deref()?;
         loop {
@@ -395,7 +398,7 @@ impl<V: Clone> Sorted<V> {
     pub fn iter(&self) -> Rows<'_, V> {
         self.rows_from(0)
     }
-    /// The rows from a number on.
+    /// The rows whose number is at least `number`, in order.
     pub fn rows_from(&self, number: u64) -> Rows<'_, V> {
         let mut rows = Rows { path: Vec::new() };
         self.root.iter().for_each(|root| rows.descend(root, number));
@@ -403,9 +406,9 @@ impl<V: Clone> Sorted<V> {
     }
 }
 
-/// Rows in order.
+/// An iterator over rows in sorted order.
 pub struct Rows<'a, V> {
-    /// The nodes on the way to the next row, and where each goes on.
+    /// The nodes on the path to the next row, each with the index to continue at.
     path: Vec<(&'a Node<V>, usize)>,
 }
 
@@ -434,7 +437,7 @@ impl<'a, V> Iterator for Rows<'a, V> {
                     return Some(((row.number, &row.name), &row.value));
                 }
                 Node::Inner(children, _) if let Some(child) = children.get(at) => {
-                    // Memory is read faster from front to back than in the order of the slots.
+                    // Prefetches the leaf sequentially, which is faster than reading it in the order of its slots.
                     if let Node::Leaf(page) = &*child.value {
                         black_box(page.rows.iter().fold(0, |all, row| all ^ row.number));
                     }
@@ -446,7 +449,7 @@ impl<'a, V> Iterator for Rows<'a, V> {
     }
 }
 
-/// Rows that come in order, as those of an image do, are not looked for: they make one leaf after the other.
+/// Bulk-loads rows that arrive in sorted order, as those of a snapshot do: they fill leaf after leaf without a search.
 impl<V: Clone> Extend<(u64, Bytes, V)> for Sorted<V> {
     fn extend<I: IntoIterator<Item = (u64, Bytes, V)>>(&mut self, rows: I) {
         let (mut leaf, mut others) = (Vec::<Row<V>>::with_capacity(LOADED), Vec::new());
