@@ -1,4 +1,5 @@
-//! `anabranch bench`: deployments under closed-loop load, on loopback or where they already run; a base against its scaled forms.
+//! `anabranch bench`: measures deployments under closed-loop load, on loopback or where they already run, and compares
+//! an original protocol with its scaled versions.
 
 use crate::Protocols;
 use crate::args::{Bench, Format, MoreBench};
@@ -24,7 +25,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     if !(args.duration > 0.0 && args.duration < 1e6) || args.clients.contains(&0) || args.clients.is_empty() {
         return Err(CommandError::usage(
@@ -74,7 +75,7 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     show(args, &text, &all)
 }
 
-/// `5%`
+/// Parses a share of a CPU, such as `5%`.
 fn share(text: &str) -> Result<Slice> {
     let percent = text.strip_suffix('%').and_then(|n| n.trim().parse::<f64>().ok());
     let slice = percent.and_then(|n| Slice::of(n / 100.0));
@@ -94,7 +95,7 @@ limit/s   what the busiest node could do on a dedicated core, at this number of 
 batch     operations per tick (op/tick); larger batches are cheaper, so scaled protocols also run with more clients
 ";
 
-/// All runs, and the base beside each scaled form: as text, and as one document.
+/// Reports all runs and compares the original with each scaled protocol. Returns the text and the JSON document.
 fn compared(args: &Bench, report: &Report, setting: &str, gains: &[Gain]) -> (String, Value) {
     let scaled = args.protocols[1..].iter();
     let compared: Vec<Comparison> =
@@ -111,7 +112,7 @@ fn compared(args: &Bench, report: &Report, setting: &str, gains: &[Gain]) -> (St
     (text, json!({ "runs": runs, "comparisons": compared, "gains": gains }))
 }
 
-/// The gain of each scaled protocol, if there is any.
+/// Measures the gain of each scaled protocol. The result is empty if only one protocol runs.
 fn gain(args: &Bench, running: &[Running]) -> Result<Vec<Gain>> {
     if running.len() < 2 {
         return Ok(Vec::new());
@@ -122,7 +123,7 @@ fn gain(args: &Bench, running: &[Running]) -> Result<Vec<Gain>> {
     gains(&targets, args.rounds, Duration::from_secs_f64(args.duration / 4.0), begin).map_err(failure)
 }
 
-/// Prints, and writes what is asked for.
+/// Prints the results, and writes them to `--out` if it is given.
 fn show(args: &Bench, text: &str, all: &Value) -> Result {
     match args.format {
         Format::Json => println!("{all:#}"),
@@ -138,12 +139,12 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
     Ok(Exit::Ok)
 }
 
-/// A protocol's deployment while it runs.
+/// A running deployment of one protocol.
 struct Running {
-    /// Its nodes, if they were started here.
+    /// The nodes, if this process started them.
     cluster: Option<Cluster>,
     target: Deployed,
-    /// The most partitions that an instance of a role has.
+    /// The largest number of partitions per instance, over all roles.
     partitions: u32,
 }
 
@@ -189,7 +190,7 @@ fn start(
         let target = Deployed::attach(protocol.name(), shared(protocol), &deployment, workload);
         return Ok(Running { target: target.map_err(failure)?, cluster: None, partitions });
     }
-    // Not supervised: whoever measures must know when a node ends.
+    // The nodes are not supervised, because a restart would hide a node's exit from the measurement.
     let cluster =
         Cluster::launch(shared(protocol), deployment, this_program("node", Format::Text)?, &mut |_| {})
             .map_err(|e| CommandError::failure(e.to_string()))?;
@@ -201,7 +202,7 @@ fn failure(error: std::io::Error) -> CommandError {
     CommandError::failure(error.to_string())
 }
 
-/// From files where there are some; the others by default.
+/// The deployment of each measured protocol: from its `--deployment` file, or else the default.
 fn deployments(
     args: &Bench,
     protocols: &Protocols,
@@ -232,7 +233,7 @@ fn deployments(
             None => {
                 let instances = workload.map(WorkloadFile::instances).unwrap_or_default();
                 let mut deployment = default_deployment(*protocol, out.first(), &instances, &partitions)?;
-                // In the usual place, nodes would find the data of a real deployment.
+                // In the default data directory, nodes would find the data of a real deployment.
                 deployment.data_dir = data.join(protocol.name());
                 deployment.durability = match workload.and_then(WorkloadFile::durability) {
                     Some("group-commit") => Durability::GroupCommit,
@@ -247,7 +248,7 @@ fn deployments(
     Ok(out)
 }
 
-/// `N` for all roles, or `ROLE=N`: later ones win.
+/// Parses `--partitions`: `N` for all roles, or `ROLE=N`. Later entries take precedence.
 fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<Vec<(Option<String>, u32)>> {
     let mut out = Vec::new();
     for text in texts {
@@ -274,8 +275,8 @@ fn partitions(texts: &[String], protocols: &[&'static dyn Protocol]) -> Result<V
     Ok(out)
 }
 
-/// One instance of each role that takes requests, three of each other; of roles that the base has too, as many as
-/// there.
+/// One instance of each role that takes requests, and three of every other role. A role that the original, `base`, also
+/// has gets the same number of instances as there.
 fn default_deployment(
     protocol: &dyn Protocol,
     base: Option<&Deployment>,
@@ -296,7 +297,7 @@ fn default_deployment(
     let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);
     for (role, _) in deployment.roles.iter_mut().zip(&infos).filter(|(_, info)| info.partitioned) {
-        // All roles of a sharded protocol have the same number.
+        // All roles of a sharded protocol have the same number of partitions.
         for (name, n) in
             partitions.iter().map(|(name, n)| (name.clone().filter(|_| !protocol.is_sharded()), n))
         {
@@ -313,17 +314,18 @@ fn default_deployment(
     Err(CommandError::usage(message))
 }
 
-/// The bar that measurements report to: they take a plain function.
+/// The progress bar. It is a static because measurements take a plain function as their callback.
 static BAR: OnceLock<ProgressBar> = OnceLock::new();
 
-/// How many times more clients a scaled form is driven with: as many as it has partitions, so that its nodes see batches
-/// like those of its base; and twice that, since more nodes on the same cores take turns more often.
+/// The factors by which a scaled protocol gets more clients. The first is its number of partitions, so that its nodes
+/// see batches as large as the original's. The second is twice that, because more nodes on the same cores switch more
+/// often.
 fn more(partitions: u32) -> [usize; 2] {
     let n = partitions as usize;
     if n > 1 { [n, 2 * n] } else { [1; 2] }
 }
 
-/// A bar, if somebody looks.
+/// Creates the progress bar if standard error is a terminal, and returns whether it is.
 fn bar() -> bool {
     let terminal = std::io::stderr().is_terminal();
     if terminal {
@@ -334,7 +336,7 @@ fn bar() -> bool {
     terminal
 }
 
-/// Names the run that begins.
+/// Shows the name of the run that starts.
 fn begin(text: &str) {
     match BAR.get() {
         Some(bar) => bar.set_message(text.to_owned()),
@@ -354,7 +356,7 @@ fn plan(args: &Bench, rounds: usize) -> Plan {
     }
 }
 
-/// Each node with a share of a CPU, at saturation.
+/// Measures at saturation, with each node limited to a share of a CPU.
 fn saturate(args: &Bench, slice: Slice, running: &mut [Running]) -> Result<Saturated> {
     let mut targets: Vec<&mut dyn Target> =
         running.iter_mut().map(|r| &mut r.target as &mut dyn Target).collect();
@@ -363,7 +365,7 @@ fn saturate(args: &Bench, slice: Slice, running: &mut [Running]) -> Result<Satur
     found
 }
 
-/// Loads all in turn, round by round. A scaled form is driven with more clients, too ([`more`]).
+/// Measures all deployments in turn, round by round. A scaled protocol also runs with more clients ([`more`]).
 fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
     let plan = plan(args, if running.len() > 1 { args.rounds.max(1) } else { 1 });
     let mut report =
@@ -381,7 +383,7 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         for &clients in &all {
             let n = running.len();
             for i in 0..n {
-                // Who comes first changes, lest one always follows an idle machine.
+                // Rotate the order, so that no protocol always runs first on an idle machine.
                 let at = (i + round) % n;
                 let times = if at == 0 { [1; 2] } else { more(running[at].partitions) };
                 let meant = |&c: &usize| c == clients || times.iter().any(|n| c * n == clients);

@@ -1,4 +1,4 @@
-//! `anabranch call`: one request from the shell.
+//! `anabranch call`: sends one request to a running deployment and prints the response.
 
 use crate::Protocols;
 use crate::args::{Call, Format};
@@ -15,7 +15,7 @@ use anabranch::json::{object, to_json};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Call, protocols: &Protocols) -> Result {
     let (protocol, mut deployment) = running(&args.deployment, protocols)?;
     match &mut deployment.traces {

@@ -1,8 +1,9 @@
-//! `anabranch certify`: an authority for one deployment, and certificates for all who take part.
+//! `anabranch certify`: creates a certificate authority for a deployment, and certificates for its nodes, clients and
+//! operators.
 //!
-//! One file for each holder, with certificate and private key, so that a machine needs `authority.pem` and the files of
-//! its own nodes. Run again, the command renews the certificates under the same authority: nodes can be restarted one
-//! after the other.
+//! Each holder gets one file with its certificate and private key, so a machine needs only `authority.pem` and the
+//! files of its own nodes. Running the command again renews the certificates under the same authority, which allows a
+//! rolling restart.
 
 use crate::Protocols;
 use crate::args::Certify;
@@ -23,7 +24,7 @@ use std::time::{Duration, SystemTime};
 /// An authority outlives the certificates that it signs, since all nodes must stop to change it.
 const AUTHORITY_DAYS: u32 = 20 * 365;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     let (_, deployment) = load(&args.deployment, protocols)?;
     let beside = args.deployment.with_file_name("tls");
@@ -47,7 +48,7 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
         "  `authority.key` can sign a certificate for any identity: keep it off the machines that run nodes"
     );
     if deployment.tls.is_none() {
-        // Relative to the file, which may lie elsewhere.
+        // A relative path would be resolved against the deployment file, which may be in another directory.
         let named =
             args.out.as_ref().map_or("tls".into(), |out| absolute(out).unwrap_or_else(|_| out.clone()));
         println!("  add `tls = {named:?}` to {}", args.deployment.display());
@@ -55,7 +56,7 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// The folder's authority; a new one if there is none.
+/// Loads the certificate authority from `folder`, or creates it if there is none.
 fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     let (shown, secret) = (folder.join("authority.pem"), folder.join("authority.key"));
     let key = match (shown.exists(), secret.exists()) {
@@ -79,7 +80,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
         }
     };
     let mut params = CertificateParams::default();
-    // A name of its own, by which certificates of others are known at once.
+    // A unique name makes it possible to recognize certificates of other authorities immediately.
     let id: String = key.public_key_raw()[1..9].iter().map(|byte| format!("{byte:02x}")).collect();
     let own = format!("anabranch authority {id}");
     params.distinguished_name = name(&own);
@@ -89,7 +90,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     if !shown.exists() {
         write(&shown, &params.self_signed(&key).map_err(|e| failed(&shown, &e))?.pem())?;
     }
-    // While the authority changes, there are two in it.
+    // During a rotation of the authority, the file holds two certificates.
     let mut trusted = CertificateDer::pem_file_iter(&shown).map_err(|e| failed(&shown, &e))?.flatten();
     let has = |certificate: &[u8], part: &[u8]| certificate.windows(part.len()).any(|bytes| bytes == part);
     let Some(certificate) = trusted.find(|certificate| has(certificate, key.public_key_raw())) else {
@@ -109,7 +110,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>> {
     Ok(Issuer::new(params, key))
 }
 
-/// A new key and its certificate. Only a node's is good for being dialled.
+/// Generates a key and its certificate. Only a node's certificate is valid for server authentication.
 fn certificate(
     authority: &Issuer<'static, KeyPair>,
     holder: &str,
@@ -133,7 +134,7 @@ fn name(text: &str) -> DistinguishedName {
     name
 }
 
-/// From an hour ago, since clocks differ.
+/// Sets the validity period. It starts an hour ago, to allow for clock skew.
 fn valid_for(params: &mut CertificateParams, days: u32) {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = date_time_ymd(1970, 1, 1) + now;
@@ -141,7 +142,7 @@ fn valid_for(params: &mut CertificateParams, days: u32) {
     params.not_after = now + Duration::from_secs(24 * 3600 * u64::from(days));
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
+/// Atomically writes a file that only its owner may read.
 fn write(path: &Path, text: &str) -> Result<()> {
     let fresh = path.with_added_extension("new");
     let mut options = OpenOptions::new();

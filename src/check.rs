@@ -1,4 +1,4 @@
-//! `anabranch check`: diagnostics with all the places that are involved.
+//! `anabranch check`: prints diagnostics for protocols, with all source locations that are involved.
 
 use crate::args::{Check, Format};
 use crate::exit::{Exit, Result};
@@ -17,7 +17,7 @@ use std::io::IsTerminal;
 use std::ops::Range;
 use std::path::Path;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Check) -> Result {
     let (mut errors, mut warnings, mut notes, mut protocols) = (0_usize, 0, 0, 0);
     for file in &args.files {
@@ -79,7 +79,7 @@ pub fn run(args: &Check) -> Result {
     })
 }
 
-/// Says, in few lines, that a rule's work can exceed what changed.
+/// Prints a short note that a rule's work can exceed the size of the change.
 fn note(file: &Path, text: &Text<'_>, costly: &Costly, format: Format) {
     let Costly { place, what, order, help } = costly;
     if format == Format::Json {
@@ -92,15 +92,15 @@ fn note(file: &Path, text: &Text<'_>, costly: &Costly, format: Format) {
     eprintln!("note[cost]: {what}\n  --> {}:{place:?}{order}\n  help: {help}\n", file.display());
 }
 
-/// What is to be said about one file.
+/// The result of checking one file.
 pub(crate) struct Found {
     pub protocols: usize,
     pub reports: Vec<Report>,
-    /// Those without errors.
+    /// The protocols that have no errors.
     pub checked: Vec<Protocol>,
 }
 
-/// A diagnostic with places in bytes, since spans do not outlive their file.
+/// A diagnostic with byte ranges instead of spans, because spans do not outlive their file.
 pub(crate) struct Report {
     pub severity: Severity,
     pub code: &'static str,
@@ -113,11 +113,11 @@ pub(crate) struct Report {
 fn diagnose(file: &Path, text: &Text<'_>) -> Found {
     let mut outcomes = source::protocols(file, text.whole);
     for outcome in &mut outcomes {
-        // Warnings are for the protocol that a person has written.
+        // Warnings apply to the original protocol, so drop them for a file that the rewriter generated.
         outcome
             .diagnostics
             .retain(|d| d.severity == Severity::Error || !crate::rewrite::has_written(text.whole));
-        // Some mistakes show only when code is generated.
+        // Some errors are found only during code generation.
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
         if !source::is_bare(text.whole) {
@@ -149,7 +149,7 @@ fn report(text: &Text<'_>, diagnostic: &Diagnostic) -> Report {
 /// A file's text as it was saved, with the starts of its lines.
 struct Text<'a> {
     whole: &'a str,
-    /// In bytes. The first line starts after the byte order mark.
+    /// Byte offsets. The first line starts after the byte order mark.
     starts: Vec<usize>,
 }
 
@@ -160,7 +160,7 @@ impl<'a> Text<'a> {
         Text { whole, starts: std::iter::once(first).chain(others).collect() }
     }
 
-    /// The line of a byte, from 0.
+    /// The zero-based line that contains byte `at`.
     fn line(&self, at: usize) -> usize {
         self.starts.partition_point(|start| *start <= at).saturating_sub(1)
     }
@@ -170,7 +170,7 @@ impl<'a> Text<'a> {
         self.starts.get(line).copied().unwrap_or(self.whole.len())
     }
 
-    /// A span in bytes. `proc_macro2` counts characters in a range, so lines and columns are used instead.
+    /// Converts a span to a byte range. Uses lines and columns, because the ranges of `proc_macro2` count characters.
     fn bytes(&self, span: Span) -> Range<usize> {
         let offset = |line: usize, column: usize| {
             let start = self.start(line.saturating_sub(1));
@@ -183,7 +183,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// A diagnostic as rustc would print it; `text` is what its places are in.
+/// Renders a diagnostic in the style of rustc. `text` is the source that its spans refer to.
 pub(crate) fn render_diagnostic(file: &Path, text: &str, diagnostic: &Diagnostic, styled: bool) -> String {
     let text = &Text::new(text);
     render(file, text, &report(text, diagnostic), styled)
@@ -200,14 +200,14 @@ pub(crate) fn styled() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// A report as rustc would print it.
+/// Renders a report in the style of rustc.
 fn render(file: &Path, text: &Text<'_>, report: &Report, styled: bool) -> String {
     let path = file.display().to_string();
     let level = match report.severity {
         Severity::Error => Level::ERROR,
         Severity::Warning => Level::WARNING,
     };
-    // The renderer takes time for every line that it is given, so it gets only those around the places.
+    // The renderer's cost grows with the number of lines, so pass only the lines around the annotated ranges.
     let ranges = || report.places.iter().map(|(range, _)| range);
     let first = text.line(ranges().map(|range| range.start).min().unwrap_or(0)).saturating_sub(1);
     let last = text.line(ranges().map(|range| range.end).max().unwrap_or(0));

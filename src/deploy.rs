@@ -1,4 +1,4 @@
-//! `anabranch deploy`: nodes of a deployment as processes of this machine, each kept running.
+//! `anabranch deploy`: runs and supervises the nodes of a deployment as processes on this machine.
 
 mod warnings;
 
@@ -24,14 +24,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// How long nodes may take to drain.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// This program as a node: `verb` knows its protocol.
+/// Options that start this program as a node, with the subcommand `verb`, which must know the protocol.
 pub(crate) fn this_program(verb: &str, log: Format) -> Result<LaunchOptions> {
     let log = if log == Format::Json { "json" } else { "text" };
     LaunchOptions::this_program(&[verb, "--launched", "--log", log])
         .map_err(|e| CommandError::failure(format!("this program cannot be found: {e}")))
 }
 
-/// Runs the command: until SIGINT or SIGTERM.
+/// Runs the subcommand until SIGINT or SIGTERM.
 pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     if args.target.is_none() {
@@ -52,7 +52,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     for name in &args.nodes {
         chosen.extend(find(&deployment, Some(name))?);
     }
-    // A second launcher would take the running file from the first, and lead all tools away from its nodes.
+    // A second supervisor would overwrite the first one's running file, and tools would no longer find its nodes.
     let held = File::open(&args.deployment).ok().filter(|_| chosen.is_empty());
     if held.as_ref().is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
         let file = args.deployment.display();
@@ -71,7 +71,8 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     keep_all(vec![(nodes, report)], &mut |_, _| {})
 }
 
-/// Keeps nodes running until SIGINT or SIGTERM. `look` sees them several times a second, and may let some come and go; it is told when it does so for the last time.
+/// Supervises nodes until SIGINT or SIGTERM. Calls `look` several times a second, which may add and remove nodes. The
+/// second argument of `look` is true in the last call.
 pub(crate) fn keep_all(
     mut all: Vec<(Supervised, Report)>,
     look: &mut dyn FnMut(&mut Vec<(Supervised, Report)>, bool),
@@ -84,14 +85,14 @@ pub(crate) fn keep_all(
         look(&mut all, false);
         for (nodes, report) in &mut all {
             report.publish(nodes.deployment());
-            // Not before it is written where they are: whoever waits for this line calls them at once.
+            // Report readiness only after the addresses are published: a script that waits for it connects immediately.
             report.all_ready();
         }
     })?;
-    // A node that has just been removed ends by itself, which is no failure.
+    // A node that has just been removed exits by itself, which is not a failure.
     look(&mut all, true);
     let mut unclean = Vec::new();
-    // All at once, so that each still finds the others while it drains.
+    // Stop all nodes concurrently, so that each can still reach the others while it drains.
     let stop = |(nodes, report): (Supervised, Report)| {
         report.say_of_all("stopping");
         (std::thread::spawn(|| nodes.stop(GRACE)), report)
@@ -105,13 +106,13 @@ pub(crate) fn keep_all(
     if unclean.is_empty() { Ok(Exit::Ok) } else { Err(CommandError::failure(unclean.join("\n"))) }
 }
 
-/// For a command that talks to nodes.
+/// A single-threaded Tokio runtime, for subcommands that connect to nodes.
 pub(crate) fn runtime() -> Result<Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| CommandError::failure(e.to_string()))
 }
 
-/// Does something again and again until SIGINT or SIGTERM.
+/// Calls `turn` repeatedly until SIGINT or SIGTERM.
 pub(crate) fn until_stopped(mut turn: impl FnMut()) -> Result<()> {
     let runtime = runtime()?;
     let mut stop = Stop::new(runtime.handle())?;
@@ -121,7 +122,7 @@ pub(crate) fn until_stopped(mut turn: impl FnMut()) -> Result<()> {
     Ok(())
 }
 
-/// SIGINT and SIGTERM.
+/// Listens for SIGINT and SIGTERM.
 pub(crate) struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -136,7 +137,7 @@ impl Stop {
     async fn within(&mut self, time: Duration) -> bool {
         tokio::time::timeout(time, self.come()).await.is_ok()
     }
-    /// Waits for one of them.
+    /// Waits for either signal.
     pub async fn come(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -145,31 +146,31 @@ impl Stop {
     }
 }
 
-/// What the user sees: a line for each thing that happens.
+/// Prints a line for each supervisor event, and maintains the running file.
 pub(crate) struct Report {
     format: Format,
-    /// With everything but the addresses.
+    /// The contents of the running file, except for the addresses.
     running: Running,
-    /// The deployment file, and what the running file is named after.
+    /// The deployment file. `stem` is the path from which the running file's name is derived.
     file: PathBuf,
     stem: PathBuf,
-    /// What was written there last, and how that ends.
+    /// The contents last written to the running file. `writing` receives the result of a write in progress.
     written: Running,
     writing: Option<Receiver<io::Result<()>>>,
-    /// The nodes that it starts and that were never ready yet; nothing once it is said that all are.
+    /// The started nodes that have not been ready yet. `None` once all have been reported as ready.
     awaited: Option<BTreeSet<String>>,
-    /// The deployment with its nodes' names.
+    /// Provides the names of the nodes.
     deployment: Deployment,
-    /// Whether other deployments report as well, whose nodes have the same names.
+    /// Whether other deployments with the same node names report to the same output.
     among_others: bool,
-    /// The nodes are some of those that are kept here: nothing is said of all.
+    /// Whether this report covers only some of the supervised nodes, and so omits the events about all nodes.
     of_some: bool,
-    /// Those that have neither listened nor ended yet.
+    /// The nodes that have neither started listening nor exited yet.
     pub(crate) untried: BTreeSet<String>,
 }
 
 impl Report {
-    /// For these nodes of the deployment in a file; for all, if there are none.
+    /// Creates a report for `nodes` of the deployment in `file`, or for all its nodes if `nodes` is empty.
     pub(crate) fn new(format: Format, file: &Path, deployment: &Deployment, nodes: &[NodeIndex]) -> Report {
         let (nodes, stem) = match nodes {
             [] => (deployment.present_nodes(), file.to_path_buf()),
@@ -191,28 +192,28 @@ impl Report {
         }
     }
 
-    /// Has nothing said of all nodes.
+    /// Omits the events about all nodes.
     #[cfg(feature = "protocols")]
     pub(crate) fn of_some(mut self) -> Report {
         self.of_some = true;
         self
     }
 
-    /// Tells tools where all nodes are, and why some are down. A thread writes that, one at a time: a disk that hangs under the file must not
-    /// keep nodes from being started again.
+    /// Writes the running file, which tells tools the nodes' addresses and why nodes are down. Writes happen on another
+    /// thread, one at a time, because a hung disk must not prevent node restarts.
     fn publish(&mut self, deployment: &Deployment) {
         let Some(addresses) = deployment.addresses() else { return };
         let running = Running { addresses, ..self.running.clone() };
         let mut patience = Duration::ZERO;
         if running != self.written && self.writing.is_none() {
-            // Nobody can call nodes before their addresses are there, unless the deployment has them all.
+            // Wait for the write if clients need it to find the nodes, that is, unless all addresses are fixed.
             let fixed = self.deployment.addresses().is_some_and(|fixed| fixed == running.addresses);
             if !fixed && running.addresses != self.written.addresses {
                 patience = GRACE;
             }
             self.written = running.clone();
             let ((done, outcome), file, stem) = (channel(), self.file.clone(), self.stem.clone());
-            // Not beneath a volume that has gone with the file.
+            // If the deployment file is gone, its volume may be unmounted: do not write under the mount point.
             let write = move || done.send(if file.exists() { running.write(&stem) } else { Ok(()) });
             let thread = std::thread::Builder::new().spawn(write);
             self.writing = thread.ok().map(|_| outcome);
@@ -238,7 +239,7 @@ impl Report {
         }
     }
 
-    /// Says once that all nodes are ready, when they are.
+    /// Reports once that all nodes are ready, as soon as they are.
     fn all_ready(&mut self) {
         if self.awaited.take_if(|awaited| awaited.is_empty()).is_some() && !self.of_some {
             let protocol = &self.deployment.protocol;
@@ -247,7 +248,7 @@ impl Report {
         }
     }
 
-    /// Has each line say which deployment it is about.
+    /// Adds the deployment's name to each line.
     #[cfg(feature = "protocols")]
     pub(crate) fn among_others(mut self) -> Report {
         self.among_others = true;
@@ -299,7 +300,7 @@ impl Report {
             of = format!("{}: ", self.deployment.name);
             value["deployment"] = json!(self.deployment.name);
         }
-        // If nobody can be told, or the terminal is paused, nodes are kept running all the same.
+        // Supervision continues even if the output is closed or the terminal is paused.
         match self.format {
             Format::Json => logs::print(Stream::Out, format!("{value}\n")),
             Format::Text => logs::print(Stream::Error, format!("{of}{}\n", text())),
@@ -310,7 +311,7 @@ impl Report {
 impl Drop for Report {
     fn drop(&mut self) {
         let _ = self.writing.take().map(|outcome| outcome.recv_timeout(GRACE));
-        // It may be another launcher's, if this one never came so far.
+        // If this supervisor never wrote the running file, the file may belong to another supervisor.
         if self.written != Running::default() {
             Running::remove(&self.stem);
         }

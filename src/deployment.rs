@@ -9,18 +9,18 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The text of a file.
+/// Reads a file as text.
 pub fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path)
         .map_err(|e| CommandError::failure(format!("{} cannot be read: {e}", path.display())))
 }
 
-/// The runtime shares protocols; ours live as long as the program.
+/// Wraps a static protocol in the `Arc` that the runtime expects.
 pub fn shared(protocol: &'static dyn Protocol) -> Arc<dyn Protocol> {
     Arc::new(protocol)
 }
 
-/// A protocol by name.
+/// Looks up a protocol by name.
 pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol> {
     protocols.iter().copied().find(|p| p.name() == name).ok_or_else(|| {
         let all: Vec<&str> = protocols.iter().map(|p| p.name()).collect();
@@ -39,25 +39,27 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
     })
 }
 
-/// A program that keeps its runs in a folder says there where its node is.
+/// The deployment file for `path`. If `path` is the data directory of a workflow program, this is the file in it that
+/// holds the address of the program's node.
 pub fn file_of(path: &Path) -> PathBuf {
     if path.is_dir() { path.join("workflows.toml") } else { path.to_path_buf() }
 }
 
-/// Whether a program runs that has opened this folder, or that of this file. It locks the file; that of a copied folder names the node of the first one.
+/// Whether a running program uses the data directory that `path` is or belongs to. Such a program locks the deployment
+/// file. The file alone proves nothing, because in a copied directory it names the original's node.
 pub fn has_program(path: &Path) -> bool {
     File::open(file_of(path))
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Reads a deployment file, and which of this program's protocols it is of.
+/// Reads a deployment file, and finds the protocol of this program that it names.
 pub fn load(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
     let path = &file_of(path);
     let protocol = protocol_of(path, protocols)?;
     Ok((protocol, Deployment::load(path, protocol).map_err(invalid)?))
 }
 
-/// The same for a deployment that runs, with the addresses that it runs at.
+/// Like [`load`] for a running deployment, with the addresses at which its nodes currently run.
 pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Protocol, Deployment)> {
     let (folder, path) = (path, &file_of(path));
     if folder.is_dir() && path.is_file() && !has_program(folder) {
@@ -70,14 +72,14 @@ pub fn running(path: &Path, protocols: &Protocols) -> Result<(&'static dyn Proto
     Ok((protocol, Deployment::load_running(path, protocol).map_err(invalid)?))
 }
 
-/// How a deployment file wants its nodes installed.
+/// Reads the installation settings of a deployment file.
 pub(crate) fn installation(path: &Path) -> Result<Installation> {
     let path = &file_of(path);
     Installation::parse(path, &read(path)?).map_err(invalid)
 }
 
-/// Gives this process those variables of the file's `[environment]` that it lacks, by executing the program again:
-/// a process that may have threads cannot safely change its own environment.
+/// Sets the variables of the file's `[environment]` that this process lacks, by executing the program again. A process
+/// that may have threads cannot safely change its own environment.
 pub(crate) fn enter_environment(path: &Path) -> Result<()> {
     let mut missing = installation(path)?.environment;
     missing.retain(|name, _| std::env::var_os(name).is_none());
@@ -100,7 +102,7 @@ fn protocol_of(path: &Path, protocols: &Protocols) -> Result<&'static dyn Protoc
             let line = text.lines().position(|l| l.trim_start().starts_with("protocol")).map_or(1, |i| i + 1);
             CommandError { message: format!("{}:{line}: {}", path.display(), error.message), ..error }
         }),
-        // What is wrong with the file is said with its line by whoever reads it in full.
+        // Use any protocol: the full parse then reports the error in the file, with its line.
         None => match protocols {
             [first, ..] => Ok(*first),
             [] => Err(CommandError::usage("this program has no protocols")),
@@ -112,7 +114,7 @@ fn invalid(errors: DeployErrors) -> CommandError {
     CommandError::usage(errors.to_string())
 }
 
-/// Nodes by name, or all.
+/// The node called `name`, or all nodes if `name` is `None`.
 pub fn nodes(deployment: &Deployment, name: Option<&str>) -> Result<Vec<NodeIndex>> {
     let layout = deployment.layout();
     match name {

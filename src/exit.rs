@@ -1,23 +1,23 @@
-//! Exit codes: they tell a violation, a usage error and a failure apart.
+//! Exit codes, which distinguish violations, usage errors and operational failures.
 
 use std::io::Write;
 use std::process::ExitCode;
 
-/// How a command ended.
+/// The outcome of a subcommand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
-    /// Done, nothing to object to.
+    /// Success: no problem was found.
     Ok,
-    /// The command worked and found something wrong: errors in a protocol, text that is not formatted, a
-    /// request that was refused, a violated invariant.
+    /// The subcommand ran and found a problem: errors in a protocol, unformatted code, a refused request or a violated
+    /// invariant.
     Violation,
-    /// The command line, or a file that it names, asks for something impossible.
+    /// The command line, or a file that it names, is invalid.
     Usage,
-    /// The world stood in the way: a file that cannot be written, a node that died, no answer.
+    /// An operational failure, such as a file that cannot be written, a node that died, or a missing response.
     Failure,
-    /// Nothing wrong was found, but something that was to be tried never happened.
+    /// No violation was found, but something that the test had to exercise never happened.
     Vacuous,
-    /// A search was stopped by a bound: what it did not see may be wrong.
+    /// Model checking reached a bound, so the unexplored states may contain a violation.
     Incomplete,
 }
 
@@ -41,33 +41,33 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command did not do its work. Printed as `error: …`.
+/// The reason why a subcommand failed. Printed as `error: …`.
 #[derive(Debug)]
 pub struct CommandError {
-    /// Which code to exit with.
+    /// The exit code.
     pub exit: Exit,
-    /// What to tell the user; further lines are indented help.
+    /// The message for the user. Lines after the first are indented help.
     pub message: String,
 }
 
 impl CommandError {
-    /// The user asked for something impossible.
+    /// A usage error: invalid arguments or an invalid input file.
     pub fn usage(message: impl Into<String>) -> CommandError {
         CommandError { exit: Exit::Usage, message: message.into() }
     }
-    /// The world stood in the way.
+    /// An operational failure: a file, port, node or network error.
     pub fn failure(message: impl Into<String>) -> CommandError {
         CommandError { exit: Exit::Failure, message: message.into() }
     }
 }
 
-/// What commands return.
+/// The result of a subcommand.
 pub type Result<T = Exit> = std::result::Result<T, CommandError>;
 
-/// The exit code of a command whose reader has gone, as shells tell of that signal. 0 would say that nothing was found.
+/// The exit code for a closed standard output, as shells report SIGPIPE. 0 would claim that no problem was found.
 pub(crate) const READER_GONE: i32 = 141;
 
-/// Prints a document, which is often sent to a file: a full disk is an error.
+/// Prints a document. Documents are often redirected to a file, so a full disk is an error.
 #[cfg(feature = "tools")]
 pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
     match std::io::stdout().write_all(text.as_ref()) {
@@ -78,7 +78,7 @@ pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
     }
 }
 
-/// Prints a line. A service goes on whether or not somebody takes it, such as a log on a full disk.
+/// Prints a line and ignores write errors, so that a service keeps running if its log is on a full disk.
 pub fn tell(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

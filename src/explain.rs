@@ -1,4 +1,5 @@
-//! `anabranch explain`: what can be split and partitioned, how much that spreads, and what one change would allow more.
+//! `anabranch explain`: shows how roles can be split and partitioned, how much load that spreads, and which single
+//! change would allow more.
 
 use crate::args::{Explain, Format};
 use crate::check::{diagnostic_json, render_diagnostic};
@@ -13,7 +14,7 @@ use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Explain) -> Result {
     let text = source::read(&args.file)?;
     let p = source::one(&args.file, &text, args.protocol.as_deref())?;
@@ -87,7 +88,8 @@ fn roles(p: &Protocol, name: Option<&str>) -> Result<Vec<RoleId>> {
     }
 }
 
-/// What prevents partitioning; every way that holds, with its argument and its steps of a plan; then every other reason, once: if `all` are wanted, or no way holds.
+/// Prints what prevents partitioning, then each applicable rewrite with its justification and plan steps. Prints each
+/// remaining obstacle once if `all` is set or no rewrite applies.
 fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
     println!("\n== {}", role.role);
     let tell = |obstacle: &Obstacle| {

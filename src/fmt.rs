@@ -1,4 +1,4 @@
-//! `anabranch fmt`: lays out `protocol!` blocks, and files of modules.
+//! `anabranch fmt`: formats `protocol!` blocks and module files.
 
 use crate::args::Fmt;
 use crate::exit::{CommandError, Exit, Result, print};
@@ -6,7 +6,7 @@ use crate::source;
 use std::io::Read;
 use std::path::Path;
 
-/// Runs the command. Files are written only when all of them can be formatted.
+/// Runs the subcommand. Files are written only if all of them can be formatted.
 pub fn run(args: &Fmt) -> Result {
     if args.files.iter().any(|f| f == Path::new("-")) {
         return standard_input(args);

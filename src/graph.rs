@@ -1,10 +1,10 @@
-//! `anabranch graph`: draws a protocol.
+//! `anabranch graph`: draws a protocol's dataflow graph.
 
 use crate::args::{Graph, Picture};
 use crate::exit::{CommandError, Exit, Result, print};
 use crate::source;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Graph) -> Result {
     let text = source::read(&args.file)?;
     let protocol = &source::one(&args.file, &text, args.protocol.as_deref())?;

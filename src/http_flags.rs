@@ -10,7 +10,7 @@ pub fn file_flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name("FILE").value_parser(value_parser!(PathBuf)).help(help)
 }
 
-/// The value of such a flag.
+/// The value of a flag created by [`file_flag`].
 pub fn file<'a>(flags: &'a ArgMatches, name: &str) -> Option<&'a Path> {
     flags.get_one::<PathBuf>(name).map(PathBuf::as_path)
 }
@@ -42,7 +42,7 @@ pub fn front_token(flags: &ArgMatches) -> Result<Option<Token>> {
     token(flags, "token-file", "ANABRANCH_TOKEN")
 }
 
-/// What the flags of [`front`] ask for.
+/// The access settings that the flags of [`front`] specify.
 pub fn access(flags: &ArgMatches) -> Result<Access> {
     let mut access = Access::default();
     if let Some(token) = front_token(flags)? {

@@ -15,7 +15,7 @@ use anabranch::members::Survey;
 use anabranch::metrics::NodeStats;
 use serde_json::json;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
     let (protocol, deployment) = running(&args.deployment, protocols)?;
     let mut exit = Exit::Ok;
@@ -29,7 +29,7 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
         if let Err(error) = shown
             && (args.node.is_some() || !is_spare())
         {
-            // The other nodes can be looked at all the same.
+            // Continue with the other nodes.
             eprintln!("error: {name}: {error}");
             exit = Exit::Failure;
         }
@@ -37,7 +37,7 @@ pub fn run(args: &Inspect, protocols: &Protocols) -> Result {
     Ok(exit)
 }
 
-/// Also to a node of which only the others know where it has moved.
+/// Connects to `node`. If that fails, asks the other nodes whether it has moved to a new address.
 fn connect(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -99,7 +99,7 @@ fn rows(
     let role = deployment.layout().seat(node).map_or(0, |seat| seat.role);
     let tables = protocol.tables();
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {
-        // Without a node named, only the roles that have such a table are meant.
+        // If no node is named, skip the nodes whose role does not have this table.
         if args.node.is_none() && tables.iter().any(|t| t.name == table) {
             return Ok(Ok(()));
         }
@@ -136,7 +136,7 @@ fn rows(
     Ok(Ok(()))
 }
 
-/// Rows under their column names.
+/// Formats rows as a table with a header line.
 fn aligned(columns: &[(&'static str, Schema)], rows: &[Value], roles: &[&str]) -> String {
     if rows.is_empty() {
         return String::new();
@@ -149,12 +149,12 @@ fn aligned(columns: &[(&'static str, Schema)], rows: &[Value], roles: &[&str]) -
     self::columns(&lines)
 }
 
-/// Cells that are longer move what is behind them in their own line only.
+/// The maximum column width. A longer cell shifts the following cells of its own line only.
 const WIDEST: usize = 80;
 
-/// Lines of cells, one under the other. Lines may end early.
+/// Aligns lines of cells in columns. A line may have fewer cells than the others.
 pub fn columns(lines: &[Vec<String>]) -> String {
-    // What others wrote must not move the cursor.
+    // Escape control characters, so that untrusted data cannot move the cursor.
     let plain = |cell: &String| {
         let mut text = String::with_capacity(cell.len());
         cell.chars()

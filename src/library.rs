@@ -35,13 +35,13 @@ pub fn protocols() -> Vec<&'static dyn Protocol> {
         dependencies_scaled::dependencies_scaled::protocol(),
         partial::partial::protocol(),
         partial_scaled::partial_scaled::protocol(),
-        // To look at runs and to signal them; their functions are in the programs that have them.
+        // Only for inspecting and signalling runs. The workflow functions are in the users' programs.
         anabranch_workflows::protocol([]),
         anabranch_log::log::protocol(),
         anabranch_log::log_sharded::log_sharded::protocol(),
         anabranch_kv::protocol(false),
         anabranch_kv::protocol(true),
-        // Its nodes find storage by the environment.
+        // These nodes take their storage from the environment.
         anabranch_read_atomic::service::processes(None),
     ]
 }

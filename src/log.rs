@@ -1,4 +1,4 @@
-//! `anabranch log`: replicated logs from the shell.
+//! `anabranch log`: appends to, reads, follows, trims and seals replicated logs.
 
 use crate::Protocols;
 use crate::args::{Format, Log, LogName, LogVerb};
@@ -12,13 +12,14 @@ use serde_json::json;
 use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// Lines that are appended together at most.
+/// The maximum number of input lines per batch.
 const LINES: usize = 1000;
 
-/// Reads that may wait in vain, a second each: stores remind leaders of undecided entries within ten.
+/// The maximum number of consecutive reads without progress. Each waits a second, and stores remind leaders of
+/// undecided entries within ten seconds.
 const WAITS: u32 = 12;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Log, protocols: &Protocols) -> Result {
     runtime()?.block_on(carry_out(&args.verb, protocols))
 }
@@ -52,7 +53,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
         }
         LogVerb::Read { name, from, format } => {
             let logs = connect(name, protocols).await?;
-            // Without a majority it shows what one store has, and fails then.
+            // Without a majority the end is unknown: print the records that one store has, then fail.
             let (mut next, mut waits, end) = (*from, 0, logs.end(&name.log).await);
             while next < *end.as_ref().unwrap_or(&u64::MAX) {
                 let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
@@ -75,7 +76,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
             loop {
                 match tail.next().await {
                     Ok(batch) => print(&batch, *format)?,
-                    // Stores may come back.
+                    // The stores may become reachable again.
                     Err(error) => {
                         eprintln!("{}: {error}; retrying", name.log);
                         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
@@ -137,7 +138,7 @@ fn failed(error: LogError) -> CommandError {
     }
 }
 
-/// The lines of standard input, read on a thread of their own: the client must not stand still while there is none.
+/// Reads the lines of standard input on a separate thread, so that waiting for input does not stall the client.
 fn lines() -> Receiver<Result<Bytes>> {
     let (give, lines) = channel(LINES);
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! `anabranch member`: nodes that join, leave and move while the others serve.
+//! `anabranch member`: adds, removes and moves nodes while the other nodes keep serving.
 
 use crate::Protocols;
 use crate::args::{Format, Member, MemberVerb};
@@ -15,15 +15,15 @@ use serde_json::json;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-/// How long nodes may take to hear of a change.
+/// How long nodes may take to learn of a change.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Said when a node cannot follow others of its instance.
+/// Added to an error if a node cannot be removed after other nodes of its instance already were.
 const HALF_GONE: &str = "\n  \
     note: part of its instance was already removed, so `deploy` may not start the rest: start the stopped nodes \
     with `anabranch node`, then run this command again";
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Member, protocols: &Protocols) -> Result {
     let (MemberVerb::Add { who, .. } | MemberVerb::Remove { who } | MemberVerb::Move { who, .. }) =
         &args.verb;
@@ -43,7 +43,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         })?[0];
     let mut survey = Survey::take(protocol, &deployment);
     let deployment = survey.deployment().clone();
-    // To the protocol an instance is one, however many nodes a rewrite has made of it. Each of them may move by itself.
+    // The protocol sees an instance as one member, so all its parts and partitions join and leave together. Each of
+    // them can move separately.
     let change_of = |one: NodeIndex| match &args.verb {
         MemberVerb::Add { address: Some(address), .. } if one == node => resolve(address).map(Change::Add),
         MemberVerb::Add { .. } => in_file(&deployment, one).map(Change::Add),
@@ -58,7 +59,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         ChangeError::Impossible(why) => CommandError::usage(format!("{why}{note}")),
         error => CommandError::failure(format!("{}: {error}{note}", deployment.node_name(one))),
     };
-    // A start needs the move, and a move would need a node that runs.
+    // Break a circular dependency: the node cannot start before the move, and a normal move needs a running node.
     if let MemberVerb::Move { address, old_is_gone: true, .. } = &args.verb
         && deployment.storage.is_some()
         && survey.is_stopped()
@@ -76,7 +77,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     if matches!(args.verb, MemberVerb::Remove { .. }) {
         survey.watch();
     }
-    // Nothing is begun unless the rest can follow.
+    // Check every step before making any change.
     let mut steps = Vec::new();
     for &one in &all {
         let change = change_of(one)?;
@@ -150,8 +151,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Has an instance count that has got its seats, where the protocol counts members. One that does not run would be a fault that the others
-/// have to bear, and after `replace` it could not make up for another one.
+/// Makes an instance that has its member slots a voting member, if the protocol tracks voting members. Waits until all
+/// its nodes run: a stopped voter would use up fault tolerance, and after `replace` it could not stand in for another.
 fn admit(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -180,7 +181,7 @@ fn admit(
     }
 }
 
-/// What there is to say of a node once a change is made, from how things are before.
+/// Describes the state of `node` after `change`, given the survey from before the change.
 fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     let (done, on_disk) = (survey.is_done(node, change), survey.deployment().storage.is_none());
     match change {
@@ -201,7 +202,8 @@ fn outcome(survey: &Survey, node: NodeIndex, change: Change) -> String {
     }
 }
 
-/// Has a protocol that counts members, and not seats, count one more or one less. Gives how many of the role count then, if it does.
+/// Adds the instance of `node` to the voting members, or removes it. Returns the role's new number of voting members,
+/// or `None` if the protocol does not track them.
 fn count(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -221,8 +223,10 @@ fn count(
     )
 }
 
-/// The instances of a node's role that count, if the protocol counts members; after the node has joined or left them, if that is said.
-/// Its instance joins or leaves in every shard, and the result is that of its own.
+/// The voting members of the role of `node`, or `None` if the protocol does not track them.
+///
+/// If `joins` is given, the node's instance first joins (`true`) or leaves (`false`) in every shard. The result is that
+/// of the node's own shard.
 pub fn members(
     protocol: &'static dyn Protocol,
     deployment: &Deployment,
@@ -261,7 +265,7 @@ pub fn members(
     Ok(Some(instances(&answer, role)))
 }
 
-/// The instances of a role whose addresses stand in a value.
+/// The instances of `role` whose addresses occur in `value`.
 fn instances(value: &Value, role: u16) -> Vec<u32> {
     match value {
         Value::Addr(of, instance) if *of == role => vec![*instance],

@@ -22,7 +22,7 @@ use anabranch::storage::FsDisk;
 use relation::{Kind, Relation};
 use std::fmt::Display;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let mut locked = Vec::new();

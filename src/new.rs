@@ -1,4 +1,4 @@
-//! `anabranch new`: a crate with a small protocol, its test and its `main.rs`.
+//! `anabranch new`: creates a crate with a small protocol, a test and a `main.rs`.
 
 mod source;
 
@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use source::Source;
 use std::path::Path;
 
-/// Files of the new crate: where they go and what is in them.
+/// The path and the template of each file of the new crate.
 const FILES: &[(&str, &str)] = &[
     ("Cargo.toml", include_str!("template/Cargo.toml.in")),
     ("src/lib.rs", include_str!("template/src/lib.rs.in")),
@@ -19,7 +19,7 @@ const FILES: &[(&str, &str)] = &[
     (".gitignore", include_str!("template/gitignore")),
 ];
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &New) -> Result {
     let name = args.name.file_name().unwrap_or_default().to_string_lossy().to_string();
     if let Err(why) = check_name(&name) {
@@ -104,7 +104,7 @@ fn is_keyword(name: &str) -> bool {
     WORDS.contains(&name)
 }
 
-/// Whether Cargo would take a crate here for a member of a workspace that does not know it.
+/// Whether `path` is inside a Cargo workspace, in which Cargo would treat a new crate as an unlisted member.
 fn inside_workspace(path: &Path) -> bool {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
     absolute.ancestors().skip(1).any(|dir| {

@@ -1,4 +1,4 @@
-//! `anabranch node`: one node of a deployment.
+//! `anabranch node`: runs one node of a deployment.
 
 use crate::Protocols;
 use crate::args::{Format, Node};
@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use anabranch::launch;
 use anabranch::logs::{self, LogFormat};
 
-/// Runs the command: until SIGINT or SIGTERM, or under a launcher until that lets go.
+/// Runs the subcommand until SIGINT or SIGTERM, or until the node's supervisor releases it.
 pub fn run(args: &Node, protocols: &Protocols) -> Result {
     args.deployment.as_deref().map_or(Ok(()), enter_environment)?;
     start_logs(args.log)?;
@@ -27,7 +27,7 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     }
 }
 
-/// Lets this process write its log to standard error.
+/// Starts logging to standard error.
 pub(crate) fn start_logs(format: Format) -> Result<()> {
     let format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "info".into());
@@ -36,14 +36,14 @@ pub(crate) fn start_logs(format: Format) -> Result<()> {
             "RUST_LOG={filter:?}: {error}\n  help: write it as debug, or warn,anabranch=info"
         ))
     })?;
-    // Logs tell of panics in their own way.
+    // Logging installs its own panic hook, so install the hook for broken pipes again.
     crate::exit_on_broken_pipe();
     Ok(())
 }
 
-/// Is the node that the launcher says, until that lets go.
+/// Runs the node that the supervisor specifies, until the supervisor releases it.
 pub(crate) fn launched(protocols: &Protocols) -> ! {
     let find = |name: &str| protocols.iter().copied().find(|p| p.name() == name).map(shared);
-    // The launcher reads more out of this code than our own exit codes say.
+    // The supervisor interprets this exit code, which is more detailed than those of `Exit`.
     std::process::exit(launch::child(find))
 }

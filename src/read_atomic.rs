@@ -1,4 +1,4 @@
-//! `anabranch read-atomic`: transactions over storage that knows none.
+//! `anabranch read-atomic`: serves read-atomic transactions on top of non-transactional storage.
 
 use crate::args::ReadAtomic;
 use crate::deploy::{Stop, runtime};
@@ -39,7 +39,7 @@ pub fn attach_flags(command: Command) -> Command {
     command.args(http_flags::front()).arg(url)
 }
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     node::start_logs(args.log)?;
     let runtime = runtime()?;
@@ -72,14 +72,14 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     if let Some(times) = args.overhead {
         return runtime.block_on(overhead(times, storage.as_ref(), &start()?));
     }
-    // The same command once more ends here, before it has told the first one that it serves this storage.
+    // Bind first, so that a second copy of this command fails before it takes the storage over from the first.
     let listener = runtime.block_on(listen(args.http))?;
     let (service, me) = (start()?, me());
     let versions = Some(service.versions().clone());
     runtime.block_on(async {
         tokio::select! {
             ended = serve(listener, &access, service.deployment(), versions) => {
-                // It only spares an export a few seconds.
+                // Ignore errors: removing the marker only saves an export a few seconds.
                 let _ = storage.remove(vec![mark()]).await;
                 ended
             }
@@ -88,14 +88,15 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     })
 }
 
-/// How often a process looks whether another one serves its storage.
+/// How often a process checks whether another process serves its storage.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Serves the nodes of a deployment, wherever they are after they have been started again.
+/// Serves the HTTP API for the nodes of a deployment, and reconnects if they restart at other addresses.
 async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
     let protocols = [processes(None)];
     let deployed = || running(file, &protocols).map(|(_, deployment)| deployment);
-    // Between two launches a file without addresses names none; and one that somebody has edited may name nodes that do not run.
+    // Switch only to nodes that respond. Between two runs of `deploy` there may be no addresses, and an edited file may
+    // name nodes that are not running.
     let other = async |than: &Deployment| loop {
         tokio::time::sleep(LOOK).await;
         if let Ok(now) = deployed()
@@ -140,12 +141,12 @@ async fn serve(
     Ok(Exit::Ok)
 }
 
-/// Under this name stands in storage which process serves it.
+/// The storage key of the marker that says which process serves the storage.
 fn mark() -> String {
     format!("{OWN}server")
 }
 
-/// This process, as it stands there.
+/// The marker value that identifies this process.
 fn me() -> Bytes {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{} {}", std::process::id(), since.as_nanos()).into()
@@ -156,7 +157,7 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     let served = storage.read(vec![mark()]).await.map_err(failure)?.into_iter().flatten().next().is_some();
     let exported = async {
         if served {
-            // It looks as often, and has commits under way.
+            // The serving process checks the marker only every `LOOK`, and may have commits in flight.
             println!(
                 "waiting {} s for any process that still serves this storage to exit",
                 3 * LOOK.as_secs()
@@ -172,12 +173,12 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     };
     let exported = tokio::select! {
         keys = exported => keys,
-        // At its end it removes the mark.
+        // Do not treat a missing marker as a takeover: the export removes it when it finishes.
         _ = replaced(storage.as_ref(), &me, false) => return Err(undone(
             &"another process is now serving or exporting this storage\n  help: stop the supervisor that restarts the service",
         )),
     };
-    // This process serves nobody, and the next one need not wait for it.
+    // This process serves no clients, so the next process need not wait for it.
     let removed = storage.remove(vec![mark()]).await;
     anabranch::logs::flush();
     let keys = exported.map_err(|error| undone(&error))?;
@@ -191,8 +192,11 @@ async fn export(storage: Arc<dyn Storage>) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Comes back when another process serves this storage. Neither would hear at once what the other's nodes commit, and each would
-/// delete what those still read; so the later one stays. Also when the mark is `missed`: then storage is no longer what these nodes know.
+/// Writes the marker, and returns a message when another process takes over the storage.
+///
+/// Two services would see each other's commits late, and each would delete versions that the other still reads, so the
+/// newer one wins. With `missed`, also returns if the marker disappears, because the storage then no longer matches
+/// these nodes' state.
 async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static str {
     while storage.write(vec![(mark(), me.clone())]).await.is_err() {
         tokio::time::sleep(LOOK).await;
@@ -214,10 +218,10 @@ async fn replaced(storage: &dyn Storage, me: &Bytes, missed: bool) -> &'static s
     }
 }
 
-/// A service whose storage hangs answers sooner.
+/// The timeout for a status request. Even a service whose storage hangs responds sooner.
 const ANSWER: Duration = Duration::from_secs(15);
 
-/// What `GET /` of a service says.
+/// Fetches the statistics that the service returns for `GET /`.
 async fn figures(service: &Endpoint) -> io::Result<BTreeMap<String, u64>> {
     let elsewhere = |why: &dyn Display| {
         Error::other(format!(
@@ -241,7 +245,7 @@ async fn figures(service: &Endpoint) -> io::Result<BTreeMap<String, u64>> {
     Ok(body.lines().filter_map(line).collect())
 }
 
-/// Rates are those of two seconds.
+/// Prints the service's statistics. Rates are measured over two seconds.
 async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
     let url = flags.get_one::<String>("url").cloned().unwrap_or_else(|| format!("http://{address}/"));
     let mut service = Endpoint::new(&url, None).map_err(CommandError::usage)?;
@@ -253,7 +257,7 @@ async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (now, seconds) = (figures(&service).await.map_err(failed)?, began.elapsed().as_secs_f64());
     let value = |name: &str| now.get(name).copied().unwrap_or(0);
-    // What a node counted before it was restarted is gone.
+    // A node's counters are reset when it restarts.
     let since = |name: &str| value(name).saturating_sub(before.get(name).copied().unwrap_or(0)) as f64;
     println!("{:28}{:.0}", "commits per second", since("commits") / seconds);
     if now.contains_key("reads") {
@@ -268,7 +272,7 @@ async fn status(address: SocketAddr, flags: &ArgMatches) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Bytes of a value in [`overhead`].
+/// The size of a value in [`overhead`], in bytes.
 const VALUE: usize = 4096;
 
 async fn overhead(times: u32, storage: &dyn Storage, service: &Service) -> Result {
@@ -285,9 +289,9 @@ async fn overhead(times: u32, storage: &dyn Storage, service: &Service) -> Resul
     Ok(Exit::Ok)
 }
 
-/// How often everything is measured in [`curves`].
+/// How often [`curves`] repeats each measurement.
 const ROUNDS: u32 = 3;
-/// Of each point.
+/// The number of transactions per point of a curve.
 const TRANSACTIONS: u32 = 600;
 
 async fn curves(storage: &Arc<dyn Storage>, file: &Path) -> Result {
@@ -307,7 +311,7 @@ async fn curves(storage: &Arc<dyn Storage>, file: &Path) -> Result {
     Ok(Exit::Ok)
 }
 
-/// The same clients over storage as it is, and through the nodes.
+/// Runs the same workload directly on the storage and through the nodes, and counts anomalies.
 async fn compare(
     args: &ReadAtomic,
     transactions: u32,
@@ -361,17 +365,17 @@ async fn compare(
     Ok(if wrong == 0 { Exit::Ok } else { Exit::Violation })
 }
 
-/// The path of the file that is storage, if it is one.
+/// The path in a `file:` storage URL.
 fn file_of(storage: &str) -> Option<&str> {
     storage.strip_prefix("file:").map(|rest| rest.strip_prefix("//").unwrap_or(rest))
 }
 
-/// Its size.
+/// The size of the storage file, or 0 for other kinds of storage.
 fn file(storage: &str) -> u64 {
     file_of(storage).and_then(|path| std::fs::metadata(path).ok()).map_or(0, |file| file.len())
 }
 
-/// What this process has in memory, where the system tells.
+/// The resident memory of this process in bytes, or 0 if the system does not report it.
 fn memory() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

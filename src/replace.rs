@@ -1,4 +1,4 @@
-//! `anabranch replace`: a node whose durable state is lost begins again.
+//! `anabranch replace`: allows a node that lost its durable state to restart with empty state.
 
 use crate::Protocols;
 use crate::args::{Format, Replace};
@@ -11,12 +11,12 @@ use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, repl
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
     let index = nodes(&deployment, Some(&args.node))?[0];
     let seat = deployment.layout().seat(index).expect("an index of this layout");
-    // Before anybody is told to stop other nodes.
+    // Check that the node has durable state before telling the user to stop other nodes.
     let group = fate_of(&protocol.role_infos(), &deployment.layout(), index).into_iter();
     has_disk(protocol, &deployment, seat).map_err(|error| {
         let mut seats = group.clone().filter_map(|node| deployment.layout().seat(node));
@@ -36,7 +36,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
         survey = Survey::take(protocol, &reached);
     }
     let name = deployment.node_name(index);
-    // The lock of its folder tells only of this machine.
+    // The lock on the data directory detects only a node on this machine.
     if survey.runs(index) {
         let help = "to discard its state, stop the node and run this command on its machine; if a supervisor \
             restarts it immediately, move its data directory away";
@@ -88,7 +88,7 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Why the others may be unable to give a node its state back, and what mends that.
+/// Why the other nodes may be unable to restore the state of `node`, and how to fix that.
 fn hindrance(
     protocol: &'static dyn Protocol,
     survey: &mut Survey,
@@ -108,7 +108,7 @@ fn hindrance(
         let why = "its data directory is not empty, and its role has no other instance to recover from";
         return Some((why.into(), "find out why it does not start"));
     }
-    // Who runs need not count, and who counts need not have a seat.
+    // A running node need not be a voting member, and a voting member need not have a member slot.
     let members = members(protocol, survey.deployment(), node, None);
     if let Some(why) = survey.sick_fellow(node, members.as_ref().ok().and_then(Option::as_deref)) {
         return Some((why, "fix that"));

@@ -1,4 +1,4 @@
-//! `anabranch replay`: a counterexample, step by step.
+//! `anabranch replay`: replays a saved counterexample step by step.
 
 use crate::Protocols;
 use crate::args::{Format, Replay};
@@ -9,7 +9,7 @@ use anabranch_verifier::diagram;
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::trace::Detail;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Replay, protocols: &Protocols) -> Result {
     let text = crate::source::read(&args.file)?;
     let wrong = |message: String| CommandError::usage(format!("{}: {message}", args.file.display()));

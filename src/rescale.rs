@@ -1,4 +1,4 @@
-//! `anabranch rescale`: another number of partitions, while nothing runs.
+//! `anabranch rescale`: changes the number of partitions of a role in a stopped deployment.
 
 use crate::Protocols;
 use crate::args::{Format, Rescale};
@@ -9,7 +9,7 @@ use anabranch::deploy::Deployment;
 use anabranch::rescale::{RescaleError, rescale};
 use serde_json::json;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
     let mut all = Vec::new();
     for given in &args.partitions {
@@ -24,10 +24,11 @@ pub fn run(args: &Rescale, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Only of the `last` role is it said where its old folders are: each rescaling gives those of the one before another name.
+/// Rescales one role. Prints the location of the old data directories only for the `last` role, because each rescaling
+/// renames the directories that the previous one kept.
 fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) -> Result<()> {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
-    // The file must say so before anything starts again: whether it can is known before rows move.
+    // The file must have the new number before nodes restart, so check that it can be edited before any row moves.
     let path = &file_of(&args.deployment);
     let says = |d: &Deployment| d.roles.iter().any(|r| r.name == role && r.partitions == n);
     let edited = crate::deployment::read(path).ok().and_then(|text| edit(&text, role, n));
@@ -38,7 +39,7 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
         return Err(CommandError::usage(error.message.clone()));
     }
     let edited = edited.filter(|_| matches!(&parsed, Some(Ok(d)) if says(d)));
-    // Of other roles, and of no partitions, `rescale` tells what is wrong.
+    // `rescale` itself reports a role that is not partitioned, and zero partitions.
     let is_partitioned =
         protocol.roles().iter().zip(protocol.role_infos()).any(|(r, i)| *r == role && i.partitioned);
     if n > 0 && is_partitioned && !protocol.is_sharded() && edited.is_none() && !says(&deployment) {
@@ -69,7 +70,7 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
             })
         ),
         Format::Text => {
-            // Of a role without rows only the file says how many there were, and it may have the new number already.
+            // For a role without rows, the old number is known only from the file, which may already have the new one.
             let (before, now) = done.partitions;
             let instead = if before == now { String::new() } else { format!(" instead of {before}") };
             println!(
@@ -94,11 +95,11 @@ fn one(args: &Rescale, protocols: &Protocols, role: &str, n: u32, last: bool) ->
     Ok(())
 }
 
-/// Sets `partitions` of a role in the text of a deployment file; `None` if it is not written as usual.
+/// Sets `partitions` of a role in the text of a deployment file. Returns `None` if the file has an unusual layout.
 fn edit(file: &str, role: &str, partitions: u32) -> Option<String> {
     let text = saved::normalize(file);
     let mut lines: Vec<String> = text.lines().map(str::to_string).collect();
-    // Such a program chooses them itself.
+    // A program that writes its own deployment file also chooses the addresses.
     if text.starts_with("# Written by the program") {
         lines.retain(|line| !line.starts_with("addresses"));
     }
@@ -120,7 +121,7 @@ fn edit(file: &str, role: &str, partitions: u32) -> Option<String> {
                 None => lines.insert(at + 1, new),
             }
         }
-        // A part may have been left out; if it is spoken of in another way, a person must see to it.
+        // A part may have no section. If the file mentions the role in another form, the user must edit it.
         None if !text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == role) => {
             lines.extend([String::new(), format!("[roles.{role}]"), new])
         }

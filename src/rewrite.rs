@@ -1,4 +1,4 @@
-//! `anabranch rewrite`: carries out a plan, compares the result with the original, and writes the scaled protocol.
+//! `anabranch rewrite`: applies a plan, compares the result with the original, and writes the scaled protocol.
 
 pub(crate) mod choose;
 pub(crate) mod compare;
@@ -19,7 +19,7 @@ use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Subject};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use std::path::{Path, PathBuf};
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Rewrite, more: &MoreRewrite) -> Result {
     let plan = args.plan.as_deref().map(read_plan).transpose()?;
     if plan.is_none() && !args.auto {
@@ -100,7 +100,7 @@ fn auto(
     Ok(Exit::Ok)
 }
 
-/// Writes a file, and the directories that lead to it.
+/// Writes a file, and creates its parent directories.
 pub(crate) fn put(path: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
     let written =
         path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(path, contents));
@@ -111,7 +111,7 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
     let Some(out) = &args.out else { return Ok(Exit::Ok) };
     let name = &derivation.protocol.name;
     let (rules, deployment) = (out.join(format!("{name}.rs")), out.join(format!("{name}.toml")));
-    // The program itself may stand there, or the plan.
+    // Do not overwrite the user's own files, such as the original protocol or the plan.
     let foreign = |path: &&PathBuf| std::fs::read_to_string(path).is_ok_and(|text| !has_written(&text));
     if let Some(path) = [&rules, &deployment].into_iter().find(foreign) {
         return Err(CommandError::usage(format!(

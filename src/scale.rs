@@ -39,7 +39,7 @@ struct Scaled {
     chosen: Chosen,
     /// What the comparison of the compiled protocols covered.
     compiled: String,
-    /// With the best numbers of partitions for each budget, in ascending order.
+    /// The prediction for each node budget, with the best numbers of partitions, in ascending order.
     curve: Vec<Prediction>,
     /// The original, then the scaled protocol at several numbers of nodes. The last one is the plan's.
     gains: Vec<Gain>,
@@ -48,7 +48,7 @@ struct Scaled {
     is_decisive: bool,
 }
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Scale) -> Result {
     let started = Instant::now();
     let stage = |text: &str| println!("\n[{:>4} s] {text}", started.elapsed().as_secs());
@@ -120,14 +120,15 @@ pub fn run(args: &Scale) -> Result {
             Some(compared) if compared.verdict == Verdict::Matched => {
                 format!("Compiled: {}.", compared.covered)
             }
-            // Nothing else supports what sharding assumes.
+            // An incomplete comparison rejects a sharded protocol, because nothing else tests its assumptions.
             Some(compared)
                 if compared.verdict == Verdict::Incomplete && !chosen.derivation.protocol.is_sharded() =>
             {
                 format!("The comparison of the compiled protocols is incomplete: {}.", compared.covered)
             }
             Some(compared) if kept.is_none() && !chosen.found.plan.steps.is_empty() => {
-                // Only the user's functions differ from the first comparison, so the steps that assume something of them are suspect.
+                // Only the user's functions differ from the first comparison, so suspect the steps that make
+                // assumptions about them.
                 let steps = &chosen.derivation.steps;
                 let suspect = steps.iter().rposition(|step| !step.justification.assumptions.is_empty());
                 choose::refute(&search, &mut limits, &chosen.derivation, suspect.unwrap_or(steps.len() - 1));
@@ -209,7 +210,7 @@ pub(crate) fn read_workload(path: &Path, protocol: &Protocol) -> Result<Workload
     file.map_err(|error| CommandError::usage(format!("{}:{error}", path.display())))
 }
 
-/// The instances to plan for: those of the workload, or else of the deployment, or else of the kept plan.
+/// The instance counts to plan for: from the workload, or else the deployment, or else the kept plan.
 fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> Result<Sizes> {
     if !original.base.relations.iter().any(|relation| matches!(relation.kind, RelationKind::Request(_))) {
         return Err(CommandError::usage(format!(
@@ -242,7 +243,7 @@ fn sizes(original: &Original, workload: &WorkloadFile, kept: Option<&Plan>) -> R
     }
 }
 
-/// Applies the plan of an earlier run to the protocol as it is now.
+/// Applies the plan that is kept in `--out` to the current protocol.
 fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Result<(Plan, Derivation)> {
     let help =
         "\n  help: `--replan` searches for a new plan, which cannot use the data stored under this one";
@@ -266,7 +267,7 @@ fn predict(search: &Search<'_>, plan: &Plan, budgets: &[u32]) -> Result<(Predict
     search.predict(plan, budgets).ok_or_else(|| CommandError::usage(help))
 }
 
-/// The plan's own deployment, after up to two smaller ones that are evenly spaced.
+/// Up to two evenly spaced smaller deployments, followed by the planned one.
 fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
     let smaller: Vec<&Prediction> =
         curve.iter().filter(|prediction| prediction.nodes < planned.nodes).collect();
@@ -275,7 +276,7 @@ fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
     picked.into_iter().filter_map(|i| smaller.get(i).copied().cloned()).chain([planned]).collect()
 }
 
-/// The position of the highest gain, if that is clearly above the last one, or the last one is no gain.
+/// The index of the highest gain, if it is clearly above the last gain, or is the only real gain of the two.
 fn better_than_last(gains: &[f64]) -> Option<usize> {
     let (last, smaller) = gains.split_last()?;
     let least = if *last < LEAST_MEASURED_GAIN { LEAST_MEASURED_GAIN } else { last * CLEARLY_BETTER };

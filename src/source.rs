@@ -23,7 +23,7 @@ pub fn on_large_stack(command: impl Fn() -> Result + Sync) -> Result {
             .spawn_scoped(scope, &command)
         {
             Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            // Address space is limited. The present stack is enough for ordinary source.
+            // Address space is limited. The current stack is enough for ordinary source.
             Err(_) => command(),
         }
     })
@@ -39,7 +39,7 @@ pub fn is_bare(text: &str) -> bool {
     begins(text, "protocol")
 }
 
-/// Whether a file holds modules, which protocols name by `use "path";`.
+/// Whether a file holds modules, which protocols import with `use "path";`.
 pub fn is_modules(text: &str) -> bool {
     begins(text, "module")
 }
@@ -50,7 +50,8 @@ fn begins(text: &str, word: &str) -> bool {
     lines.next().and_then(|l| l.split_whitespace().next()) == Some(word)
 }
 
-/// All protocols in a file, checked; spans count from the beginning of the file. Files that they name are found from there.
+/// Parses and checks all protocols in a file. Spans are relative to the start of the file, and imports to its
+/// directory.
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
     let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| error.message);
     if is_bare(text) {
@@ -59,7 +60,7 @@ pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
     anabranch_dsl::parse_file_with(text, &files).into_iter().map(|found| found.outcome).collect()
 }
 
-/// The protocol that a command is about: the only one in a file, or the one of that name.
+/// The protocol that a subcommand works on: the one called `name`, or else the only one in the file.
 pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
     let file = path.display();
     let mut found = Vec::new();
@@ -94,7 +95,8 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
     }
 }
 
-/// Adds the Rust around a protocol: that of its file, of the crate's root, and of the modules beside it from which it imports.
+/// Adds the Rust items that a protocol can use: those of its file, of the crate root, and of the sibling modules from
+/// which it imports.
 pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol) {
     items.add_file(text);
     let root = if path.with_file_name("lib.rs").exists() { "lib" } else { "main" };
@@ -105,8 +107,8 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));
 }
 
-/// The module in which a protocol stands: that of its file, by the place below `src/`, and each `mod` around it there. A file
-/// elsewhere is taken for the root of its crate.
+/// The path of the module that contains a protocol: the file's path below `src/`, followed by each enclosing `mod`. A
+/// file outside `src/` is treated as the crate root.
 pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     let file = std::path::absolute(file).unwrap_or_default().with_extension("");
     let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
@@ -118,7 +120,7 @@ pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     format!("{outer}{}", inner.unwrap_or_default())
 }
 
-/// `::a::b` if the protocol stands within `mod a { mod b { … } }`; `None` if it is not among the tokens.
+/// `::a::b` if the protocol is inside `mod a { mod b { … } }`; `None` if it is not among the tokens.
 fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
     let trees: Vec<TokenTree> = tokens.into_iter().collect();
     trees.iter().enumerate().find_map(|(at, tree)| match (&trees[..at], tree) {
@@ -135,7 +137,7 @@ fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
     })
 }
 
-/// A value of a param as its default would be written, if it has a simple type, or is a list of such.
+/// Converts a param's TOML value to the form of a default. Supports only simple types and lists of them.
 pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Option<Constant> {
     fn rust(ty: &Ty, value: &toml::Value) -> Option<String> {
         match (ty, value) {
@@ -156,7 +158,7 @@ pub fn constant(protocol: &Protocol, param: &Param, value: &toml::Value) -> Opti
     }
 }
 
-/// Writes what was made from the file `from`, unless that would replace this file or one with a protocol.
+/// Writes output derived from the file `from`. Refuses to overwrite that file, or any file that contains a protocol.
 pub fn write_output(from: &Path, path: &Path, text: &str) -> Result<()> {
     let is_input = path.canonicalize().is_ok_and(|path| from.canonicalize().is_ok_and(|from| from == path));
     let has_rules = |old: String| protocol_blocks(&old).is_ok_and(|blocks| !blocks.is_empty());

@@ -1,4 +1,4 @@
-//! `anabranch status`: all nodes of a deployment on one screen, and what is wrong in words.
+//! `anabranch status`: shows all nodes of a deployment on one screen, and explains each problem.
 
 use crate::Protocols;
 use crate::args::{Format, Status};
@@ -20,19 +20,19 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How often nodes are asked, and the screen is drawn.
+/// The interval for polling nodes and redrawing the screen.
 const EVERY: Duration = Duration::from_secs(1);
-/// A node that has not answered for so long is told as silent.
+/// A node that has not responded for this long is reported as silent.
 const SILENT: Duration = Duration::from_secs(3);
-/// A clock that is so far from this machine's is told.
+/// A node's clock is reported if it differs from this machine's by more than this.
 const SKEW: Duration = Duration::from_secs(60);
 
-/// How it begins that nobody listens; a node that refuses to talk needs no start.
-const NOTHING: &str = "no connection to";
+/// The prefix of the error for an unreachable node. Other errors come from a node that runs, and so needs no start.
+const UNREACHABLE: &str = "no connection to";
 
 type Answer = std::result::Result<NodeStats, String>;
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Status, protocols: &Protocols) -> Result {
     let wait = match &args.wait {
         None => Some(0),
@@ -47,28 +47,28 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         if deployment.addresses().is_some() {
             break (protocol, deployment);
         }
-        // Free ports are known when all nodes listen.
+        // Automatically chosen ports are known only once all nodes are listening.
         if start.elapsed() >= wait {
             return Err(CommandError::failure(ConnectError::NoAddresses.to_string()));
         }
         std::thread::sleep(Duration::from_millis(50));
     };
     let ((tell, told), moved) = (channel(), Arc::new(Mutex::new(deployment.directory().unwrap_or_default())));
-    // A thread for each node and address, so that none that hangs keeps the others from the screen.
+    // Use a thread per node and address, so that a node that hangs does not delay the output for the others.
     let begin = |node: NodeIndex, at: Option<SocketAddr>| {
         let (path, tell, moved) = (file_of(&args.deployment), tell.clone(), moved.clone());
         std::thread::spawn(move || ask(&path, protocol, node, at, &moved, &tell));
         Seen { name: deployment.node_name(node), at, answer: None, rate: None }
     };
     let mut seen: Vec<Seen> = nodes(&deployment, None)?.into_iter().map(|node| begin(node, None)).collect();
-    let directory = || moved.lock().expect("nobody panics with it").clone();
+    let directory = || moved.lock().expect("the lock is not poisoned").clone();
     let began = Instant::now();
     let mut out = std::io::stdout();
     loop {
         let until = Instant::now() + if args.watch { EVERY } else { SILENT };
         while let Ok((node, at, answer)) = told.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
-            // At the address that it has left a process may still run.
+            // Ignore responses from a node's old address, where a process may still be running.
             let node: NodeIndex = node;
             if seen[node.0 as usize].at == at {
                 seen[node.0 as usize].take(answer);
@@ -79,19 +79,19 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             {
                 *seen = begin(NodeIndex(node), directory.address(node));
             }
-            // A rate takes two answers.
+            // Computing a rate needs two responses.
             if !args.watch && seen.iter().all(|seen| seen.rate.is_some() || seen.failed()) {
                 break;
             }
         }
         let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
-        let launchers = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
+        let supervisors = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let mut down: BTreeMap<_, _> =
-            launchers.filter(Running::is_live).flat_map(|running| running.down).collect();
+            supervisors.filter(Running::is_live).flat_map(|running| running.down).collect();
         let rows = present(seen.iter().map(|seen| seen.row(began)).collect(), &directory());
-        // A launcher learns of an end, and writes it down, a moment later.
-        let launcher = Running::read(&args.deployment).filter(Running::is_live);
-        let how = launcher.map(|it| {
+        // A supervisor notices and records a node's exit only after a short delay.
+        let supervisor = Running::read(&args.deployment).filter(Running::is_live);
+        let how = supervisor.map(|it| {
             format!(
                 "its supervisor (process {}) has not reported the cause yet; if the node \
                 joined after the supervisor started, start it yourself",
@@ -102,7 +102,8 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             has_program(&args.deployment).then(|| "see its program's log output for the cause".to_string())
         };
         if let Some(how) = how.or_else(program) {
-            let gone = |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(NOTHING));
+            let gone =
+                |row: &&Row| matches!(&row.state, State::Down(error) if error.starts_with(UNREACHABLE));
             rows.iter().filter(gone).for_each(|row| _ = down.entry(row.name.clone()).or_insert(how.clone()));
         }
         let troubles = troubles(&rows, &down);
@@ -114,7 +115,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             Format::Json => rows.iter().map(|row| row.json(&troubles)).collect(),
             Format::Text => screen(protocol.name(), &rows, &troubles),
         };
-        // Drawn over the last one: a screen that is cleared first flickers.
+        // Draw over the previous screen, because clearing it first would flicker.
         let text = match args.watch && args.format == Format::Text && out.is_terminal() {
             true => format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n")),
             false => text,
@@ -126,8 +127,8 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
     }
 }
 
-/// Asks a node again and again, until nobody listens or the node is no longer `at` that address (`None`: that of the file). `moved` is what
-/// any node has said of where the others are.
+/// Polls a node until the receiver of `tell` is dropped, or the node's address is no longer `at` (`None` means the
+/// address in the deployment file). `moved` collects the membership changes that any node has reported.
 fn ask(
     path: &Path,
     protocol: &'static dyn Protocol,
@@ -136,13 +137,13 @@ fn ask(
     moved: &Mutex<Directory>,
     tell: &Sender<(NodeIndex, Option<SocketAddr>, Answer)>,
 ) {
-    let moved = || moved.lock().expect("nobody panics with it");
+    let moved = || moved.lock().expect("the lock is not poisoned");
     let mut control: Option<Control> = None;
     loop {
         let began = Instant::now();
         let connected = match control.take() {
             Some(control) => Ok(control),
-            // Another launch may have chosen other ports.
+            // Reload the addresses, because a restarted supervisor may have chosen other ports.
             None => Deployment::load_running(path, protocol).map_err(|error| error.to_string()).and_then(
                 |mut deployment| {
                     deployment.follow(&moved());
@@ -152,7 +153,7 @@ fn ask(
         };
         let answer = connected.and_then(|mut connected| {
             let heard = connected.directory().map_err(words)?;
-            // Not what its file says: a wrong `spare` there would hide nodes that run.
+            // Merge only changes, not the node's deployment file: a wrong `spare` there would hide running nodes.
             moved().merge(&heard.changes());
             let stats = connected.stats().map_err(words)?;
             control = Some(connected);
@@ -169,19 +170,19 @@ fn ask(
 fn words(error: AskError) -> String {
     match error {
         AskError::Connect(ConnectError::Unreachable { node, reason }) => {
-            format!("{NOTHING} {node}: {reason}")
+            format!("{UNREACHABLE} {node}: {reason}")
         }
         error => error.to_string(),
     }
 }
 
-/// What a node last said.
+/// The latest response of a node.
 struct Seen {
     name: String,
-    /// Where it is asked, if it has joined or moved.
+    /// The address that is polled, if the node has joined or moved.
     at: Option<SocketAddr>,
     answer: Option<(Instant, Answer)>,
-    /// Requests a second between its last two answers.
+    /// Requests per second between the last two responses.
     rate: Option<u64>,
 }
 
@@ -212,7 +213,7 @@ impl Seen {
     }
 }
 
-/// A node, as it is shown.
+/// A node's row in the output.
 struct Row {
     name: String,
     state: State,
@@ -221,28 +222,29 @@ struct Row {
 
 enum State {
     Up(Box<NodeStats>),
-    /// It has been asked, and has not answered for so long.
+    /// The node has not responded for this long.
     Silent(Duration),
-    /// It cannot be asked.
+    /// The node cannot be queried, for this reason.
     Down(String),
 }
 
-/// All seats' rows without those of nodes that have left or not joined yet, by the newest that any node knows. A role that has no others is shown as it is: nothing works then.
+/// Removes the rows of empty member slots, according to the newest membership that any node knows. If all slots of a
+/// role are empty, the deployment cannot work, so those rows are kept and shown as down.
 fn present(mut rows: Vec<Row>, directory: &Directory) -> Vec<Row> {
     let absent = (0..).zip(&rows).filter(|(seat, _)| directory.is_absent(*seat));
     let absent: BTreeSet<String> = absent.map(|(_, row)| row.name.clone()).collect();
     let role = |row: &Row| row.name.split('.').next().unwrap_or_default().to_string();
-    let manned: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
-    for row in rows.iter_mut().filter(|row| !manned.contains(&role(row))) {
+    let staffed: BTreeSet<String> = rows.iter().filter(|row| !absent.contains(&row.name)).map(role).collect();
+    for row in rows.iter_mut().filter(|row| !staffed.contains(&role(row))) {
         row.state = State::Down(
             "all member slots of its role are empty: add a node with `anabranch member add`".into(),
         );
     }
-    rows.retain(|row| !absent.contains(&row.name) || !manned.contains(&role(row)));
+    rows.retain(|row| !absent.contains(&row.name) || !staffed.contains(&role(row)));
     rows
 }
 
-/// Troubles by the node that has them.
+/// Problems, as pairs of node name and description.
 type Troubles = Vec<(String, String)>;
 
 impl Row {
@@ -279,8 +281,8 @@ impl Row {
     }
 }
 
-/// What is wrong, each thing once: that a node is down is told of itself, not of all that miss it. `down` says how nodes
-/// ended that a launcher starts again.
+/// Lists each problem once: a node that is down is reported for itself, not for every peer that cannot reach it. `down`
+/// has the exit cause of each node that a supervisor is restarting.
 fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     let mut troubles = Vec::new();
     let hangs = |row: &Row| row.stats().is_some_and(|stats| stats.troubles().iter().any(|t| t.with == DISK));
@@ -291,18 +293,18 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             seen.max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited)).map_or("", PeerStats::missed);
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
-            // It may run by now, or somebody else may have its port.
-            (State::Down(error), Some(how)) if !error.starts_with(NOTHING) => {
+            // The node may have restarted since, or another program may have its port.
+            (State::Down(error), Some(how)) if !error.starts_with(UNREACHABLE) => {
                 say(format!("{error}; it has not been ready since it last exited: {how}"));
             }
             (State::Down(_), Some(how)) => {
                 say(format!("it exited, and is being restarted: {how}"));
             }
-            (State::Down(error), None) if !error.starts_with(NOTHING) => say(error.clone()),
+            (State::Down(error), None) if !error.starts_with(UNREACHABLE) => say(error.clone()),
             (State::Down(error), None) => {
                 say(format!("{error}; start the node, or check its supervisor's log output"));
             }
-            // It may be somebody else who has its port.
+            // Another program may have the node's port.
             (State::Silent(_), Some(how)) => {
                 say(format!(
                     "no response (a disk may hang, or another program may have its port); it has not been ready \
@@ -319,10 +321,10 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
             }
             (State::Up(stats), _) => {
                 let known = |with: &str| rows.iter().any(|row| row.name == with && row.stats().is_none());
-                // Who waits for a disk that hangs keeps others waiting in turn.
+                // A node that waits for a hung disk makes other nodes wait too, so report only the disk.
                 let waits = |peer: &&PeerStats| peer.connected && !peer.given_up && rows.iter().any(hangs);
                 let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
-                // Who is asked to take no requests does not know why; who asks does.
+                // Only the node that starts the backpressure knows its cause, so omit the nodes that obey it.
                 let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
                 let own = stats.troubles().into_iter();
                 let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
@@ -334,13 +336,15 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     troubles
 }
 
-/// Warnings do not count: they may last, and whoever upgrades one node after the other waits for this.
+/// Whether all nodes are ready and have no problems. Warnings do not count, because they can persist, and a rolling
+/// upgrade waits for this condition.
 fn is_well(rows: &[Row], troubles: &Troubles) -> bool {
     let warns = |text| rows.iter().filter_map(Row::stats).any(|stats| stats.warnings.contains(text));
     rows.iter().all(Row::ready) && troubles.iter().all(|(_, text)| warns(text))
 }
 
-/// What there is to say of a node's clock, if it tells it. Machines that keep sessions go by clocks, and so do leases.
+/// Describes a node's clock skew, if the node reports its clock and the skew exceeds [`SKEW`]. Leases and state
+/// machines that keep sessions depend on clocks.
 fn skewed(clock_ms: u64) -> Option<String> {
     let (off, how) = match SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(clock_ms)) {
         Ok(off) => (off, "behind"),
@@ -360,7 +364,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     let up: Vec<&NodeStats> = rows.iter().filter_map(Row::stats).collect();
     let versions: BTreeSet<&str> = up.iter().map(|stats| &*stats.version).collect();
     let mixed = versions.len() > 1;
-    // During an upgrade each row has its own.
+    // During an upgrade, each row shows its own version instead.
     let version = versions.first().filter(|_| !mixed).map_or(String::new(), |v| format!(", version {v}"));
     let arbiter = up.iter().find_map(|stats| stats.arbiter.as_ref());
     let arbiter = arbiter.map_or(String::new(), |node| format!(", fencing coordinator {node}"));
@@ -376,7 +380,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     for row in rows {
         let mut line = vec![row.name.clone(), row.word().to_string()];
         if let Some(stats) = row.stats() {
-            // What the others keep for it until it confirms.
+            // The backlog: bytes that peers keep for this node until it acknowledges them.
             let kept = up.iter().flat_map(|stats| &stats.peers).filter(|peer| peer.node == row.name);
             line.extend([
                 stats.incarnation.to_string(),
@@ -394,7 +398,7 @@ fn screen(protocol: &str, rows: &[Row], troubles: &Troubles) -> String {
     if !troubles.is_empty() {
         out += "\n";
     }
-    // What several nodes say, but for how long it has lasted, is said once.
+    // Merge the problems of several nodes that differ only in their duration.
     let gist = |text: &str| match text
         .split_once(" for ")
         .and_then(|(what, rest)| Some((what, rest.split_once(": ")?.1)))
@@ -444,18 +448,18 @@ mod tests {
     }
 
     #[test]
-    fn nobody_misses_a_node_that_has_left() {
+    fn a_removed_node_is_not_reported_as_down() {
         let gone = Row { name: "b.1".into(), state: State::Down("no connection to b.1".into()), rate: None };
         let rows = present(vec![up("a.0", &[]), up("b.0", &[]), gone], &Directory::without([2]));
         assert_eq!(rows.iter().map(|row| &*row.name).collect::<Vec<_>>(), ["a.0", "b.0"]);
         assert!(troubles(&rows, &BTreeMap::new()).is_empty());
-        // Unless it was the last one.
+        // The last node of a role is still reported.
         let rows = present(vec![up("a.0", &[]), up("b.0", &[])], &Directory::without([1]));
         assert!(!is_well(&rows, &troubles(&rows, &BTreeMap::new())));
     }
 
     #[test]
-    fn a_wrong_clock_is_told_and_for_whom_answers_wait() {
+    fn clock_skew_and_blocked_responses_are_reported() {
         let mut one = up("a.0", &[("b.0", false, 0)]);
         if let State::Up(stats) = &mut one.state {
             (stats.clock_ms, stats.peers[0].awaited) = (1000, true);
@@ -470,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn pressure_is_told_by_who_knows_its_cause() {
+    fn backpressure_is_reported_by_the_node_that_knows_its_cause() {
         let mut rows =
             [up("a.0", &[("b.0", true, 0)]), up("b.0", &[("a.0", true, 0), ("b.1", true, 9 << 20)])];
         let [State::Up(asked), State::Up(asks)] = rows.each_mut().map(|row| &mut row.state) else {
@@ -521,7 +525,7 @@ b.1: it exited, and is being restarted: no space is left
                 .contains("\na.0, a.1: b.0 has been out of reach")
         );
 
-        // In the middle of an upgrade.
+        // During an upgrade.
         let mut newer = up("b.0", &[]);
         if let State::Up(stats) = &mut newer.state {
             stats.version = "fedcba9876543210".into();

@@ -1,7 +1,7 @@
-//! `anabranch deploy --target`: what service managers and container engines need to run a deployment, from the same file.
+//! `anabranch deploy --target`: generates from a deployment file what service managers and container engines need.
 //!
-//! They place, start and restart nodes; nothing here does, except for [`ssh`]. Each target gets a [`bundle`] of files,
-//! with the addresses and directories that apply there, and a script that installs or [`update`]s the nodes.
+//! Those systems place, start and restart the nodes. Only [`ssh`] does so itself. Each target gets a [`bundle`] of
+//! files, with the addresses and directories that apply there, and a script that installs or [`update`]s the nodes.
 
 mod bundle;
 mod compose;
@@ -20,7 +20,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::path::{Path, PathBuf};
 use toml::Table;
 
-/// Where nodes listen in containers: each has an address of its own.
+/// The port of every node in a container, where each node has its own IP address.
 const PORT: u16 = 7000;
 
 /// Writes the files of a target.
@@ -56,9 +56,9 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
 
 /// What the original protocol sees as one node: an instance of a role, with all its parts and partitions.
 pub(crate) struct Instance {
-    /// The role that is no part.
+    /// The original role, not one of its parts.
     pub role: u16,
-    /// As in `acceptor.1`.
+    /// The instance's name, as in `acceptor.1`.
     pub name: String,
     pub nodes: Vec<NodeIndex>,
 }
@@ -79,7 +79,7 @@ pub(crate) fn instances(protocol: &dyn Protocol, deployment: &Deployment) -> Vec
 
 /// A machine that `addresses` names.
 struct Host {
-    /// As it is written there.
+    /// The host name as written in `addresses`.
     name: String,
     nodes: Vec<NodeIndex>,
 }
@@ -91,7 +91,7 @@ impl Host {
     }
 }
 
-/// What all targets start from.
+/// The inputs that all targets share.
 struct Site<'a> {
     args: &'a Deploy,
     protocol: &'a dyn Protocol,
@@ -157,7 +157,7 @@ impl Site<'_> {
         Ok(hasher.finish())
     }
 
-    /// Writes the recipe of an image with this program. Returns the image's name, and a hash that changes whenever
+    /// Writes the Dockerfile of an image with this program. Returns the image's name, and a hash that changes whenever
     /// containers have to be replaced.
     fn put_image(&self, bundle: &bundle::Bundle) -> Result<(String, String)> {
         let program = self.put_program()?;
@@ -168,7 +168,7 @@ impl Site<'_> {
         hasher.write_u64(program);
         bundle.texts.iter().for_each(|(_, text)| hasher.write(text.as_bytes()));
         for (_, path) in bundle.certificates(self, &self.nodes()) {
-            // Only the public part, which comes first.
+            // Hash only the certificate, which precedes the private key.
             let text = std::fs::read_to_string(path).unwrap_or_default();
             hasher.write(text.split("PRIVATE KEY").next().unwrap_or_default().as_bytes());
         }
@@ -176,7 +176,7 @@ impl Site<'_> {
         Ok((image, format!("{:016x}", hasher.finish())))
     }
 
-    /// A template with its `{holes}` filled. Values are not searched for further holes.
+    /// Fills the `{placeholders}` of a template. Placeholders within the values are not expanded.
     fn fill(&self, template: &str, values: &[(&str, &str)]) -> String {
         let (name, program) = (self.name(), self.program_name());
         let common = [("name", &*name), ("program", &program), ("protocol", &self.deployment.protocol)];
@@ -207,14 +207,14 @@ impl Site<'_> {
     }
 }
 
-/// A text as one word of a shell command.
+/// Quotes `text` as one word of a shell command.
 fn shell_word(text: &str) -> String {
     let is_plain =
         !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@:/._-".contains(c));
     if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// A text as a YAML scalar.
+/// Quotes `text` as a YAML scalar.
 fn yaml_string(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

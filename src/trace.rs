@@ -1,7 +1,7 @@
-//! `anabranch trace`: what single requests led to, node by node.
+//! `anabranch trace`: shows what single requests caused, node by node.
 //!
-//! Reads what nodes wrote, each for itself: lines of OpenTelemetry's JSON. Deliberately absent: searching and drawing, for which
-//! there are tools that take the same lines.
+//! Reads the trace files that each node writes, which are lines of OpenTelemetry JSON. Searching and drawing are left
+//! to other tools that read the same format.
 
 use crate::Protocols;
 use crate::args::Trace;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The error of a deployment whose nodes write no traces.
+/// The error for a deployment whose nodes write no traces.
 pub fn untraced(file: &std::path::Path) -> CommandError {
     CommandError::usage(format!(
         "{} has no `[traces]` section, so its nodes record no traces\n  \
@@ -22,7 +22,7 @@ pub fn untraced(file: &std::path::Path) -> CommandError {
     ))
 }
 
-/// Runs the command.
+/// Runs the subcommand.
 pub fn run(args: &Trace, protocols: &Protocols) -> Result {
     let (_, deployment) = load(&args.deployment, protocols)?;
     let dir = match (&args.dir, deployment.traces) {
@@ -51,7 +51,7 @@ pub fn run(args: &Trace, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// What a node did at once.
+/// One macro-step of a node, read from an OpenTelemetry span.
 struct Step {
     trace: String,
     id: String,
@@ -64,7 +64,7 @@ struct Step {
     rules: Vec<String>,
 }
 
-/// All that the files of a folder tell. Of a line that is being written nothing is told yet.
+/// Reads the steps from all trace files in `dir`. Skips a line that is still being written.
 fn steps(dir: &Path) -> Result<Vec<Step>> {
     let failed =
         |error: std::io::Error| CommandError::failure(format!("{} cannot be read: {error}", dir.display()));
@@ -98,12 +98,12 @@ fn step(request: &Value) -> Option<Step> {
     })
 }
 
-/// A trace, whose steps are in order of time: each under the one that sent what it took.
+/// Formats a trace whose steps are sorted by time, as a tree: each step is under the step that sent its input.
 fn tell(steps: &[Step]) -> String {
     let (first, last) = (steps[0].began, steps.iter().map(|step| step.left).max().unwrap_or_default());
     let mut out = format!("{} at {}, {}\n", steps[0].trace, timestamp(UNIX_EPOCH + first), ms(last - first));
     let known = |id: &String| steps.iter().any(|step| step.id == *id);
-    // Of a step that nobody told, those that follow stand at the margin.
+    // A step whose parent was not recorded becomes a root.
     let roots = steps.iter().filter(|step| !step.parent.as_ref().is_some_and(known));
     let mut open: Vec<(usize, &Step)> = roots.map(|step| (1, step)).collect();
     open.reverse();
@@ -130,7 +130,7 @@ fn ms(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1e3)
 }
 
-/// Places of rules, each file once: `src/lib.rs:12, 15`.
+/// Formats the source locations of rules, naming each file once: `src/lib.rs:12, 15`.
 fn places(rules: &[String]) -> String {
     let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (file, line) in rules.iter().filter_map(|rule| rule.rsplit_once(':')) {
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_stand_under_what_caused_them() {
+    fn steps_are_nested_under_their_causes() {
         let us = Duration::from_micros;
         let step = |id: &str, parent: Option<&str>, node: &str, began, waited| Step {
             trace: "0a".into(),

@@ -1,4 +1,4 @@
-//! `anabranch workflows`: runs and their steps.
+//! `anabranch workflows`: starts, inspects, cancels, retries and signals workflow runs.
 
 #[cfg(feature = "protocols")]
 pub mod serve;
@@ -26,10 +26,10 @@ use std::path::Path;
 /// The rows of a node, by table.
 type Rows = BTreeMap<&'static str, Vec<Value>>;
 
-/// How a table is read.
+/// A function that reads a table from a node.
 type Read = fn(&mut Control, &str) -> std::result::Result<Vec<Value>, AskError>;
 
-/// The nodes have understood it, and say no.
+/// The error for a valid request that the nodes refuse.
 fn refused(message: String) -> CommandError {
     CommandError { exit: Exit::Violation, message }
 }
@@ -40,13 +40,13 @@ fn lacks(function: &str) -> CommandError {
     ))
 }
 
-/// Runs the command. `flags` has those that are attached outside `args`.
+/// Runs the subcommand. `flags` includes the options that are not part of `args`.
 #[cfg_attr(not(feature = "protocols"), allow(unused_variables))]
 pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Result {
     let asked = |name: &RunName, request: &str, more: &[Value]| -> Result<Value> {
         Asked::new(&name.deployment, protocols)?.ask(request, &name.run, more)
     };
-    // Whether there was something to do it to. `running` says why not, if the run is not over.
+    // Reports whether a request took effect. `running` is the reason why not, for a run that has not finished.
     let done = |name: &RunName, took: Value, what: &str, running: &str| -> Result {
         if took == Value::Bool(true) {
             println!("{} {what}", name.run);
@@ -105,7 +105,7 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
                 }
             };
             let took = runs.ask("signal", &name.run, &[Value::str(signal), answer])?;
-            // A function may ask for it later.
+            // The function may wait for the signal only later.
             let what = match doing(&items(&found)[3]) {
                 (waits, _)
                     if waits.starts_with("waits for `signal ")
@@ -138,7 +138,7 @@ impl Asked {
         Ok(Asked { protocol, deployment })
     }
 
-    /// A request about a run. It has one column as its answer, or none.
+    /// Sends a request about a run. Returns the response's only column, or `Unit` if it has none.
     fn ask(&self, request: &str, run: &str, more: &[Value]) -> Result<Value> {
         let failed = |error: String| CommandError::failure(error);
         let answer = runtime()?.block_on(async {
@@ -153,7 +153,7 @@ impl Asked {
         Ok(items(&answer).first().cloned().unwrap_or(Value::Unit))
     }
 
-    /// A run: function, arguments, when it began, what it does, steps.
+    /// Looks up a run. Returns a tuple of function, arguments, start time, state and steps.
     fn find(&self, run: &str) -> Result<Value> {
         match self.ask("show", run, &[])? {
             Value::Option(Some(found)) => Ok(*found),
@@ -161,7 +161,8 @@ impl Asked {
         }
     }
 
-    /// What a function does next, as this program has it, or why it cannot go on. Nothing happens outside.
+    /// Computes a function's next step with this program's code, or why it cannot continue. Has no external side
+    /// effects.
     fn next(&self, arguments: [Value; 5]) -> Result<std::result::Result<Value, String>> {
         let calls = self.protocol.calls();
         let call = calls.iter().find(|call| call.name == "advance");
@@ -176,7 +177,7 @@ impl Asked {
             encoded
                 .map_err(|_| CommandError::failure("the nodes run a different version than this program"))?;
         }
-        // One that panics says nothing of the others.
+        // A panic in one run must not stop the check of the other runs.
         let hook = take_hook();
         set_hook(Box::new(|_| {}));
         let next = catch_unwind(AssertUnwindSafe(|| functions.model(call.name, &input)));
@@ -188,12 +189,12 @@ impl Asked {
         }))
     }
 
-    /// What values look like that only the program's functions know.
+    /// The schema of a value whose type only the program's functions know.
     fn inside(&self, name: &str) -> Option<Schema> {
         self.protocol.functions()?.inside(name)
     }
 
-    /// Such a value from people, as runs take it. `of` is what they say it to.
+    /// Parses a value that the user typed, and encodes it for a run. `of` names the function or signal in errors.
     fn written(&self, of: &str, schema: &Schema, text: &str) -> Result<Value> {
         let value = schema.parse(text, self.protocol.roles());
         let value = value
@@ -201,7 +202,7 @@ impl Asked {
         kept::encode_value(schema, &value).map(Value::Bytes).map_err(CommandError::usage)
     }
 
-    /// Such a value for people.
+    /// Formats an encoded value for the user.
     fn told(&self, name: &str, value: &Value) -> String {
         let Value::Bytes(bytes) = value else { return format!("{value:?}") };
         let known = self.inside(name).or_else(|| kept::shape(bytes)).and_then(|schema| {
@@ -211,7 +212,7 @@ impl Asked {
         known.or_else(|| json_of(value)).unwrap_or_else(|| format!("{} bytes", bytes.len()))
     }
 
-    /// What a step gave, for people. Of answers the function's program knows the type.
+    /// Formats the result of a step. The types of signal values come from the program that defines the function.
     fn gave(&self, function: &str, step: &str, given: &Value) -> String {
         match given {
             Value::Variant(_, word, of) if **word == *"Value" && of.len() == 1 => {
@@ -226,7 +227,7 @@ impl Asked {
         }
     }
 
-    /// Tables of all nodes, and which nodes did not answer, with the reason.
+    /// Reads `tables` from all nodes. Also returns each node that did not respond, with the reason.
     fn rows(&self, tables: &[&'static str], read: Read) -> Result<(Vec<Rows>, Vec<String>)> {
         let ask = |node| -> std::result::Result<Rows, AskError> {
             let mut control = Control::connect(self.protocol, &self.deployment, node)?;
@@ -248,13 +249,13 @@ impl Asked {
     }
 }
 
-/// What a function in another language was given, or gave.
+/// The JSON text of an argument or result of a function in another language.
 fn json_of(value: &Value) -> Option<String> {
     let Value::Bytes(bytes) = value else { return None };
     kept::decode(bytes).ok().map(|Json(text)| text)
 }
 
-/// Says which nodes did not answer. Their runs are missing.
+/// Reports the nodes that did not respond, whose runs are missing. Returns `otherwise` if there are none.
 fn without(silent: &[String], otherwise: Exit) -> Exit {
     for why in silent {
         eprintln!(
@@ -296,7 +297,7 @@ fn check(runs: &Asked) -> Result {
                 continue;
             }
             let step = steps.get(key);
-            // One that has ended since.
+            // Skip a run that has finished in the meantime.
             let Some(at) = step.map(|row| &row[1]).or(turns.get(key).copied()) else { continue };
             let log = Value::List(logs.remove(key).unwrap_or_default().into());
             let told = Value::Variant(0, "All".into(), [function.clone(), args.clone(), log].into());
@@ -320,7 +321,7 @@ fn check(runs: &Asked) -> Result {
     Ok(without(&silent, if wrong.is_empty() { Exit::Ok } else { Exit::Violation }))
 }
 
-/// Whether a function does the step next that its run waits for, if it waits for one.
+/// Checks that a function's next step is the step that its run is waiting for, if there is one.
 fn same_step(waits: Option<(&Value, &Value)>, next: &Value) -> std::result::Result<(), String> {
     let Some((at, was)) = waits else { return Ok(()) };
     let does = match next {
@@ -340,7 +341,7 @@ fn same_step(waits: Option<(&Value, &Value)>, next: &Value) -> std::result::Resu
     Err(format!("step {} is `{}`, and the function now {does}", text(at), shown(was)))
 }
 
-/// What a run does, in words, and its result if it is over.
+/// Describes the state of a run. Also returns its result if it has finished.
 fn doing(state: &Value) -> (String, Option<&Value>) {
     match state {
         Value::Variant(_, name, of) => match (&**name, &of[..]) {
@@ -363,7 +364,8 @@ fn show(runs: &Asked, run: &str) -> Result {
         Value::List(steps) => &steps[..],
         _ => &[],
     };
-    // Only the function knows the types of what its steps gave. It is played them, and stops at one that it does not have.
+    // Only the function knows the types of its steps' results. Replay the steps to learn them, followed by a step that
+    // the function does not have, which stops it.
     let stop =
         Value::tuple([Value::Int(0), Value::str("\0"), Value::Variant(0, "Nothing".into(), [].into())]);
     let log = list.iter().map(|step| Value::tuple(items(step).iter().take(3).cloned())).chain([stop]);
@@ -373,7 +375,7 @@ fn show(runs: &Asked, run: &str) -> Result {
     let function = text(function);
     let (doing, result) = doing(state);
     println!("{run}  {function}  {doing}");
-    // One that was cancelled before it began has neither.
+    // A run that was cancelled before it started has neither a function nor arguments.
     if !function.is_empty() {
         println!("arguments: {}", runs.told(&format!("arguments of {function}"), args));
     }
@@ -408,7 +410,7 @@ fn show(runs: &Asked, run: &str) -> Result {
     Ok(Exit::Ok)
 }
 
-/// What a function in another language did in a step, and what that gave.
+/// The name and result of a step of a function in another language.
 fn said(step: &str, given: &Value) -> Option<(String, String)> {
     #[cfg(feature = "protocols")]
     if let Value::Variant(_, _, of) = given
@@ -437,7 +439,7 @@ fn items(row: &Value) -> &[Value] {
     }
 }
 
-/// The name of a step as it is kept, without the mark of its kind, row or run.
+/// The stored name of a step, without the suffix that identifies its kind, row or run.
 fn shown(name: &Value) -> String {
     let name = text(name);
     name.rsplit_once('\x1f').map_or(&*name, |(name, _)| name).into()
@@ -450,7 +452,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// A line for each run: key, function, and what it does.
+/// A line for each run: key, function and state.
 fn lines_of(nodes: &[Rows]) -> Vec<Vec<String>> {
     let all = |table: &'static str| nodes.iter().filter_map(move |rows| rows.get(table)).flatten().map(items);
     let steps: BTreeMap<String, String> = all("step").map(|row| (text(&row[0]), shown(&row[2]))).collect();
@@ -489,7 +491,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_runs_do() {
+    fn list_shows_the_state_of_each_run() {
         let row = |words: &[&str]| Value::tuple(words.iter().map(|word| Value::str(word)));
         let rows = Rows::from([
             ("running", vec![row(&["a", "order", ""]), row(&["b", "order", ""]), row(&["c", "order", ""])]),

@@ -1,4 +1,4 @@
-//! Placements that run, but that tolerate fewer failures than their operator may expect.
+//! Warnings about valid placements that tolerate fewer failures than the operator may expect.
 
 use crate::args::Target;
 use crate::target::{Instance, instances};

@@ -11,7 +11,7 @@ use anabranch::core::sessions::REMEMBERED_FOR;
 use anabranch::core::value::Value;
 use anabranch::core::wire::{Reader, WireError, put_varint};
 
-/// What a relation stores.
+/// The kind of data that a relation stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A table or a variable.
@@ -29,9 +29,9 @@ pub type Upgrade = Box<dyn Fn(Value) -> Result<Value, String>>;
 
 /// A column as format 2 stored it.
 pub struct Column {
-    /// Its type in format 2.
+    /// The column's type in format 2.
     pub schema: Schema,
-    /// The conversion of its values.
+    /// Converts the column's values.
     pub upgrade: Upgrade,
 }
 
@@ -44,15 +44,15 @@ impl Column {
 
 /// A durable relation as format 2 stored it.
 pub struct Relation {
-    /// Its name.
+    /// The relation's name.
     pub name: &'static str,
-    /// What it stores.
+    /// The kind of data that the relation stores.
     pub kind: Kind,
-    /// Its tag in format 2 WAL records, if the tag is known without reading them.
+    /// The tag in format 2 WAL records, if it is known without reading them.
     pub tag: Option<u64>,
     /// The number of columns in a deletion.
     pub key: usize,
-    /// Its columns.
+    /// The columns in format 2.
     pub columns: Vec<Column>,
     /// The relation of this program that receives the rows. With `None`, the rows are dropped.
     pub target: Option<LoggedInfo>,

@@ -1,4 +1,4 @@
-//! Where a new crate gets Anabranch from: the place that this program was installed from.
+//! Chooses where a new crate gets Anabranch from: the source that this program was installed from.
 
 use crate::exit::{CommandError, Result};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// A source of Anabranch's packages.
 #[derive(PartialEq, Debug)]
 pub enum Source {
-    /// A checkout of the user's.
+    /// A local checkout of the repository.
     Checkout(PathBuf),
     /// A commit of a git repository.
     Git { url: String, rev: String },
@@ -26,7 +26,7 @@ impl Source {
     /// The source that this program was built from.
     pub fn of_this_program() -> Result<Source> {
         let built_in = Path::new(env!("CARGO_MANIFEST_DIR"));
-        // Cargo deletes its own checkouts at will, so no manifest may point into them.
+        // Cargo may delete its own checkouts at any time, so no manifest may point into them.
         if built_in.ancestors().nth(2).is_some_and(|cache| cache.ends_with("git/checkouts")) {
             return Source::recorded().ok_or_else(|| {
                 CommandError::usage(
@@ -35,7 +35,7 @@ impl Source {
                 )
             });
         }
-        // An unpacked package holds this crate alone, so it is no checkout.
+        // An unpacked registry package contains only this crate, so it is not a checkout.
         Ok(Source::checkout(built_in).unwrap_or(Source::Registry))
     }
 

@@ -1,4 +1,4 @@
-//! Takes the best plan of a search that the comparison does not refute.
+//! Chooses the best plan of a search that the comparison with the original does not refute.
 
 use super::compare::plan_of;
 use super::{Comparison, Original};
@@ -9,18 +9,18 @@ use anabranch_rewriter::plan::{self, Derivation};
 use anabranch_rewriter::{Assumption, explain};
 use std::collections::BTreeSet;
 
-/// How many plans are compared before the search gives up.
+/// The maximum number of plans that are compared.
 const ATTEMPTS: usize = 6;
 
 /// A plan whose result may be written.
 pub struct Chosen {
     pub found: Found,
     pub derivation: Derivation,
-    /// What the comparison covered.
+    /// A summary of what the comparison covered.
     pub checked: String,
 }
 
-/// What a plan could gain with more assumptions.
+/// The gain that a plan could reach with more assumptions.
 pub struct Offer {
     pub gain: f64,
     /// The arguments of `--assume`.
@@ -29,7 +29,7 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// Such as: 2.1× with `--assume keys`, if …
+    /// Describes the offer, as in: 2.1× with `--assume keys`, if …
     pub fn text(&self) -> String {
         let assumptions: Vec<String> = self.assumptions.iter().map(ToString::to_string).collect();
         format!(
@@ -41,7 +41,7 @@ impl Offer {
     }
 }
 
-/// Refuses a budget that the original's instances exceed.
+/// Refuses a node budget that is too small for the original's instances.
 pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()> {
     let p = &original.base;
     let instances = |role: RoleId| sizes.instances[&p.role(p.family(role)).name];
@@ -59,8 +59,9 @@ pub fn check_budget(original: &Original, sizes: &Sizes, nodes: u32) -> Result<()
     }
 }
 
-/// Searches, compares, and searches again without what the comparison refuted. If nothing gains, it gives the search's result
-/// as the inner error. `show` is called for each plan before it is compared.
+/// Searches for the best plan and compares it with the original. If the comparison refutes a step or an assumption,
+/// searches again without it. If no plan gains, the inner error is the search's result. `show` is called for each plan
+/// before it is compared.
 pub fn best(
     original: &Original,
     search: &Search<'_>,
@@ -106,7 +107,7 @@ pub fn refute(search: &Search<'_>, limits: &mut Limits, derivation: &Derivation,
     limits.refuted_steps.extend(steps.last().cloned());
 }
 
-/// The grants that would raise the predicted gain, each by itself and all together.
+/// The kinds of assumptions that would raise the predicted gain, individually and all together.
 pub fn offers(search: &Search<'_>, limits: &Limits, found: &Found) -> Vec<Offer> {
     let all = (!found.withheld.is_empty()).then(|| Grant::ALL.into_iter().map(|(grant, _)| grant).collect());
     let mut offers: Vec<Offer> = Vec::new();
@@ -145,20 +146,20 @@ pub fn bottleneck(original: &Original, prediction: &Prediction) -> String {
     format!("`{}` limits the throughput{}", role.role, rule.unwrap_or_default())
 }
 
-/// What `explain` says of the role that a bottleneck is, or is a part of.
+/// The output of `explain` for the bottleneck role, or for the role that the bottleneck is a part of.
 pub fn obstacles(original: &Original, prediction: &Prediction) -> String {
     let (p, bottleneck) = (&original.base, &prediction.roles[prediction.bottleneck]);
     let by_name = p.roles.iter().position(|role| role.name == bottleneck.role).map(|i| RoleId(i as u32));
     let role = by_name.or(bottleneck.costliest.map(|rule| p.rules[rule.index()].role));
     let outlooks = Vec::from_iter(role.map(|role| explain::outlook(p, role)));
-    // `offers` has the gain of `shard`.
+    // Leave out `shard`, whose gain `offers` reports.
     let mut others = explain::alternatives(p, &outlooks);
     others.retain(|other| other.step.is_none());
     explain::table(&p.name, &original.file.display().to_string(), &outlooks)
         + &explain::alternatives_text(&others)
 }
 
-/// The error for a search in which nothing gains. The obstacles and offers are printed.
+/// The error for a search in which no plan gains. Also prints the obstacles and offers.
 pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
     eprintln!("{}", obstacles(original, &found.prediction));
     offers.iter().for_each(|offer| eprintln!("More is possible: {}\n", offer.text()));

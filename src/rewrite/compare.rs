@@ -12,7 +12,7 @@ use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, Options, 
 pub const UNCHECKED: &str =
     "`--check long` uses a larger scope; `--check none` writes the result without comparing it";
 
-/// How to compare.
+/// The settings of a comparison.
 #[derive(Clone, Copy)]
 pub struct Comparison {
     pub effort: Effort,
@@ -49,7 +49,8 @@ impl Comparison {
         }
     }
 
-    /// Prints the comparison's report. Gives a summary for the emitted header, unless the result must not be written.
+    /// Compares and prints the report. Returns a summary for the generated header, or why the result must not be
+    /// written.
     pub fn run(self, original: &Original, derivation: &Derivation) -> Result<String, Rejected> {
         let (base, derived) = (&original.base, &derivation.protocol);
         let Some(wanted) = self.wanted(original, derivation, true) else {
@@ -145,7 +146,7 @@ impl Comparison {
         }
     }
 
-    /// The result is checked with the params that it will run with. With `tell`, they are printed.
+    /// The options of the comparison, which uses the deployment's params. Prints those params if `tell` is set.
     fn wanted(self, original: &Original, derivation: &Derivation, tell: bool) -> Option<Options> {
         let (base, budget) = (&original.base, self.budget()?);
         let deployed = |(name, value): (&String, &toml::Value)| -> Option<(String, Constant)> {
@@ -164,7 +165,7 @@ impl Comparison {
     }
 }
 
-/// Prints that a sharded protocol was not compared, and gives the same for its header.
+/// Prints that a sharded protocol was not compared, and returns the same text for its header.
 fn untested(derivation: &Derivation, why: &str) -> String {
     let (base, name) = (&derivation.base, &derivation.protocol.name);
     let text = format!(
@@ -196,7 +197,7 @@ pub fn bug_report(derivation: &Derivation) -> String {
     )
 }
 
-/// The first steps of a derivation as a plan, with the steps that were added to the written one.
+/// The first `steps` steps of a derivation as a plan, including those that were added to the written plan.
 pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
     let steps =
         derivation.steps[..steps].iter().map(|step| Step { rewrite: step.rewrite.clone(), place: 0..0 });
@@ -204,7 +205,8 @@ pub fn plan_of(derivation: &Derivation, steps: usize) -> Plan {
     Plan { protocol, name, steps: steps.collect(), ..Plan::default() }
 }
 
-/// The original has no run in which only some keys crash, so crashes cannot be compared then.
+/// Whether the plan's assumptions exclude crashes from the comparison. The original has no run in which only some keys
+/// crash.
 pub fn assumes_crashes(derivation: &Derivation) -> bool {
     assumptions(derivation)
         .any(|assumed| matches!(assumed, Assumption::Crashes { .. }) || assumed.is_commute())

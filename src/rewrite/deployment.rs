@@ -9,7 +9,7 @@ use toml::{Table, Value};
 
 /// The original's deployment file.
 pub struct DeploymentFile {
-    /// Where its relative paths start.
+    /// The directory against which the file's relative paths are resolved.
     directory: PathBuf,
     table: Table,
 }
@@ -40,7 +40,7 @@ impl DeploymentFile {
         self.table.get("params")?.as_table()
     }
 
-    /// A number in a role's table.
+    /// The number under `key` in a role's table.
     pub fn number(&self, role: &str, key: &str) -> Option<u32> {
         self.role(role)?.get(key)?.as_integer()?.try_into().ok()
     }
@@ -49,11 +49,12 @@ impl DeploymentFile {
         self.table.get("roles")?.get(role)?.as_table()
     }
 
-    /// Its settings for a scaled protocol, in a file in the directory `out`. `planned` has the numbers of nodes.
+    /// Adapts the settings to a scaled protocol, for a file in the directory `out`. `planned` has the numbers of nodes.
     fn carry_over(&self, scaled: &Protocol, planned: &Table, out: &Path) -> Table {
         let mut table = self.table.clone();
         let text = |table: &Table, key: &str| table.get(key).and_then(Value::as_str).map(str::to_owned);
-        // Nodes refuse the original's data. In log storage, the deployment's name says where the data is.
+        // The scaled nodes would reject the original's data, so use other locations. In log storage, the deployment's
+        // name determines the location.
         if text(&table, "protocol").as_ref() != Some(&scaled.name) {
             let data = text(&table, "data_dir").unwrap_or("data".into());
             table.insert("data_dir".into(), format!("{}-{}", data.trim_end_matches('/'), scaled.name).into());
@@ -144,7 +145,7 @@ pub fn scaled(original: Option<&DeploymentFile>, derivation: &Derivation, plan: 
     format!("{heading}\n{}", original.carry_over(&derivation.protocol, &table, out))
 }
 
-/// What a user must still do for a deployment file that was carried over.
+/// The manual steps that remain after a deployment file was carried over.
 pub fn notes(original: Option<&DeploymentFile>) -> Vec<&'static str> {
     let Some(DeploymentFile { table, .. }) = original else { return Vec::new() };
     let mut roles = table.get("roles").and_then(Value::as_table).into_iter().flatten();
@@ -158,7 +159,7 @@ pub fn notes(original: Option<&DeploymentFile>) -> Vec<&'static str> {
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect()
 }
 
-/// A path as seen from a directory.
+/// `path` relative to `directory`.
 pub fn relative(directory: &Path, path: &Path) -> PathBuf {
     let (directory, path) = (resolved(directory), resolved(path));
     let shared = directory.components().zip(path.components()).take_while(|(a, b)| a == b).count();
@@ -170,7 +171,7 @@ pub fn relative(directory: &Path, path: &Path) -> PathBuf {
     if found.as_os_str().is_empty() { ".".into() } else { found }
 }
 
-/// An absolute path without symbolic links, also of a file that does not exist yet.
+/// An absolute path without symbolic links. The file need not exist yet.
 pub fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
     let existing =

@@ -32,15 +32,15 @@ pub fn checksum(text: &str) -> String {
     format!("{hash:016x}")
 }
 
-/// Comments and layout do not count.
+/// A checksum of the rules that ignores comments and layout.
 fn rules_checksum(protocol: &Protocol) -> String {
     let text = anabranch_dsl::print::print(protocol);
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     checksum(&lines.flat_map(str::split_whitespace).collect::<String>())
 }
 
-/// A warning if a generated file's original has changed. The original is looked for where the header says, and beside the
-/// file, since users copy it into their `src/`.
+/// A warning if a generated file's original has changed. Looks for the original at the path in the header, and next to
+/// the file, because users copy the file into their `src/`.
 pub fn stale(file: &Path, text: &str) -> Option<String> {
     let line = text.lines().take(3).find_map(|line| line.strip_prefix(ORIGINAL))?;
     let (name, rest) = line.strip_prefix('`')?.split_once("`, checksum ")?;

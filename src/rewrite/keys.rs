@@ -10,7 +10,8 @@ use anabranch_rewriter::plan::Derivation;
 use anabranch_verifier::equivalence::check::{Options, of_sources};
 use anabranch_verifier::eval::Items;
 
-/// For each assumed key, a table with that key keeps all rows, and stops its node at the first violation.
+/// Tests each assumed key by adding a table with that key, which keeps all rows and so stops its node at the first
+/// violation.
 pub fn check(derivation: &Derivation, items: &Items, wanted: &Options) -> Result<(), Rejected> {
     for step in &derivation.steps {
         for assumed in &step.justification.assumptions {
@@ -42,7 +43,8 @@ struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// Two rows of one run with the same key, in words, and whether all functions could be run.
+    /// Searches for two rows of one run with the same key. Returns their description, and whether the finding is
+    /// certain because all functions could be evaluated.
     fn broken(&self, text: &str, items: &Items, wanted: &Options) -> Result<Option<(String, bool)>, String> {
         let Key { role, relation, columns, once } = *self;
         let parse = |text: &str| {
@@ -84,7 +86,7 @@ impl Key<'_> {
                 why.map(|why| (why.replace(&table, relation) + hint + &params, checked.symbols.is_empty())),
             )
         };
-        // The search at one node, without crashes, gets further.
+        // First search at one node and without crashes, which reaches deeper.
         let hint = if once { " (the last column distinguishes the two occurrences)" } else { "" };
         let own = format!("at {role} {{ {keeps} {body}; }}");
         let own = with(&own)?;
@@ -93,7 +95,7 @@ impl Key<'_> {
         keeping.rules.retain(|rule| !matches!(rule.head, Head::Delete { forget: true, .. }));
         let keeping = (keeping.rules.len() < own.rules.len()).then(|| reread(&keeping)).transpose();
         let keeping = keeping.map_err(|_| "the rules are not valid without their `forget` rules")?;
-        // A later search may be sure of what it finds.
+        // Keep an uncertain finding for now: a later search may find a certain one.
         let mut unsure = None;
         for (p, how) in [(Some(own.clone()), ""), (keeping, ", when no `forget` happened")] {
             let Some(p) = p else { continue };

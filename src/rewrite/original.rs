@@ -18,7 +18,7 @@ pub struct Original {
     pub text: String,
     pub base: Protocol,
     pub items: Items,
-    /// What is replicated must stay so when it is scaled.
+    /// The original's deployment file, so that a replicated role stays replicated when it is scaled.
     pub deployment: Option<DeploymentFile>,
 }
 
@@ -74,7 +74,7 @@ impl Original {
         types.find(|ty| self.items.has_method(ty, "key") == Some(false))
     }
 
-    /// Carries out a plan. A refusal is printed with its places.
+    /// Applies a plan. A refusal is printed with its source locations.
     pub fn derive(&self, plan: &Plan) -> Result<Derivation> {
         let mut derivation = plan::apply(&self.as_deployed(), plan).map_err(|stuck| {
             let (path, source) = match &stuck.text {
@@ -153,7 +153,8 @@ fn check_sizes(plan: &Plan, derivation: &Derivation) -> Result<()> {
     Ok(())
 }
 
-/// In a rule a generic function takes its type from a column; behind `routed by` there is none. The rewriter sees no declarations of Rust.
+/// Refuses routing by a generic function, which the rewriter cannot detect because it sees no Rust declarations. In a
+/// rule, such a function gets its type from a column, but after `routed by` there is no column.
 fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Result<()> {
     let is_new =
         |r: &&Relation| !base.relations.iter().any(|old| old.name == r.name && old.routing.is_some());
@@ -171,10 +172,10 @@ fn routings_have_types(base: &Protocol, derived: &Protocol, items: &Items) -> Re
     Ok(())
 }
 
-/// The result stands in a module of its own, where `super` is another one. And types and functions that name addresses mean those of
-/// the base, so it must not have its own.
+/// Fixes the imports of `derived`. It is in its own module, where `super` means something else. It must also import the
+/// original's address types instead of declaring its own, because the user's types and functions refer to those.
 fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, derived: &mut Protocol) {
-    // One of the same name takes the place of the base.
+    // A result with the same name replaces the original.
     if derived.name == base.name {
         return;
     }
@@ -197,7 +198,7 @@ fn import_from_base(file: &Path, text: &str, base: &Protocol, items: &Items, der
     }
 }
 
-/// What a path means in a module; `None` if it leads out of the crate.
+/// Resolves `path` relative to `module`. Returns `None` if it leads out of the crate.
 fn seen_from(module: &str, path: &str) -> Option<String> {
     match path.strip_prefix(" super ::") {
         Some(rest) => seen_from(module.rsplit_once("::")?.0, rest),

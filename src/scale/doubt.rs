@@ -1,4 +1,4 @@
-//! Decides whether a measurement can be believed, and measures again if not.
+//! Decides whether a measurement is plausible, and measures again if not.
 
 use crate::exit::Result;
 use anabranch_measure::observed::Observed;
@@ -13,7 +13,7 @@ pub type Measurement = (Vec<Gain>, Observed);
 /// The measurement to report.
 pub struct Judged {
     pub gains: Vec<Gain>,
-    /// Empty if it is plausible. Otherwise, what is in doubt, then what was observed.
+    /// Empty if the measurement is plausible. Otherwise the reason for doubt, followed by the observations.
     pub doubts: Vec<String>,
     /// Whether its figures may decide against the plan: they are plausible, or repeatable on an idle machine.
     pub is_decisive: bool,
@@ -97,7 +97,7 @@ mod tests {
         (vec![gain(4, 1.0), gain(20, value)], observed)
     }
 
-    /// Judges these measurements against a prediction of 4.5. Each must be asked for.
+    /// Judges these measurements against a prediction of 4.5, and asserts that all of them are used.
     fn judged(runs: &[(f64, f64)]) -> (f64, String, bool) {
         let mut runs = runs.iter().map(|(value, load)| measurement(*value, *load));
         let Ok(judged) = measure(&[4.5], || Ok(runs.next().unwrap())) else { panic!() };

@@ -30,12 +30,12 @@ pub struct Bench<'a> {
     pub sizes: Sizes,
 }
 
-/// What profiling the original gives.
+/// The result of profiling the original.
 pub struct Measured {
     pub profile: Profile,
     /// The requests that were sent, with their weights.
     pub mix: Vec<(String, u32)>,
-    /// The share of their commands to which a state machine gives no key.
+    /// The share of the workload's commands for which a state machine returns no key.
     pub keyless: f64,
 }
 

@@ -46,7 +46,7 @@ impl Out {
         std::fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path())
     }
 
-    /// The plan for a protocol that an earlier run has written, or that the user has put here.
+    /// The plan for `protocol` that is in the directory, written by `scale` or by the user.
     pub fn plan(&self, protocol: &str) -> Result<Option<Plan>> {
         let mut plans: Vec<Plan> =
             self.files().filter(|file| is_plan(file)).map(|file| read_plan(&file)).collect::<Result<_>>()?;

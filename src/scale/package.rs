@@ -11,7 +11,8 @@ use toml::{Table, Value};
 
 /// The Cargo profile of measured programs. A crate made by `new` defines it, so `scale` shares the builds of `cargo anabranch`.
 pub const PROFILE: &str = "tools";
-/// For crates that do not define it. Nodes are as fast as in a release; the macro and the comparison run only briefly.
+/// The definition of [`PROFILE`] for crates that lack it. Nodes are as fast as in a release build; the macro and the
+/// comparison run only briefly.
 const DEFAULT_PROFILE: &str = r#"
 inherits = "release"
 lto = "off"
@@ -116,12 +117,12 @@ impl Package {
         }
     }
 
-    /// The root file of the crate that has the protocol.
+    /// The root file of the crate that contains the protocol.
     pub fn root(&self) -> Option<&Path> {
         self.library.as_ref().map(|(_, root)| &**root).or(self.binary.as_deref())
     }
 
-    /// The directory of that file.
+    /// The directory of the crate's root file.
     pub fn sources(&self) -> Option<&Path> {
         self.root()?.parent().filter(|sources| sources.starts_with(&self.directory))
     }
@@ -202,7 +203,7 @@ impl Package {
         Ok(manifest)
     }
 
-    /// Copies what only a workspace's root can say: patches and profiles.
+    /// Copies the sections that only a workspace's root can have: patches and profiles.
     fn inherit(&self, manifest: &mut Table, to: &Path, main: Main) -> Result<()> {
         let path = self.workspace.join("Cargo.toml");
         let mut root: Table = source::read_normalized(&path)?
@@ -303,7 +304,7 @@ fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {
     entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The table under a key, which is created if need be.
+/// The table under `key`, which is created if necessary.
 pub fn subtable<'t>(table: &'t mut Table, key: &str) -> &'t mut Table {
     let entry = table.entry(key).or_insert(Table::new().into());
     if !entry.is_table() {

@@ -1,6 +1,6 @@
-//! Writes a copy of the user's crate that also has the scaled protocol, or has probes in the original.
+//! Writes a copy of the user's crate that also contains the scaled protocol, or has profiling probes in the original.
 //!
-//! A copy, not a dependent crate, because rules may call private functions.
+//! A dependent crate would not work, because rules may call private functions.
 
 use super::package::{Main, Package, subtable};
 use crate::exit::{CommandError, Result};
@@ -143,7 +143,8 @@ impl Program<'_> {
             || path.join("Cargo.toml").exists()
     }
 
-    /// Links the package's other files that its sources name, such as a README in `include_str!`, and all for a build script.
+    /// Links the package's other files that its sources name, such as a README in `include_str!`. Links all files if
+    /// there is a build script.
     fn link_the_rest(&self, mirror: &Path, to: &Path) -> Result<()> {
         let mut files = BTreeMap::new();
         self.package.sources().map_or(Ok(()), |sources| self.read_sources(sources, &mut files))?;
@@ -178,7 +179,7 @@ impl Program<'_> {
         text
     }
 
-    /// What the crate's root gets, so that a binary can name the protocols even if their modules are private.
+    /// Re-exports for the crate's root, so that a binary can name the protocols even if their modules are private.
     fn appendix(&self) -> String {
         let Original { file, text, base, .. } = self.original;
         let (module, name) = (source::module_path(file, text, &base.name), &base.name);
@@ -210,7 +211,7 @@ impl Program<'_> {
         }
     }
 
-    /// A binary whose `main!` also has the scaled protocol and the original. Of equal names, the first counts.
+    /// Adds the scaled protocol and the original to a binary's `main!`. If names are equal, the first protocol wins.
     fn with_protocols(&self, mut text: String) -> String {
         let Some((path, arguments)) = find_main(&text) else { return text };
         let own =

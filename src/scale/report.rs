@@ -1,4 +1,4 @@
-//! The report of `scale`: one HTML file that needs no other.
+//! The report of `scale`: one self-contained HTML file.
 
 mod dataflow;
 

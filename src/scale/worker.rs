@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Removes what an interrupted run has left there.
+    /// Removes any leftovers of an interrupted run at `path`.
     pub fn new(path: PathBuf) -> Scratch {
         let _ = std::fs::remove_dir_all(&path);
         Scratch(path)
@@ -34,7 +34,7 @@ impl Drop for Scratch {
     }
 }
 
-/// A spinner on a terminal; elsewhere a line now and then.
+/// Shows progress: a spinner on a terminal, and otherwise an occasional line.
 struct Progress {
     bar: ProgressBar,
     shown: Instant,

@@ -27,14 +27,14 @@ pub(super) struct Bundle {
 }
 
 impl Bundle {
-    /// For nodes at the file's own addresses, with their data in a directory.
+    /// The bundle for nodes at the deployment file's addresses, with their data in the directory `data`.
     pub fn for_hosts(site: &Site<'_>, data: &str) -> Result<Bundle> {
         let is_local =
             site.deployment.addresses().into_iter().flatten().all(|address| address.ip().is_loopback());
         Bundle::new(site, site.source.clone(), data, "tls", is_local || site.hosts()?.len() == 1)
     }
 
-    /// For nodes in containers, each with a host name or IP address of its own.
+    /// The bundle for nodes in containers, each with its own host name or IP address.
     pub fn for_containers(site: &Site<'_>, hosts: &[String]) -> Result<Bundle> {
         let placed = |hosts: &[String]| {
             let (mut table, mut rest) = (site.source.clone(), hosts.iter());
@@ -53,7 +53,7 @@ impl Bundle {
             .map(|(i, host)| host.parse().unwrap_or(Ipv4Addr::from_bits(0x0a53_000a + i)).to_string());
         let checked = placed(&numeric.collect::<Vec<_>>()).to_string();
         Deployment::parse(&site.args.deployment, &checked, site.protocol).map_err(|mut all| {
-            // The lines are those of a text that the user has not seen.
+            // The line numbers refer to generated text that the user has not seen.
             all.errors.iter_mut().for_each(|error| error.line = 0);
             CommandError::usage(format!("{all}\n  note: the nodes get their addresses from the target"))
         })?;
@@ -86,7 +86,8 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Nodes are clients of the log service. Its file is read as plain TOML: its host names may resolve only at the target.
+    /// Adds the log service's deployment file, since nodes are its clients. The file is read as plain TOML, because its
+    /// host names may resolve only at the target.
     fn add_storage(&mut self, file: &Path, reaches_loopback: bool) -> Result<()> {
         let mut table = for_clients(read_table(file)?);
         let is_loopback =
@@ -103,7 +104,8 @@ impl Bundle {
         let stem = || Value::from(&*file.file_stem().unwrap_or_default().to_string_lossy());
         let name = table.get("installation").cloned().unwrap_or_else(stem);
         table.entry("name").or_insert(name);
-        // A client looks there for nodes that have moved, and must not find the files of this deployment's nodes.
+        // A client looks in `data_dir` for nodes that have moved, and must not find the files of this deployment's
+        // nodes.
         table.insert("data_dir".into(), "storage-data".into());
         self.storage_tls =
             table.get("tls").and_then(Value::as_str).map(|tls| file.with_file_name("").join(tls));
@@ -112,7 +114,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// The certificates that some nodes need: their paths in the bundle, and on this machine.
+    /// The certificates that `nodes` need: their paths in the bundle, and on this machine.
     pub fn certificates(&self, site: &Site<'_>, nodes: &[NodeIndex]) -> Vec<(String, PathBuf)> {
         self.certificates_of(site.node_names(nodes))
     }
@@ -154,7 +156,7 @@ pub(super) fn is_private(name: &str) -> bool {
     !name.ends_with("/authority.pem")
 }
 
-/// A deployment file without what concerns only its nodes.
+/// Removes the settings that concern only nodes from a deployment file.
 pub(super) fn for_clients(mut table: Table) -> Table {
     table.retain(|key, _| !["environment", "data_dir", "events_dir", "compose"].contains(&key));
     table
@@ -171,12 +173,12 @@ pub(super) fn read_table(path: &Path) -> Result<Table> {
     table.map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))
 }
 
-/// Sets a key that is present.
+/// Sets `key` only if it is already present.
 fn change(table: &mut Table, key: &str, text: &str) {
     table.get_mut(key).into_iter().for_each(|value| *value = text.into());
 }
 
-/// A table in a table, made if there is none.
+/// The subtable `name`, which is created if necessary.
 fn inner<'t>(table: &'t mut Table, name: &str) -> &'t mut Table {
     let value = table.entry(name).or_insert_with(|| Table::new().into());
     value.as_table_mut().expect("the file was checked")

@@ -11,7 +11,7 @@ const PER_BLOCK: u32 = 200;
 const FIRST: u32 = 10;
 
 pub(super) fn write(site: &Site<'_>) -> Result<()> {
-    // Addresses, because a container's name does not resolve while it is down.
+    // Use IP addresses, because a container's name does not resolve while it is down.
     let (subnet, hosts) = network(site)?;
     let bundle = Bundle::for_containers(site, &hosts)?;
     bundle.write(site)?;

@@ -8,10 +8,10 @@ use anabranch::core::node::NodeIndex;
 /// A StatefulSet with a longer name gets no pods: the name of its revision would not fit a label.
 const MAX_SET_NAME: usize = 52;
 
-/// Nodes that are named by a number after the same words: those of a role, or of one of its instances if that has
-/// partitions.
+/// A StatefulSet: nodes whose names differ only in the final number. These are the nodes of a role, or of one instance
+/// if the role is partitioned.
 struct Set {
-    /// The role, or the one that it is a part of.
+    /// The role, or the original role if this is a part.
     whole: u16,
     prefix: String,
     name: String,
@@ -57,7 +57,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     put_script(site, &bundle, &sets, &pods)
 }
 
-/// The instances of each role that is no part.
+/// The instances of each original role.
 fn roles<'s>(site: &'s Site<'_>) -> impl Iterator<Item = &'s [Instance]> {
     site.instances.chunk_by(|one, other| one.role == other.role)
 }

@@ -1,8 +1,8 @@
-//! `anabranch deploy --target ssh`: the nodes run on the hosts of `addresses`, which the ordinary `ssh` reaches.
+//! `anabranch deploy --target ssh`: runs the nodes on the hosts in `addresses`, using the ordinary `ssh` command.
 //!
-//! Instances that serve are restarted one at a time, with all their parts, each when the one before is ready again. So
-//! the same command brings a new program or a changed file to a deployment that continues to serve. It stops at the
-//! first instance for which that fails.
+//! Serving instances are restarted one at a time, with all their parts, each once the previous one is ready again. The
+//! same command therefore performs a rolling update to a new program or deployment file. It stops at the first instance
+//! that fails to become ready.
 
 mod remote;
 
@@ -15,7 +15,7 @@ use anabranch::metrics::NodeStats;
 use remote::Remote;
 use std::time::{Duration, Instant};
 
-/// How long nodes may take to be ready.
+/// How long nodes may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the nodes on their hosts, or stops them.
@@ -32,7 +32,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
         println!("the running version is not compatible with this one: stopping all nodes first");
         stop_all(site, &hosts)?;
     }
-    // Those that do not serve cannot be missed, and may be what the others wait for.
+    // Restart the instances that are down first: that costs no availability, and the others may be waiting for them.
     let (up, down): (Vec<&Instance>, Vec<&Instance>) =
         site.instances.iter().partition(|instance| instance.nodes.iter().all(|&node| is_ready(site, node)));
     // A spare node is not ready until it has joined.

@@ -1,7 +1,7 @@
 //! Whether running nodes can be updated one instance at a time, and the script that does it.
 //!
-//! Every installed node carries a *stamp*: a hash of all that nodes must agree on, its version, and the versions that
-//! its deployment file calls compatible. Comparing stamps needs no connection to the nodes.
+//! Every installed node carries a *stamp*: a hash of all settings that nodes must agree on, its version, and the
+//! versions that its deployment file declares compatible. Comparing stamps needs no connection to the nodes.
 
 use super::bundle::Bundle;
 use super::{Site, shell_word};
@@ -32,14 +32,15 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
     words.map(|word| format!("{word:016x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether nodes with these stamps talk to each other. `update.sh` has the same function.
+/// Whether nodes with these stamps can communicate. `update.sh` has the same function.
 pub(super) fn are_compatible(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|stamp| stamp.split(' ').collect::<Vec<_>>());
     let names = |one: &[&str], other: &[&str]| other.get(1).is_some_and(|version| one[1..].contains(version));
     one[0] == other[0] && (names(&one, &other) || names(&other, &one))
 }
 
-/// Writes `update.sh`, and prints how to run it. `functions` are the target's; `steps` say what to update, and how.
+/// Writes `update.sh`, and prints how to run it. `functions` are the target's shell functions. Each of `steps` names
+/// what is updated, and has the commands for that.
 pub(super) fn put_script(
     site: &Site<'_>,
     bundle: &Bundle,

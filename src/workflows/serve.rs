@@ -1,4 +1,4 @@
-//! `anabranch workflows serve`: runs functions that are behind HTTP, and serves the HTTP API.
+//! `anabranch workflows serve`: runs workflows whose functions are HTTP endpoints, and serves the HTTP API.
 
 use crate::args::Format;
 use crate::deploy::{Stop, runtime};

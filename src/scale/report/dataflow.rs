@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const ROW: f64 = 26.0;
 const TOP: f64 = 34.0;
 const BOX: f64 = 46.0;
-/// The width of a character of 12 px, at most on average.
+/// An upper bound on the average width of a character in a 12 px font.
 const CHARACTER: f64 = 7.0;
 
 /// A lane for clients and for each role, and an arrow for each pair of lanes that exchanges messages.

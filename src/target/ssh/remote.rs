@@ -2,7 +2,8 @@
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. A plain file `pid`
-//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. A host needs only a shell with the usual tools.
+//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. A host needs only a shell with the
+//! usual tools.
 
 use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, STORAGE_TLS};
@@ -12,7 +13,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Both functions take files with process ids. After a reboot, such an id may be another process's.
+/// Shell functions that take pid files. After a reboot, a pid may belong to another process.
 const FUNCTIONS: &str = r#"running() {
     pid=$(cat "$1" 2>/dev/null) && [ "$(readlink "/proc/$pid/cwd")" = "$(pwd -P)" ] && [ "$pid" != $$ ]
 }
@@ -49,7 +50,7 @@ impl<'a> Remote<'a> {
         Remote { site, host, directory: format!("anabranch/{name}"), stamps: Vec::new(), outdated }
     }
 
-    /// Copies the files, under names that nothing uses yet, and finds out what is running.
+    /// Uploads the files under temporary names, and reads the stamps of the running supervisors.
     pub fn upload(&mut self, bundle: &Bundle) -> Result<()> {
         let directory = &self.directory;
         self.run(
@@ -84,7 +85,8 @@ impl<'a> Remote<'a> {
         self.script("stop pid pid.*").map(drop)
     }
 
-    /// Stops the supervisors of these instances, also of those that have moved away. Returns the instances to start here.
+    /// Stops the supervisors of `instances`, including instances that have moved away. Returns the instances to start
+    /// here.
     pub fn stop(&mut self, instances: &[&Instance]) -> Result<Vec<&'a Instance>> {
         let is_named = |one: &Instance| instances.iter().any(|named| named.name == one.name);
         let (files, due): (String, Vec<_>) = match self.stamps.contains(&None) {
@@ -103,7 +105,8 @@ impl<'a> Remote<'a> {
         Ok(due)
     }
 
-    /// Puts the uploaded files in place, and starts supervisors. Those that still run keep their program and settings.
+    /// Moves the uploaded files into place, and starts supervisors. Running supervisors keep their program and
+    /// settings.
     pub fn start(&self, instances: &[&Instance]) -> Result<()> {
         let mut script = format!(
             r#"for new in *.new tls/*.new {STORAGE_TLS}/*.new; do if [ -e "$new" ]; then mv "$new" "${{new%.new}}"; fi; done"#
@@ -123,7 +126,8 @@ impl<'a> Remote<'a> {
         self.script("tail -n 5 log")
     }
 
-    /// Runs a script in the directory, if that exists. It comes as input, since login shells differ in their quoting.
+    /// Runs a script in the directory, if that exists. Passes it on standard input, since login shells differ in
+    /// quoting.
     fn script(&self, script: &str) -> Result<String> {
         let script =
             format!("set -e\ncd \"$HOME/{}\" 2>/dev/null || exit 0\n{FUNCTIONS}{script}\n", self.directory);
@@ -146,7 +150,7 @@ impl<'a> Remote<'a> {
         });
         let mut child = ssh.spawn().map_err(|e| failed(format!("`{program}` cannot be started: {e}")))?;
         if let (Input::Text(text), Some(mut pipe)) = (input, child.stdin.take()) {
-            // If it does not read all of it, its exit code says so.
+            // If the command does not read all its input, its exit code reports the failure.
             let _ = pipe.write_all(text.as_bytes());
         }
         let output = child.wait_with_output().map_err(|e| failed(e.to_string()))?;
@@ -157,7 +161,7 @@ impl<'a> Remote<'a> {
     }
 }
 
-/// What a command on a host reads.
+/// The standard input of a remote command.
 #[derive(Clone, Copy)]
 enum Input<'a> {
     Text(&'a str),

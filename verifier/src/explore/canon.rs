@@ -1,27 +1,27 @@
-//! One hash for all states that differ in names only.
+//! Symmetry reduction: computes one hash for all states that differ only in names.
 //!
-//! Each atom (an instance of a symmetric role, an id) gets a signature from where it stands, with all other
-//! atoms masked; atoms are numbered in order of their signatures, ties in order of discovery; and the state is
-//! hashed under these numbers. Any numbering is sound, since equal numbered states are renamings of each
-//! other; signatures make it likely that renamings get equal numbers. Parts of nodes' states are hashed once per
-//! numbering of the atoms in them.
+//! Each atom (an instance of a symmetric role, or an id) gets a signature from the places where it occurs, with all
+//! other atoms masked. Atoms are numbered in signature order, with ties broken by order of discovery, and the state is
+//! hashed under that numbering. Any numbering is sound, because states that are equal after numbering are renamings of
+//! each other. Signatures only make it likely that renamings get equal numbers. The state of each node is hashed once
+//! per numbering of its atoms.
 
 use crate::world::intern::{Atom, mix};
 use crate::world::{State, World};
 use rustc_hash::FxHashMap;
 
-/// Two words of hash.
+/// A 128-bit hash as two words.
 type Lanes = (u64, u64);
 
-/// What is known of a node's state.
+/// The signatures of a node's state.
 struct Shape {
-    /// The atoms in it, with their signatures.
+    /// The atoms that occur in the state, with their signatures.
     atoms: Vec<(u32, u64)>,
-    /// Signature of the whole, atoms masked but for the node's own.
+    /// The signature of the whole state, with all atoms masked except the node's own.
     whole: u64,
 }
 
-/// What is remembered from state to state.
+/// Computes canonical hashes, with caches and buffers that are reused between states.
 #[derive(Default)]
 pub struct Canon {
     shapes: FxHashMap<u32, Shape>,
@@ -33,7 +33,7 @@ pub struct Canon {
     labels: FxHashMap<u32, u32>,
 }
 
-/// A plain hash of a state.
+/// Hashes a state without symmetry reduction.
 pub fn plain(state: &State, words: &mut Vec<u32>) -> u128 {
     state.words(words);
     let (mut a, mut b) = (0x51_7c_c1_b7_27_22_0a_95u64, 0x9e_37_79_b9_7f_4a_7c_15u64);
@@ -45,7 +45,7 @@ pub fn plain(state: &State, words: &mut Vec<u32>) -> u128 {
 }
 
 impl Canon {
-    /// The hash of a state and of all its renamings that are recognised.
+    /// Hashes a state so that all its recognised renamings get the same hash.
     pub fn hash(&mut self, world: &mut World, state: &State) -> u128 {
         if !world.facts.renames() {
             return plain(state, &mut self.words);
@@ -132,7 +132,7 @@ impl Canon {
             self.signatures.extend(all.iter().map(|(atom, s)| (*atom, mix(*s, u64::from(flight.risk)))));
         }
         self.signatures.sort_unstable_by_key(|(atom, _)| *atom);
-        // One signature per atom: the sum over the places where it stands.
+        // One signature per atom: the sum over all its occurrences.
         let mut atoms: Vec<(bool, u64, u32)> = Vec::new();
         for (atom, signature) in &self.signatures {
             match atoms.last_mut() {
@@ -161,7 +161,7 @@ impl Canon {
     }
 }
 
-/// Marks of atoms in a signature.
+/// Markers that replace atoms in a signature.
 const OTHER: u64 = 1;
 const SELF: u64 = 2;
 const THIS: u64 = 3;

@@ -1,7 +1,7 @@
-//! What `anabranch verify --exhaustive` does: a scope from a few numbers, a search, and a text, a JSON object and an exit code
-//! for what came of it.
+//! The implementation of `anabranch verify --exhaustive`: builds a scope from the options, model-checks many request
+//! lists, and reports the result as text, JSON and an exit code.
 //!
-//! Exit codes: 0 passed; 1 a violation; 4 a `sometimes` that never held; 5 incomplete.
+//! Exit codes: 0 passed; 1 violation; 4 vacuous, as when a `sometimes` never held; 5 incomplete.
 
 use super::search::search;
 use super::{Bound, Options, Report};
@@ -23,36 +23,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// What is asked for.
+/// The options of `anabranch verify --exhaustive`.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// Instances by role. Others: parts have those of the whole, roles that serve alone one, the rest two.
+    /// Instances per role. By default, a part has those of its original role, a role that serves alone has one, and
+    /// other roles have two.
     pub instances: BTreeMap<String, u32>,
-    /// Partitions by role. Other partitioned roles have two.
+    /// Partitions per role. Partitioned roles have two by default.
     pub partitions: BTreeMap<String, u32>,
-    /// Parameters.
+    /// The values of the protocol's params.
     pub params: BTreeMap<String, Value>,
-    /// How many requests there are, dealt out to the clients.
+    /// The total number of requests, which are distributed over the clients.
     pub requests: usize,
-    /// If there are any, the requests themselves, as `put("a", 1)`.
+    /// Explicit requests such as `put("a", 1)`. If this is empty, requests are generated.
     pub asks: Vec<String>,
-    /// How many clients.
+    /// The number of clients.
     pub clients: usize,
-    /// At most so many crashes.
+    /// The maximum number of crashes.
     pub crashes: u32,
-    /// At most so many timer rows that fire while anything else is under way.
+    /// The maximum number of timer rows that fire while anything else is in flight.
     pub timers: u32,
-    /// Timers of which at most so many rows fire in all.
+    /// The maximum total number of rows that fire, by timer name.
     pub limits: BTreeMap<String, u32>,
-    /// How often a client repeats a request that waits while nothing is under way.
+    /// How often a client retries a pending request while nothing is in flight.
     pub repeats: u32,
-    /// A tick takes at most so many inputs.
+    /// The maximum number of inputs per tick.
     pub together: usize,
-    /// Finds keys, of which one order is followed.
+    /// Finds the protocol's keys for the key reduction.
     pub keys: Option<super::keys::Finder>,
-    /// Stop after so many states.
+    /// The maximum number of states.
     pub max_states: usize,
-    /// Stop after so many seconds.
+    /// The time limit in seconds.
     pub max_seconds: Option<f64>,
     /// See [`Options::seen`].
     pub seen: Arc<AtomicUsize>,
@@ -80,14 +81,14 @@ impl Default for Wanted {
     }
 }
 
-/// What came of it.
+/// The outcome of model checking.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// For people.
+    /// The report as text.
     pub text: String,
-    /// For programs.
+    /// The report as JSON.
     pub json: serde_json::Value,
-    /// 0, 1, 4 or 5.
+    /// The exit code: 0, 1, 4 or 5.
     pub code: u8,
 }
 
@@ -101,7 +102,8 @@ impl Told {
 }
 
 impl Wanted {
-    /// The clients' scripts: what is asked for, or requests of these kinds with such arguments. Each at different instances, then at one.
+    /// Builds the request lists: from `asks`, or else from `kinds` with each strategy in `arguments`. Each list is sent
+    /// to the instances in turn, and then entirely to one instance.
     fn scripts(
         &self,
         requests: &[workload::Request],
@@ -125,11 +127,12 @@ impl Wanted {
             let deal = |all: &[Call], clients| dealt(all, clients, &system.protocol, &system.layout);
             let mut lists = deal(&all, self.clients);
             if matches!(arguments, Arguments::Heard) && self.asks.is_empty() {
-                // Only who has had an answer can ask about it, whichever request is declared first.
+                // A client can use only responses that it has already received, so try both orders of the requests.
                 lists.extend(deal(&all, 1));
                 all.reverse();
                 lists.extend([self.clients, 1].into_iter().flat_map(|clients| deal(&all, clients)));
-                // Who has heard nothing yet has no id to give: a first comment has no parent.
+                // A client's first request has no id from a response to use. For example, a first comment has no
+                // parent.
                 let mut without_ids = lists.clone();
                 for arg in without_ids
                     .iter_mut()
@@ -144,7 +147,7 @@ impl Wanted {
                 }
                 lists.extend(without_ids);
                 lists.retain_mut(|clients| {
-                    clients.iter_mut().fold(false, |any, calls| hear(requests, calls) | any)
+                    clients.iter_mut().fold(false, |any, calls| use_responses(requests, calls) | any)
                 });
             }
             for script in lists {
@@ -156,7 +159,7 @@ impl Wanted {
         Ok(scripts)
     }
 
-    /// Searches all lists, and tells what came of it. `left` is what this kind of system cannot show.
+    /// Searches all request lists, and reports the result. `left` lists what this kind of system cannot check.
     pub(super) fn search_all(
         &self,
         system: &System,
@@ -252,8 +255,8 @@ impl Wanted {
         Ok(Told { text, json, code })
     }
 
-    /// Searches the scripts of each [choice](choices) of requests, up to the first violation. If rules read the clock, all again with pauses that
-    /// outlast every time which they name.
+    /// Searches the request lists of each [choice](choices) of requests, up to the first violation. If rules read the
+    /// clock, searches each list again with pauses longer than any duration in the rules.
     fn searches(&self, kinds: &[workload::Request], system: &System) -> Result<Searches, String> {
         use Arguments::{
             Absent, Apart, Different, Equal, Falling, Heard, Last, OneKey, OneKeyFalling, Swapped, Two, Zero,
@@ -269,7 +272,7 @@ impl Wanted {
         let near = [Two, Apart, Swapped].into_iter().chain(mixed.clone());
         let far = Vec::from_iter(near.map(|near| Arguments::Far(Box::new(near))));
         let (mut done, mut known) = (Searches::default(), Vec::new());
-        // Who lowers the bound wants an end, and not fewer lists.
+        // A user who lowers the bound wants the search to terminate, not to try fewer lists.
         let mut left =
             (self.max_states / FURTHER).max(self.max_states.min(Wanted::default().max_states / FURTHER));
         for (number, (choice, arguments)) in with(&[Two, Equal])
@@ -307,7 +310,7 @@ impl Wanted {
                 } else {
                     left = left.saturating_sub(states);
                 }
-                // A crash that has no part in it would send the reader the wrong way.
+                // Prefer a counterexample without crashes, because an irrelevant crash would mislead the reader.
                 if code(&searched.report) == 1 && self.crashes > 0 {
                     let plain = Wanted { crashes: 0, ..self.clone() }.search(
                         system,
@@ -400,7 +403,7 @@ impl Wanted {
         Ok(Searched { lists, pause, asked, notes, report, requests, story })
     }
 
-    /// Each client's requests, as `--ask` takes them, but for what it has from answers.
+    /// Formats each client's requests in the syntax of `--ask`, except for arguments that come from responses.
     fn texts(
         &self,
         requests: &[workload::Request],
@@ -437,12 +440,13 @@ impl Wanted {
     }
 }
 
-/// Choices of requests after the first have this fraction of the bound on states, together: some seconds, unless more is asked for.
+/// All choices of requests after the first share `max_states / FURTHER` states, which take a few seconds by default.
 const FURTHER: usize = 50;
-/// What it costs to begin a search, in states.
+/// The fixed cost of starting a search, in states.
 const SEARCH: usize = 200;
 
-/// Choices of so many requests among some kinds: first the kinds in turn, then all others, each in the order of declaration.
+/// All ways to choose `requests` requests from `kinds` kinds: first the kinds in turn, then every other choice, each in
+/// declaration order.
 fn choices(kinds: usize, requests: usize) -> impl Iterator<Item = Vec<usize>> {
     let first: Vec<usize> = (0..kinds).cycle().take(requests).collect();
     let next = move |last: &Vec<usize>| {
@@ -453,40 +457,42 @@ fn choices(kinds: usize, requests: usize) -> impl Iterator<Item = Vec<usize>> {
     [first.clone()].into_iter().chain(all.filter(move |choice| *choice != first))
 }
 
-/// What the requests of a list come with.
+/// A strategy for generating the arguments of a request list.
 #[derive(Clone)]
 enum Arguments {
-    /// Two values in turn.
+    /// Two values alternate.
     Two,
     Equal,
     Different,
-    /// The first is equal, and the others differ.
+    /// The first argument is equal in all requests, and the others differ.
     OneKey,
-    /// The same, but other integers are 0, at which versions and counts begin.
+    /// Like `OneKey`, but the other integers are 0, where versions and counters start.
     Zero,
-    /// Only the last differs: the others may be a key together.
+    /// Only the last argument differs, since the others may form a composite key.
     Last,
-    /// As `OneKey`, but options and lists are empty in the requests with even numbers, with odd ones, or in all.
+    /// Like `OneKey`, but options and lists are empty in the even-numbered requests, the odd-numbered ones, or both.
     Absent([bool; 2]),
-    /// As `OneKey`, but with what the client has been answered, where that fits.
+    /// Like `OneKey`, but with values from the client's earlier responses where they fit.
     Heard,
-    /// As `OneKey` and `Different`, from the greatest value down.
+    /// Like `OneKey`, with decreasing values. `Falling` is the same for `Different`.
     OneKeyFalling,
     Falling,
-    /// Those of one type differ within a request, as the two accounts of a transfer do; and the same, swapped in every second request.
+    /// Arguments of one type differ within a request, like the two accounts of a transfer. `Swapped` also swaps them in
+    /// every second request.
     Apart,
     Swapped,
-    /// As `OneKey`, but this argument has these two values in turn.
+    /// Like `OneKey`, but this argument alternates between these two values.
     Given(Argument, [Value; 2]),
-    /// This argument alone is equal in all requests, or it alone is not.
+    /// This argument is the only one that is equal in all requests (`true`), or the only one that differs (`false`).
     Mixed(Argument, bool),
-    /// As those, but the second value of each type lies [`elsewhere`] than the first.
+    /// Like the inner strategy, but the second value of each type is routed to other nodes than the first
+    /// ([`elsewhere`]).
     Far(Box<Arguments>),
 }
 
 type Argument = (String, Schema);
 
-/// Each argument once, with the [values](variations) that it takes.
+/// Each distinct argument, with its [variations](variations).
 fn varied(
     requests: &[workload::Request],
     leaves: &dyn Fn(&Schema) -> Vec<Value>,
@@ -500,7 +506,8 @@ fn varied(
     all
 }
 
-/// The first sample of a type, changed in one place: to each variant of an enum, and to each of the `leaves` for a type without parts.
+/// Variations of a type's first sample, each changed in one position: to each variant of an enum, or to each value that
+/// `leaves` gives for a scalar type.
 fn variations(schema: &Schema, leaves: &dyn Fn(&Schema) -> Vec<Value>) -> Vec<Value> {
     let rows = |parts: Vec<&Schema>| {
         let first = Vec::from_iter(parts.iter().map(|part| sample(part, 0)));
@@ -531,7 +538,7 @@ fn variations(schema: &Schema, leaves: &dyn Fn(&Schema) -> Vec<Value>) -> Vec<Va
     }
 }
 
-/// All values of a type that has few.
+/// All values of a `bool` or an address type. Empty for other types.
 fn finite(schema: &Schema, layout: &Layout) -> Vec<Value> {
     match schema {
         Schema::Bool => vec![Value::Bool(true), Value::Bool(false)],
@@ -547,18 +554,18 @@ impl Arguments {
         values.into_iter().map(move |value| Arguments::Given(argument.clone(), [value.clone(), value]))
     }
 
-    /// For each argument: every variant, address and `bool` in it.
+    /// Strategies that try, for each argument, every variant, address and `bool` in it.
     fn cases(requests: &[workload::Request], layout: &Layout) -> Vec<Arguments> {
         varied(requests, &|leaf| finite(leaf, layout)).into_iter().flat_map(Arguments::each).collect()
     }
 
-    /// Each argument as the only one that requests share, and as the only one that they do not.
+    /// Strategies that make each argument the only equal one, and the only different one.
     fn mixed(requests: &[workload::Request]) -> Vec<Arguments> {
         let both = |argument: Argument| [true, false].map(|equal| Arguments::Mixed(argument.clone(), equal));
         varied(requests, &|_| Vec::new()).into_iter().flat_map(|(argument, _)| both(argument)).collect()
     }
 
-    /// Any two cases in turn; the second may have other numbers and texts, too.
+    /// Strategies that alternate between any two cases. The second may also have other numbers and strings.
     fn pairs(requests: &[workload::Request], layout: &Layout) -> Vec<Arguments> {
         let mut all = Vec::new();
         for (argument, cases) in varied(requests, &|leaf| finite(leaf, layout)) {
@@ -575,9 +582,10 @@ impl Arguments {
         all
     }
 
-    /// For each argument that does not say how many rows there will be: the texts and numbers of the rules, and the number after each.
+    /// Strategies that try the rules' strings and numbers, and each number plus one, for each argument that does not
+    /// determine a number of rows.
     fn constants(requests: &[workload::Request], constants: &Constants) -> Vec<Arguments> {
-        // A large one may get into a loop that the rules do not show.
+        // A large number might become the bound of a loop that is not visible in the rules.
         let small = constants.ints.range(-1000..=1000);
         let numbers = small.flat_map(|n| [*n, n + 1]);
         let values = BTreeSet::from_iter(
@@ -594,7 +602,7 @@ impl Arguments {
         all.filter(|((name, _), _)| !constants.lengths.contains(name)).flat_map(Arguments::each).collect()
     }
 
-    /// The argument at a place among `all` of the request with a number.
+    /// The value of argument `place` in request `number` of a list. `all` are the request's arguments.
     fn value(&self, all: &[(String, Schema)], number: usize, place: usize) -> Value {
         let (schema, of) = (&all[place].1, all.len());
         let rank = all[..place].iter().filter(|(_, other)| other == schema).count();
@@ -623,8 +631,9 @@ impl Arguments {
     }
 }
 
-/// Lets one client's requests take ids, and what has the name of an argument, from its latest answers that have them. Whether any does.
-fn hear(requests: &[workload::Request], calls: &mut [Call]) -> bool {
+/// Makes one client's requests take ids, and values named like an argument, from the latest responses that have them.
+/// Returns whether any request does.
+fn use_responses(requests: &[workload::Request], calls: &mut [Call]) -> bool {
     let kind = |call: &Call| requests.iter().find(|request| request.name == call.request).expect("its own");
     let kinds: Vec<&workload::Request> = calls.iter().map(kind).collect();
     let mut any = false;
@@ -645,7 +654,7 @@ fn hear(requests: &[workload::Request], calls: &mut [Call]) -> bool {
     any
 }
 
-/// A value whose options and lists have nothing in them.
+/// `value` with all its options and lists emptied.
 fn emptied(value: &Value) -> Value {
     match value {
         Value::Option(_) => Value::Option(None),
@@ -658,21 +667,21 @@ fn emptied(value: &Value) -> Value {
     }
 }
 
-/// A request of a list that was named, with its client and place; or else a kind of requests.
+/// An explicit request with its client and position, or else the name of a kind of request.
 type Request = (Option<(u32, u32)>, String);
 
-/// The searches of one command.
+/// All searches of one invocation.
 #[derive(Default)]
 struct Searches {
     all: Vec<Searched>,
-    /// How many of them are of the first choice of requests.
+    /// The number of searches that belong to the first choice of requests.
     first: usize,
-    /// The list for which [`FURTHER`] did not do.
+    /// The request list at which the budget of [`FURTHER`] ran out.
     skipped: Option<String>,
 }
 
 impl Searches {
-    /// What they saw together, if none found anything or was stopped.
+    /// Merges the reports. Requires that no search found a violation or was stopped.
     fn together(&self) -> (String, Report) {
         let (shown, others) = self.all.split_at(self.first);
         let mut text = String::from_iter(shown.iter().map(|searched| format!("{}\n", searched.asked)));
@@ -696,18 +705,18 @@ impl Searches {
     }
 }
 
-/// One search, and what is told of it.
+/// One search, with the texts that describe it.
 struct Searched {
     lists: Vec<Vec<String>>,
     pause: u64,
-    /// Both, in a line.
+    /// `lists` and `pause` as one line of text.
     asked: String,
-    /// What the scope leaves out.
+    /// Notes on what the scope leaves out.
     notes: String,
     report: Report,
-    /// Each, and whether it was answered in some run.
+    /// Each request, and whether it got a response in some run.
     requests: Vec<(Request, bool)>,
-    /// How it came to what was found.
+    /// The traces of the counterexamples.
     story: String,
 }
 
@@ -737,13 +746,13 @@ fn role_names(p: &Rules) -> Vec<&str> {
     p.roles.iter().map(|role| role.name.as_str()).collect()
 }
 
-/// Whether clients repeat some request.
+/// Whether any request is declared `resend`, so that clients retry it.
 pub(crate) fn resends(p: &Rules) -> bool {
     p.relations.iter().any(|r| matches!(&r.kind, RelationKind::Request(request) if request.resend))
 }
 
-/// Timers that take longer than a client repeats a request. A world without time would fire them before a repeat, and a record of requests
-/// would be found forgotten too soon.
+/// The timers that fire only after clients have stopped retrying. The model has no time, so it could fire them before a
+/// retry, and would falsely report that a deduplication record expires too early.
 pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     let p = &system.protocol;
     let repeats = resends(p);
@@ -756,18 +765,18 @@ pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
     late.map(|r| r.name.clone()).filter(|name| !scope.limits.contains_key(name)).collect()
 }
 
-/// Requests for so many clients, as they are written on the command line: `put("a", 1)`. `id2` stands for the first id in the answer to the
-/// second of them; `at store.1` behind one names the instance.
+/// Parses requests for `clients` clients in the syntax of `--ask`, such as `put("a", 1)`. `id2` stands for the first id
+/// in the response to the second request. A trailing `at store.1` names the instance.
 ///
 /// # Errors
-/// What is no request of the protocol, and an id that its client has not heard.
+/// Fails if a text is not a valid request of the protocol, or uses an id that its client has not received.
 pub fn asked(
     p: &Rules,
     requests: &[workload::Request],
     texts: &[String],
     clients: usize,
 ) -> Result<Vec<Call>, String> {
-    // No node draws this one. It is what is asked with if the answer has none.
+    // No node generates this id. The request uses it if the response contains no id.
     let stand_in = |serial: usize| Id { route: 0, node: u32::MAX, serial: serial as u64 };
     let (roles, clients) = (&role_names(p), clients.max(1));
     let call = |(place, text): (usize, &String)| {
@@ -789,7 +798,7 @@ pub fn asked(
         };
         let schema = Schema::Tuple(request.args.iter().map(|(_, schema)| schema.clone()).collect());
         let mut args = args.to_string();
-        // The parser stops at each `id2`; what only looks like one, in a string, it passes.
+        // The parser fails at each `id2`, which is then replaced. The same text inside a string is not affected.
         let args = loop {
             let error = match schema.parse(&args, roles) {
                 Ok(args) => break args,
@@ -821,7 +830,7 @@ pub fn asked(
     texts.iter().enumerate().map(call).collect()
 }
 
-/// A request, and the instance that is named behind it.
+/// Splits a request's text from the instance that a trailing `at` names.
 fn placed(text: &str) -> (&str, Option<&str>) {
     let end = text.rfind(')').map_or(text.len(), |at| at + 1);
     text[end..]
@@ -830,10 +839,10 @@ fn placed(text: &str) -> (&str, Option<&str>) {
         .map_or((text, None), |instance| (&text[..end], Some(instance.trim())))
 }
 
-/// In [`Call::at`], until it is [`dealt`]: no instance is named.
+/// The value of [`Call::at`] if no instance is named, until [`dealt`] assigns one.
 const ANY: u32 = u32::MAX;
 
-/// Among how many instances a client chooses for a request.
+/// The number of instances among which a client can choose for a request.
 fn choice(p: &Rules, layout: &Layout, request: &str) -> u32 {
     taker(p, request).map_or(1, |role| layout.roles[role.index()].instances)
 }
@@ -846,13 +855,14 @@ fn taker(p: &Rules, request: &str) -> Option<RoleId> {
     p.relations.iter().find(free)?.role
 }
 
-/// Whether there are the instances that requests name.
+/// Whether all instances that the requests name exist in `layout`.
 pub(crate) fn have_places(calls: &[Call], p: &Rules, layout: &Layout) -> bool {
     let has_all = |call: &Call| call.args.iter().all(|arg| layout.has_all(arg, &role_names(p)).is_ok());
     calls.iter().all(|call| has_all(call) && (call.at == ANY || call.at < choice(p, layout, &call.request)))
 }
 
-/// Requests dealt out in turn to so many clients. They go to the instances in turn; if that is something else, also all to the first.
+/// Distributes requests round-robin over `clients` clients. Returns a list that sends them to the instances in turn
+/// and, if that is different, one that sends all of them to the first instance.
 pub(crate) fn dealt(calls: &[Call], clients: usize, p: &Rules, layout: &Layout) -> Vec<Vec<Vec<Call>>> {
     let places = clients.clamp(1, calls.len().max(1));
     let among = |most: u32| {
@@ -922,7 +932,7 @@ fn sample(schema: &Schema, number: usize) -> Value {
         Schema::Enum(_, variants) => {
             let place = number % variants.len();
             let (name, fields) = &variants[place];
-            // Commands of a store are about one key, else nobody could tell their order.
+            // All commands of a store use the same key, because otherwise their order could not be observed.
             let fields: Vec<Value> = fields.iter().map(|(_, s)| sample(s, 0)).collect();
             Value::Variant(place as u32, name.as_str().into(), fields.into())
         }

@@ -1,9 +1,9 @@
-//! Where runs end: sets of states that no run leaves any more by what it must do.
+//! Finds where complete runs end, for `eventually` properties and complete histories.
 //!
-//! A complete run does sooner or later all that it must: it delivers what is not at risk and goes on firing
-//! timers. So it ends in a strongly connected set of states without a way out over such moves,
-//! and goes through all of its states again and again. As a history only grows, all states of such
-//! a set have one.
+//! A complete run is fair: it eventually makes every mandatory move, so it delivers all messages that cannot be lost
+//! and keeps firing timers. It therefore ends in a bottom strongly connected component of the graph of those moves, and
+//! visits each state of that component infinitely often. Since a history only grows, all states of a component have the
+//! same history.
 
 use super::Found;
 use super::search::Search;
@@ -15,12 +15,12 @@ use petgraph::visit::Dfs;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Complete histories, and `eventually` properties that fail.
+/// Adds the complete histories and the failed `eventually` properties to the report.
 pub(super) fn conclude(search: &mut Search<'_>) {
     let mut sets = bottoms(&search.edges);
-    // A node that must take what breaks a rule stops there, sooner or later: such a run has no end that could be compared.
+    // If a mandatory move makes a rule fail, the node eventually stops, so the run has no end that could be compared.
     sets.retain(|set| !set.iter().any(|state| search.breaks.contains(state)));
-    // Those first that are ends also where timers fire freely.
+    // Sort first the components that would also be ends if timers could fire freely.
     let cut_short = |set: &Vec<u32>| {
         if set.iter().any(|state| search.spent.contains(state)) {
             return Some("a pending timer has used up its firings (`--firings`)");
@@ -39,7 +39,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     let mut failed = 0u64;
     let mut fails = Vec::new();
     for (cut_short, set) in sets {
-        // A run goes through all states of the set again and again.
+        // A run visits every state of the component infinitely often.
         let somewhere = set.iter().fold(0, |bits, s| bits | search.live[*s as usize]);
         let everywhere = set.iter().fold(u64::MAX, |bits, s| bits & search.live[*s as usize]);
         let holds = somewhere & !always | everywhere & always;
@@ -61,7 +61,7 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     for (i, state, cut_short) in fails {
         let name = search.properties.of(search.liveness[i]).0.to_string();
         let moves = search.way(state);
-        let clock = rests_on_clock(&search.world.system.protocol, &name)
+        let clock = depends_on_clock(&search.world.system.protocol, &name)
             .then_some("`now_ms()` no longer advances at the end");
         let why: Vec<&str> = cut_short.into_iter().chain(clock).collect();
         if !why.is_empty() {
@@ -77,8 +77,8 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     }
 }
 
-/// Whether a rule that reads the clock has a part in what a property reads, on whatever node.
-pub(super) fn rests_on_clock(p: &Protocol, property: &str) -> bool {
+/// Whether `property` depends, directly or indirectly, on a rule at any node that reads the clock.
+pub(super) fn depends_on_clock(p: &Protocol, property: &str) -> bool {
     let bodies = p.invariants.iter().filter(|i| i.name == property).map(|i| &i.body);
     let (mut left, mut seen) = (Vec::new(), BTreeSet::new());
     let read = |body: &[Literal], exprs: Vec<&Expr>, left: &mut Vec<RelId>| {
@@ -92,7 +92,7 @@ pub(super) fn rests_on_clock(p: &Protocol, property: &str) -> bool {
             continue;
         }
         let relation = p.relation(rel);
-        // What calls and machines give follows from other relations of their role.
+        // The results of calls and state machines may depend on any relation of their role.
         let opaque = relation.call.is_some() || p.machines.iter().any(|m| Some(m.role) == relation.role);
         let gives =
             |rule: &&Rule| rule.head.relation() == Some(rel) || opaque && Some(rule.role) == relation.role;
@@ -115,7 +115,7 @@ fn bottoms(edges: &[Vec<u32>]) -> Vec<Vec<u32>> {
     for (from, successors) in (0u32..).zip(edges) {
         successors.iter().for_each(|to| _ = graph.add_edge(from.into(), (*to).into(), ()));
     }
-    // Kosaraju's algorithm is the one that petgraph runs without recursion, which long runs need.
+    // petgraph implements Kosaraju's algorithm without recursion, so long runs cannot overflow the stack.
     let components = kosaraju_scc(&graph);
     let (mut component_of, mut visited_at) = (vec![0; edges.len()], vec![0; edges.len()]);
     for (number, states) in components.iter().enumerate() {
@@ -144,7 +144,7 @@ mod tests {
     use super::bottoms;
 
     #[test]
-    fn ends_are_what_cannot_be_left() {
+    fn bottom_components_have_no_outgoing_edge() {
         // 0 → 1 ⇄ 2 → 3, 3 → 3; 0 → 4.
         let edges = vec![vec![1, 4], vec![2], vec![1, 3], vec![3], vec![]];
         let mut found = bottoms(&edges);

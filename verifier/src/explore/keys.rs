@@ -1,38 +1,44 @@
-//! Keys: of deliveries that concern different keys, one order is followed.
+//! The key reduction: deliveries with different keys are explored in one order only.
 //!
-//! A rewriter can show of some protocols that they are as many protocols as there are keys, which share nothing but their
-//! nodes ([`Keys`] is what it hands over: the column of each message and request whose routing value is the key). Two
-//! uses:
+//! The rewriter can show that some protocols consist of an independent protocol for each key, and that these share only
+//! their nodes. It provides [`Keys`]: for each message and request, the column whose routing value is the key. This has
+//! two uses:
 //!
 //! - **Sleep sets**: two deliveries to one node are independent if their keys differ.
-//! - **One key at a time**: in a state that [`World::divided`] admits, only the moves of one key are followed, since none
-//!   of another key, now or later, comes to or takes anything from them (a *persistent set*: Godefroid, *Partial-Order
-//!   Methods for the Verification of Concurrent Systems*, 1996). This spares states.
+//! - **One key at a time**: in a state that [`World::divided`] admits, only the moves of one key are explored, because
+//!   no present or future move of another key affects them (a *persistent set*: Godefroid, *Partial-Order Methods for
+//!   the Verification of Concurrent Systems*, 1996). This saves states.
 //!
-//! Why no violation is lost. Take a run from such a state to a state that violates a property. A property asks about
-//! one key. If the run contains a move of the chosen key, the first such move can be made first, and the rest after it comes
-//! to the same state. If it contains none, make any move of the chosen key first: the rest of the run remains possible, and
-//! what it ends in looks the same to the violated key. In the first case the rest is shorter. In the second it is not,
-//! and a run that went round in a circle would put it off for ever; hence one of the moves that are followed must lead to
-//! a state that is still to be followed up, or all are followed (Bošnački, Leue, Lluch Lafuente, *Partial-order
-//! reduction for general state exploring algorithms*, STTT 11(1), 2009). States without a move are all met: a run that
-//! ends contains a move of the chosen key, as a message that nothing puts at risk arrives.
+//! **No violation is lost.** Take a run from such a state to a state that violates a property, which concerns one key.
+//! 1. If the run contains a move of the chosen key, the first such move can be made first. The rest of the run is
+//!    shorter, and reaches the same state.
+//! 2. Otherwise, make any move of the chosen key first. The run remains possible, and its last state is the same for
+//!    the violated key. The run is not shorter, so a cycle could postpone it forever. Hence one of the explored moves
+//!    must lead to a state that is not yet expanded, or else all moves are explored (Bošnački, Leue, Lluch Lafuente,
+//!    *Partial-order reduction for general state exploring algorithms*, STTT 11(1), 2009).
 //!
-//! Answers need not keep the key. A client takes the first, whoever gives it, and goes on to a request whose key was not
-//! chosen; without histories the order of two answers leaves no trace.
+//! All terminal states are reached: a run that ends contains a move of the chosen key, because a message that cannot be
+//! lost is delivered.
 //!
-//! What couples keys is left alone: clients that may ask again; while a crash is still to come, which takes all keys of a node; while timer rows may fire at any
-//! time, which share a bound; when nothing is under way but what may be lost, since then all timers may fire; several
-//! inputs in one tick; a clock that goes on; histories and ends of runs.
+//! Responses need not keep the key. A client takes the first response from any node, and continues with a request whose
+//! key was not chosen. Without histories, the order of two responses is not recorded in the state.
+//!
+//! The reduction is not applied where keys interact:
+//! - a client may retry;
+//! - a crash can still happen, which affects all keys of a node;
+//! - timer rows may fire at any time, since they share one bound;
+//! - all messages in flight may be lost, since then all timers may fire;
+//! - a tick takes several inputs, or the clock advances;
+//! - histories or the ends of runs are needed.
 
 use crate::world::{Move, State, World};
 use anabranch_lang::ir::{Protocol, RelId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By message or request, the column whose routing value is the key; empty if nothing is known.
+/// For each message or request, the column whose routing value is the key. Empty if no keys are known.
 pub type Keys = BTreeMap<RelId, usize>;
 
-/// Finds the keys of a protocol, if it has some: what a rewriter knows.
+/// A function that finds the keys of a protocol, if it has any. The rewriter provides one.
 pub type Finder = fn(&Protocol) -> Keys;
 
 /// The key of a fact.
@@ -51,21 +57,21 @@ pub(super) fn key(world: &World, keys: &Keys, chosen: &Move) -> Option<u64> {
     }
 }
 
-/// Which of a state's moves are to be followed first: those of one key. `None`: all of them.
+/// Marks the moves to explore first, which are those of one key. `None` means that all moves must be explored.
 pub(super) fn chosen(world: &mut World, state: &State, keys: &Keys, moves: &[Move]) -> Option<Vec<bool>> {
     if !world.divided(state) {
         return None;
     }
     let of: Option<Vec<u64>> = moves.iter().map(|m| key(world, keys, m)).collect();
     let of = of?;
-    // Something must be sure to arrive: till then nothing is quiet, and no timer fires.
+    // The key needs a message that is certain to arrive: while that is in flight, no timer fires.
     let sure: BTreeSet<u64> = state
         .net
         .iter()
         .filter(|flight| !flight.risk)
         .map(|flight| route(world, keys, world.messages.get(flight.message).fact))
         .collect::<Option<_>>()?;
-    // What clients are still to ask may come from anywhere.
+    // Exclude the keys of requests that clients have yet to send, since a move of any key can trigger them.
     let mut later = BTreeSet::new();
     for (client, asking) in state.clients.iter().enumerate() {
         let facts: Option<Vec<u32>> =
@@ -74,15 +80,15 @@ pub(super) fn chosen(world: &mut World, state: &State, keys: &Keys, moves: &[Mov
             later.insert(route(world, keys, fact)?);
         }
     }
-    // The key with the fewest moves; of those with as many the first.
+    // Choose the key with the fewest moves, and the smallest key on a tie.
     let count = |key: u64| of.iter().filter(|k| **k == key).count();
     let best = sure.difference(&later).copied().min_by_key(|key| (count(*key), *key))?;
     (count(best) < moves.len()).then(|| of.iter().map(|key| *key == best).collect())
 }
 
 impl World {
-    /// Whether nothing in a state couples keys: no crash and no timer row is to come before what is under way has
-    /// arrived, no client may ask again, and no node has a first tick to run.
+    /// Whether the keys are independent in `state`: no crash or timer can occur before the messages in flight arrive,
+    /// no client may retry, and no node has its first tick to run.
     pub(super) fn divided(&mut self, state: &State) -> bool {
         let scope = &self.scope;
         state.crashes >= scope.crashes

@@ -1,20 +1,19 @@
-//! Exhaustive search of small scopes: every order of events that a [`World`](crate::world::World) permits.
+//! The bounded model checker: explores every order of events that a [`World`](crate::world::World) permits.
 //!
-//! States are kept as 128-bit hashes, or whole ([`Options::exact`]); breadth first by default, so that the way to what
-//! it finds is a shortest one. Three reductions, each tested against the search without it:
+//! Visited states are stored as 128-bit hashes, or in full ([`Options::exact`]). The search is breadth-first by
+//! default, so counterexamples are shortest. There are three reductions, each tested against the search without it:
 //!
-//! - **Symmetry** ([`canon`]): instances of a role that neither rules nor clients tell apart, and drawn ids, may
-//!   change their names; of the states that differ in names only, one is searched.
-//! - **Sleep sets** (Godefroid, *Partial-Order Methods for the Verification of Concurrent Systems*, 1996): of two moves of
-//!   different nodes one order is followed. They spare transitions, not states, so they hide no state
-//!   from a property. They go depth first and not together with symmetry.
+//! - **Symmetry** ([`canon`]): generated ids, and instances of a role that neither rules nor clients distinguish, may
+//!   be renamed. Of the states that differ only in names, one is explored.
+//! - **Sleep sets** (Godefroid, *Partial-Order Methods for the Verification of Concurrent Systems*, 1996): two moves at
+//!   different nodes are explored in one order only. This saves transitions, not states, so it hides no state from a
+//!   property. It needs a depth-first search, and excludes symmetry.
+//! - **Keys** ([`keys`]): the rewriter can show that deliveries with different keys are independent. This saves further
+//!   transitions with sleep sets, and saves states where the keys are explored one after the other.
 //!
-//! - **Keys** ([`keys`]): what a rewriter knows of a protocol, that deliveries that concern different keys do not meet,
-//!   spares transitions of the one, and states where one key after the other is followed.
-//!
-//! What a search reports is what it saw: [`Report::stopped`] says which bound ended it, and a search that was stopped
-//! is *incomplete*, never a pass. `sometimes` must have held in some state. `eventually` is asked where runs end:
-//! in each set of states that a run cannot leave except by further faults, some state must satisfy it.
+//! If a bound stops the search, [`Report::stopped`] names it, and the result is *incomplete*, never a pass. `sometimes`
+//! must hold in some state. `eventually` is checked where runs end: each set of states that a run can leave only by
+//! further faults must contain a state that satisfies it.
 
 pub mod canon;
 pub mod command;
@@ -31,45 +30,45 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// In which order states are searched.
+/// The order in which states are explored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Order {
-    /// The shortest way to everything.
+    /// Breadth-first, which finds a shortest path to each state.
     #[default]
     Breadth,
-    /// Little memory for states that still wait.
+    /// Depth-first, which needs little memory for unexplored states.
     Depth,
 }
 
-/// How to search.
+/// The settings of a search.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// In which order.
+    /// The search order.
     pub order: Order,
-    /// Whether states that differ in names only are one.
+    /// Whether to merge states that differ only in names.
     pub symmetry: bool,
-    /// Whether of two orders of independent moves one is followed. Sets `order` to depth and `symmetry`
-    /// off; has no effect together with `ends`.
+    /// Whether to use sleep sets, which explore independent moves in one order only. Implies a depth-first search
+    /// without `symmetry`. Has no effect together with `ends`.
     pub sleep: bool,
-    /// Deliveries that concern different keys are followed in one order.
+    /// The keys for the key reduction: deliveries with different keys are explored in one order only.
     pub keys: keys::Keys,
-    /// Whether states are kept whole, not as hashes (without symmetry only).
+    /// Whether to store full states instead of hashes. Has no effect with `symmetry`.
     pub exact: bool,
-    /// Stop after so many states.
+    /// The maximum number of states.
     pub max_states: usize,
-    /// Do not go beyond so many moves.
+    /// The maximum number of moves from the initial state.
     pub max_depth: usize,
-    /// Stop after so many seconds.
+    /// The time limit in seconds.
     pub max_seconds: Option<f64>,
-    /// Grows by one for each state, for whoever waits.
+    /// Counts the visited states, so that another thread can show progress.
     pub seen: Arc<AtomicUsize>,
-    /// Whether to find out where runs end: for `eventually` and for complete histories.
+    /// Whether to compute where runs end, which `eventually` and complete histories need.
     pub ends: bool,
-    /// Whether to go on after the first violation.
+    /// Whether to continue after the first violation.
     pub all: bool,
-    /// Whether the protocol's properties are left out.
+    /// Whether to skip the protocol's properties.
     pub without_properties: bool,
-    /// A history that the way is wanted to: of a complete run, if `ends` is set.
+    /// A history to find a path to ([`Report::way`]). If `ends` is set, it must be the history of a complete run.
     pub goal: Option<History>,
 }
 
@@ -93,10 +92,10 @@ impl Default for Options {
     }
 }
 
-/// What to try where a search does not end.
+/// Advice for a search that does not finish.
 pub const ENDLESS: &str = "Use fewer nodes, requests, crashes or `--timers` to reduce the state space. It is infinite if rules count the firings of a timer that no `--firings TIMER=N` bounds.";
 
-/// What ended a search before everything was seen.
+/// The reason why a search stopped before it had explored all states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bound {
     /// [`Options::max_states`].
@@ -105,7 +104,7 @@ pub enum Bound {
     Depth,
     /// [`Options::max_seconds`].
     Time,
-    /// It found what it looked for.
+    /// The search found a violation or its goal.
     Found,
 }
 
@@ -120,71 +119,74 @@ impl fmt::Display for Bound {
     }
 }
 
-/// What is wrong, and how to get there from the first state.
+/// A counterexample: a violation, and the path to it from the initial state.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The property, or `broken` for a rule's fault.
+    /// The name of the property, or `broken` if a rule failed.
     pub name: String,
-    /// In the protocol's words.
+    /// A description of the violation in the protocol's terms.
     pub message: String,
-    /// The moves.
+    /// The moves from the initial state.
     pub moves: Vec<Move>,
 }
 
-/// What a search saw.
+/// The result of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Different states.
+    /// The number of distinct states.
     pub states: usize,
-    /// Moves that were made.
+    /// The number of executed moves.
     pub transitions: usize,
-    /// The greatest number of moves to a state, as it was first reached.
+    /// The length of the longest path by which a state was first reached.
     pub depth: usize,
-    /// What ended the search early; `None` if it finished.
+    /// The reason why the search stopped early; `None` if it finished.
     pub stopped: Option<Bound>,
-    /// Violations of `never` and broken rules; the first one, or all.
+    /// Violations of `never` properties, and failed rules. Only the first, unless [`Options::all`] is set.
     pub violations: Vec<Found>,
-    /// `sometimes` properties that never held. Of a finished search.
+    /// The `sometimes` properties that never held. Filled only if the search finished.
     pub never_held: Vec<String>,
-    /// Those of them that rest on `now_ms()`.
+    /// The properties in `never_held` that depend on `now_ms()`.
     pub timed: Vec<String>,
-    /// Atoms of `never` properties that no row has fitted, in words. Of a finished search.
+    /// Descriptions of the atoms in `never` properties that matched no row. Filled only if the search finished.
     pub unasked: Vec<String>,
-    /// Properties of which that holds for all atoms.
+    /// The `never` properties in which no atom matched a row.
     pub untested: Vec<String>,
-    /// `eventually` properties that some run never satisfies, with a way to where it cannot any more.
+    /// The `eventually` properties that some run never satisfies, each with a path to a state from which it cannot
+    /// hold.
     pub not_reached: Vec<Found>,
-    /// Others that had not come about where a timer waited whose firings were used up: the scope does not tell.
+    /// The `eventually` properties without a verdict: they did not hold at the end of a run, but the scope blocked a
+    /// pending timer or stopped the clock.
     pub cut_short: Vec<Found>,
-    /// States in which one key's moves were followed alone.
+    /// The number of states in which only one key's moves were explored.
     pub divided: usize,
-    /// Hashes of states without a move, the same in every search. (With symmetry of one state for all that differ in names.)
+    /// Hashes of the terminal states, which are the same in every search. With symmetry, one state represents all its
+    /// renamings.
     pub last: BTreeSet<u128>,
-    /// Moves by kind: ticks, ticks in which timers fired, crashes, clients that gave up or asked again.
+    /// The number of moves by kind: ticks, ticks in which timers fired, crashes, and client timeouts or retries.
     pub kinds: [usize; 4],
-    /// Whether clients ask something.
+    /// Whether the clients send any request.
     pub asked: bool,
-    /// Requests that were answered in some run, not by a refusal: by client and place in its list.
+    /// The requests that got a response other than a refusal in some run, as client and position in its list.
     pub answered: BTreeSet<(u32, u32)>,
-    /// Whether some run ends with a client that waits.
+    /// Whether some run ends with a client still waiting for a response.
     pub waits: bool,
-    /// Histories of states, if the scope keeps them.
+    /// The histories of all states, if the scope records histories.
     pub histories: BTreeSet<History>,
-    /// Histories of complete runs, if ends were asked for.
+    /// The histories of complete runs, if [`Options::ends`] is set.
     pub complete: BTreeSet<History>,
-    /// The way to the goal.
+    /// The path to [`Options::goal`], if one was found.
     pub way: Option<Vec<Move>>,
-    /// Macro-steps that engines ran, and different states of nodes.
+    /// The number of macro-steps that engines executed, and the number of distinct node states.
     pub effort: (usize, usize),
 }
 
 impl Report {
-    /// Whether nothing could happen at all, or nothing that a client hears of.
+    /// Whether the search is vacuous: it finished, but no tick ran, or no request got a response other than a refusal.
     pub fn is_empty(&self) -> bool {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())
     }
 
-    /// What two searches that finished without a finding saw together.
+    /// Merges the reports of two searches that finished without a violation.
     fn and(mut self, other: &Report) -> Report {
         self.states += other.states;
         self.transitions += other.transitions;
@@ -200,12 +202,12 @@ impl Report {
         self
     }
 
-    /// Whether everything in scope was seen and nothing is wrong.
+    /// Whether the whole scope was explored, and all properties were tested and hold.
     pub fn passed(&self) -> bool {
         self.is_sound() && self.untested.is_empty()
     }
 
-    /// The same, though some `never` may have met no row.
+    /// Like [`Report::passed`], but allows a `never` that matched no row.
     fn is_sound(&self) -> bool {
         self.stopped.is_none()
             && self.violations.is_empty()
@@ -231,7 +233,8 @@ impl fmt::Display for Report {
                 self.divided
             )?;
         }
-        // What did not happen matters only if all else is well: other lists may have had it, and it leads away from what was found.
+        // Report vacuity only if nothing failed: other request lists may cover the gap, and it distracts from the
+        // finding.
         let well = self.violations.is_empty() && self.not_reached.is_empty() && self.cut_short.is_empty();
         match self.stopped {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,

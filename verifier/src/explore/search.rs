@@ -1,4 +1,4 @@
-//! The search itself.
+//! The main loop of the model checker: visits states, checks properties and reconstructs counterexamples.
 
 use super::canon::{Canon, plain};
 use super::{Bound, Found, Options, Order, Report, ends, keys, sleep};
@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
-/// Which states were met.
+/// The visited states, with their numbers.
 pub(super) enum Seen {
     Hashes(FxHashMap<u128, u32>),
     Whole(FxHashMap<Vec<u32>, u32>),
@@ -28,7 +28,7 @@ pub(crate) enum Decision {
 /// Sees each move with its source and its result, and may set the result's [`State::effects`].
 pub(crate) type Guide<'g> = dyn FnMut(&mut World, &State, &Move, &mut Moved) -> Decision + 'g;
 
-/// A search under way.
+/// A search in progress.
 pub(super) struct Search<'w> {
     pub world: &'w mut World,
     pub options: Options,
@@ -36,35 +36,37 @@ pub(super) struct Search<'w> {
     seen: Seen,
     canon: Canon,
     words: Vec<u32>,
-    /// By state: where it was reached from, and by which of the moves there.
+    /// For each state: its parent state, and the index of the parent's move that led to it.
     pub parents: Vec<(u32, u32)>,
     pub report: Report,
-    /// `sometimes` that have not held yet.
+    /// The `sometimes` properties that have not held yet.
     waiting: BTreeSet<usize>,
-    /// `eventually`.
+    /// The `eventually` properties.
     pub liveness: Vec<usize>,
-    /// By state: for each of `liveness`, whether it holds there, as bits.
+    /// For each state: a bit for each property in `liveness`, set if it holds there.
     pub live: Vec<u64>,
-    /// By state: what complete runs must do there sooner or later.
+    /// For each state: its successors by mandatory moves, which a complete run must eventually make.
     pub edges: Vec<Vec<u32>>,
-    /// States in which complete runs must do what breaks a rule.
+    /// The states in which a mandatory move makes a rule fail.
     pub breaks: BTreeSet<u32>,
-    /// States in which a timer waits that may fire no more in this scope.
+    /// The states with a pending timer that has used up its firings.
     pub spent: BTreeSet<u32>,
-    /// By state, if there is an `eventually`: whether a timer waits for quiet.
+    /// For each state: whether a timer is pending but need not fire, because messages are in flight. Computed only if
+    /// there is an `eventually`.
     pub starved: Vec<bool>,
-    /// By state: its history and its effects.
+    /// For each state: its history and its effects.
     pub histories: Vec<(u32, u32)>,
-    /// The same for the states in which complete runs end.
+    /// The histories and effects of the states in which complete runs end.
     pub ends: BTreeSet<(u32, u32)>,
     began: Instant,
-    /// Macro-steps that had been run before.
+    /// The number of macro-steps that the world had executed before this search.
     steps: usize,
 }
 
-/// Searches a world from its first state.
+/// Explores `world` from its initial state.
 pub fn search(world: &mut World, options: &Options) -> Report {
-    // An instance keeps its name once an answer has told it. States that were taken for one before that may lead to other answers.
+    // An instance cannot be renamed once a response has revealed it. States that were merged before then may lead to
+    // different responses, so repeat the search until no further instance is pinned.
     loop {
         let pinned = world.facts.pinned_instances();
         let first = world.first();
@@ -75,8 +77,9 @@ pub fn search(world: &mut World, options: &Options) -> Report {
     }
 }
 
-/// Searches from any state, without symmetry or properties, for at most `cost` [moves](World::patience). The guide must not follow
-/// a move in which a rule fails. Also returns the history and the effects at each end of a complete run.
+/// Searches from the state `from`, without symmetry or properties, for at most `cost` [moves](World::patience). The
+/// guide must not follow a move in which a rule fails. Also returns the history and the effects at each end of a
+/// complete run.
 pub(crate) fn guided(
     world: &mut World,
     options: Options,
@@ -106,7 +109,7 @@ fn search_once(
     let liveness = of(|k| matches!(k, PropertyKind::Eventually { .. }));
     let mut options = options.clone();
     options.ends |= !liveness.is_empty();
-    // Where runs end cannot be told from some of the orders.
+    // Finding where runs end needs all transitions.
     options.sleep &= !options.ends;
     if options.sleep {
         options.symmetry = false;
@@ -150,7 +153,7 @@ fn search_once(
 }
 
 impl Search<'_> {
-    /// The number of a state, and whether it is new.
+    /// Looks up or assigns the number of a state. Also returns whether the state is new.
     pub fn note(&mut self, state: &State) -> (u32, bool) {
         let next = self.parents.len() as u32;
         let number = match &mut self.seen {
@@ -176,7 +179,7 @@ impl Search<'_> {
         (number, number == next)
     }
 
-    /// A hash of what a state says, the same in every search.
+    /// A hash of a state's contents that is the same in every search.
     fn content(&self, state: &State) -> u128 {
         let world = &*self.world;
         let fact = |f: u32, tag: u64| {
@@ -208,7 +211,7 @@ impl Search<'_> {
         u128::from(sum.0) << 64 | u128::from(sum.1)
     }
 
-    /// Enters a new state and looks at what properties say of it. False if the search is to end.
+    /// Records a new state, and checks the properties and bounds. Returns false if the search must stop.
     pub fn enter(&mut self, state: &State, parent: (u32, u32), depth: usize) -> bool {
         self.parents.push(parent);
         self.report.states += 1;
@@ -259,7 +262,7 @@ impl Search<'_> {
         true
     }
 
-    /// Notes a rule's fault. False if the search is to end.
+    /// Records that a rule failed. Returns false if the search must stop.
     pub fn broken(&mut self, from: u32, chosen: &Move, message: String) -> bool {
         let known = self.report.violations.iter().any(|f| f.message == message);
         if !known {
@@ -327,7 +330,7 @@ impl Search<'_> {
             if let Some(chosen) = &chosen {
                 todo.sort_by_key(|i| !chosen[*i]);
             }
-            // Whether something that was followed leads to what is still to be followed up.
+            // Whether an explored move leads to a state that is not yet expanded (the cycle proviso in `keys`).
             let mut onwards = false;
             for i in todo {
                 if onwards && chosen.as_ref().is_some_and(|chosen| !chosen[i]) {
@@ -347,7 +350,7 @@ impl Search<'_> {
                 }
                 match moved.state {
                     Err(message) => {
-                        // Its run does not end here, nor go on.
+                        // The run neither continues nor counts as ending here.
                         if self.options.ends && moved.must {
                             self.breaks.insert(number);
                         }
@@ -364,7 +367,7 @@ impl Search<'_> {
                             );
                         }
                         let (to, new) = self.note(&next);
-                        // Breadth first, states are followed up in the order of their numbers.
+                        // A breadth-first search expands states in the order of their numbers.
                         onwards |= new || self.options.order == Order::Breadth && to > number;
                         if new && !self.enter(&next, (number, i as u32), depth + 1) {
                             return;
@@ -381,7 +384,7 @@ impl Search<'_> {
         }
     }
 
-    /// The moves from the first state to one that was met.
+    /// The path from the initial state to the visited state `number`.
     pub fn way(&mut self, number: u32) -> Vec<Move> {
         let mut places = Vec::new();
         let mut at = number;
@@ -406,14 +409,14 @@ impl Search<'_> {
         for found in &mut self.report.violations {
             let fires =
                 found.moves.iter().any(|one| matches!(one, Move::Tick { fired, .. } if !fired.is_empty()));
-            if fires && ends::rests_on_clock(&self.world.system.protocol, &found.name) {
+            if fires && ends::depends_on_clock(&self.world.system.protocol, &found.name) {
                 found.message += "\n  note: the property depends on `now_ms()`, and in model checking timers fire without time passing; simulation uses real durations";
             }
         }
         if self.report.stopped.is_none() {
             let name = |i: &usize| self.properties.of(*i).0.to_string();
             self.report.never_held = self.waiting.iter().map(name).collect();
-            let timed = |name: &&String| ends::rests_on_clock(&self.world.system.protocol, name);
+            let timed = |name: &&String| ends::depends_on_clock(&self.world.system.protocol, name);
             self.report.timed = self.report.never_held.iter().filter(timed).cloned().collect();
             for (i, matched) in self.world.matched.iter().enumerate().take(self.properties.len()) {
                 let Some(name) = self.properties.needs_rows(i) else { continue };

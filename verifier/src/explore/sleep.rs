@@ -1,8 +1,8 @@
-//! Sleep sets: of two orders of independent moves one is followed.
+//! Sleep sets: independent moves are explored in one order only.
 //!
-//! Depth first. A state is entered with a set of moves that *sleep*: whatever they lead to from here is met elsewhere,
-//! since they were followed before, from a state from which only independent moves led here. A state that is met again
-//! with fewer sleepers follows those that slept before and do not now.
+//! The search is depth-first. Each state is entered with a set of *sleeping* moves, which need not be explored: they
+//! were already explored from an ancestor state, and only independent moves led from there to here. If a state is
+//! reached again with a smaller sleep set, the moves that no longer sleep are explored.
 
 use super::Bound;
 use super::keys::{self, Keys};
@@ -15,10 +15,10 @@ struct Frame {
     state: State,
     depth: usize,
     moves: Vec<Move>,
-    /// Which of the moves are still to be followed, in order.
+    /// The indices of the moves that remain to be explored, in order.
     todo: Vec<u32>,
     next: usize,
-    /// Moves that sleep here, and those that were followed.
+    /// The moves that sleep in this state, and those already explored from it.
     asleep: Vec<Rc<Move>>,
 }
 
@@ -28,7 +28,7 @@ pub(super) fn run(search: &mut Search<'_>) {
     if !search.enter(&first, (0, 0), 0) {
         return;
     }
-    // By state: the moves that no visit followed.
+    // For each state: the moves that no visit has explored.
     let mut slept: Vec<Vec<Rc<Move>>> = vec![Vec::new()];
     let mut stack = vec![frame(search, 0, first, 0, Vec::new(), None)];
     while let Some(top) = stack.last_mut() {
@@ -79,7 +79,7 @@ pub(super) fn run(search: &mut Search<'_>) {
     }
 }
 
-/// A state to be followed up: all of its moves but those that sleep, or only those that have woken.
+/// Creates the frame that expands a state: with all moves that are not `asleep`, or only with the `woken` moves.
 fn frame(
     search: &mut Search<'_>,
     number: u32,
@@ -99,7 +99,7 @@ fn frame(
         search.report.stopped = Some(Bound::Depth);
         todo.clear();
     }
-    // Moves that were followed on an earlier visit sleep for what is followed now.
+    // Moves that an earlier visit explored sleep for the moves that are explored now.
     let mut sleepers = asleep.clone();
     if woken.is_some() {
         let others = moves.iter().filter(|m| !follow(m) && !asleep.iter().any(|a| **a == **m));
@@ -118,7 +118,7 @@ fn independent(world: &mut World, state: &State, keys: &Keys, a: &Move, b: &Move
     else {
         return false;
     };
-    // What concerns different keys does not meet at a node either.
+    // Deliveries with different keys are independent even at the same node.
     let apart = || {
         let (one, other) = (keys::key(world, keys, a), keys::key(world, keys, b));
         one.is_some() && other.is_some() && one != other
@@ -126,19 +126,19 @@ fn independent(world: &mut World, state: &State, keys: &Keys, a: &Move, b: &Move
     if m == n && !apart() {
         return false;
     }
-    // When timers may fire depends on all that is under way.
+    // Whether timers may fire depends on all messages in flight.
     if !x.is_empty() || !y.is_empty() || f.is_empty() || g.is_empty() {
         return false;
     }
     if world.scope.histories {
-        // Which answers came before a request was taken is part of the state.
+        // The state records which responses preceded the receipt of a request.
         let (asks, tells) = world.shows(state, *m, f, *c);
         let (asked, told) = world.shows(state, *n, g, *d);
         if asks && told || tells && asked {
             return false;
         }
     }
-    // Two answers to one client: the first counts.
+    // Two responses may go to the same client, which takes only the first.
     let (_, tells) = world.shows(state, *m, f, *c);
     let (_, told) = world.shows(state, *n, g, *d);
     !(tells && told)

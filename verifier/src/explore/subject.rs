@@ -1,4 +1,4 @@
-//! What a search is about: compiled nodes, or a protocol as it is written.
+//! The entry points for model checking a compiled protocol, or a protocol from source.
 
 use super::command::{Told, Wanted};
 use crate::eval::closed::none_guessed;
@@ -14,7 +14,7 @@ use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use std::sync::Arc;
 
 impl Wanted {
-    /// Searches a compiled protocol exhaustively, and tells what came of it.
+    /// Model-checks a compiled protocol, and reports the result.
     pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Told, String> {
         let layout = self.layout(&rules_of(descriptor, &self.params)?)?;
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
@@ -33,7 +33,8 @@ impl Wanted {
         self.search_all(&system, &Request::all(descriptor), &[])
     }
 
-    /// The same without compiling anything. `items` is the Rust around the protocol, and `file` where it stands.
+    /// Model-checks a protocol from source. `items` is the Rust code around it, and `file` names its source file in
+    /// reports.
     pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
         let p = plain(Arc::new(written.clone()))?;
         Closed::require_exact(&p, items)?;
@@ -43,7 +44,7 @@ impl Wanted {
         let (shapes, columns) = (items.shapes(&p), p.relations.iter().flat_map(|r| &r.columns));
         system.schemas =
             Arc::new(columns.map(|c| (c.ty.0.to_string(), schema(&Ty::parse(&c.ty, &p), &shapes))).collect());
-        // With streams put into plain rules, lines are those of another text.
+        // If streams were expanded into plain rules, the line numbers refer to generated text.
         if p.rules.len() == written.rules.len() {
             system.places =
                 p.rules.iter().map(|rule| format!("{file}:{}", rule.place.0.start().line)).collect();
@@ -52,10 +53,10 @@ impl Wanted {
             "whether it compiles, and arithmetic errors in views and sums (model-check the compiled protocol for those)",
         ];
         let told = self.search_all(&system, &items.requests(&p), &left)?;
-        let [guessed, panics] =
-            [&items.guessed, &items.panics].map(|seen| seen.lock().expect("nothing panics with it").clone());
+        let [guessed, panics] = [&items.guessed, &items.panics]
+            .map(|seen| seen.lock().expect("the lock is not poisoned").clone());
         none_guessed(&guessed)?;
-        // Those runs went on with a value that was made up.
+        // A run in which an expression panicked continued with an invented value, so report the panic instead.
         Ok(panics.first().map_or(told, |expression| Told::panic(&format!("in `{expression}`"))))
     }
 
