@@ -174,7 +174,7 @@ pub fn check(
         requests.all.iter().for_each(|request| _ = checked.requests.entry(request.name.clone()).or_default());
     }
     for Systems { base, derived, late } in all.iter().filter_map(OnceCell::get) {
-        let breaks = |system: &System| system.breaks.lock().expect("nothing panics with it").clone();
+        let breaks = |system: &System| system.breaks.lock().expect("the lock is not poisoned").clone();
         checked.breaks.extend([base].into_iter().chain(late).flat_map(breaks));
         checked.derived_breaks.extend(breaks(derived));
         for (name, value) in base.params.iter().chain(&derived.params) {

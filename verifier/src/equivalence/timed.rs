@@ -21,8 +21,7 @@ use std::collections::BTreeSet;
 /// A run is stopped after this number of moves. `ROWS` limits the rows at a node or in flight, and the values in a row.
 const MOVES: usize = 6000;
 pub(super) const ROWS: usize = 500;
-/// Once a world [caches](World::kept) this number of rows, the next run drops the states of earlier runs, which rarely
-/// recur.
+/// Once a world [caches](World::kept) this number of rows, the next run clears the cached states, which rarely recur.
 const KEPT: usize = 1_000_000;
 /// The factor by which a lenient run may take longer before a client counts as waiting forever.
 const LENIENCE: usize = 3;
@@ -39,7 +38,7 @@ pub(super) fn span(ms: u64) -> usize {
 /// The faults of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Faults {
-    /// No faults, and clients send each request immediately. Such runs are short, so many arguments can be tried.
+    /// No faults, and clients send each request immediately. Such runs are short, which allows trying many arguments.
     None,
     /// Links may be slow, and instances paused.
     #[default]

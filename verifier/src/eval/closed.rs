@@ -1,4 +1,4 @@
-//! All leaves of a protocol, parsed once.
+//! Parses all leaves (Rust expressions and patterns) of a protocol once, and evaluates them without a compiler.
 
 use super::items::Items;
 use super::machine;
@@ -18,22 +18,22 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-/// The leaves of a protocol.
+/// The parsed expressions and patterns of a protocol.
 #[derive(Clone, Debug, Default)]
 pub struct Closed {
     exprs: BTreeMap<u32, Leaf>,
-    /// The pattern, and for each of its variables in the IR's order where the pattern binds it.
+    /// Each pattern, with the position at which it binds each of its variables, in the IR's order of variables.
     patterns: BTreeMap<u32, (Pat, Vec<usize>)>,
     machines: Vec<Engine>,
     /// Parameters' defaults.
     defaults: BTreeMap<String, Value>,
-    /// The parameters whose defaults could be run without a symbol or a guess.
+    /// The parameters whose defaults were evaluated without a symbol or a guess.
     exact: BTreeSet<String>,
-    /// How symbols are taken.
+    /// The interpretation of symbols.
     reading: Arc<Reading>,
-    /// Whether expressions without a value are symbols, too.
+    /// Whether an expression that panics or cannot be evaluated also becomes a symbol.
     total: bool,
-    /// A pattern that is not understood. It cannot be a symbol, so its rule does not run.
+    /// An unsupported pattern, if there is one. A pattern cannot be a symbol, so its rule cannot run.
     pub(crate) unsupported: Option<String>,
     /// See [`Items::panics`].
     panics: Arc<Mutex<BTreeSet<String>>>,
@@ -43,28 +43,29 @@ pub struct Closed {
 #[derive(Clone, Debug)]
 struct Leaf {
     tree: Tree,
-    /// The type that is asked for.
+    /// The type that the context expects.
     want: Ty,
-    /// Its type as far as known, and its text: for a symbol where it has no value. The symbol is the same in a head and in a `let`.
+    /// The type, as far as it is known. With `text`, it defines the symbol that replaces a failed evaluation. That
+    /// symbol is the same in a head and in a `let`.
     ty: Ty,
     text: String,
 }
 
-/// What runs a machine.
+/// The implementation of a state machine.
 #[derive(Clone, Debug)]
 enum Engine {
-    /// One that is known.
+    /// A built-in state machine.
     Named(String),
-    /// The list of its commands, perhaps with a record of sessions; and the type of its outputs.
+    /// An uninterpreted state machine: whether it is wrapped in `Sessions`, and the type of its outputs.
     Listed(bool, Ty),
 }
 
 /// An expression or pattern outside the closed subset.
 #[derive(Clone, Debug)]
 pub struct Unsupported {
-    /// What is not understood.
+    /// A description of the unsupported construct.
     pub what: String,
-    /// Where.
+    /// The location of the construct.
     pub place: Place,
 }
 
@@ -76,21 +77,21 @@ impl fmt::Display for Unsupported {
 impl std::error::Error for Unsupported {}
 
 impl Closed {
-    /// Takes in a protocol whose expressions all lie in the closed subset; says what lies outside.
+    /// Parses a protocol whose expressions are all in the closed subset. Otherwise returns the unsupported ones.
     pub fn new(protocol: &Protocol) -> Result<Closed, Vec<Unsupported>> {
         let about = About::new(protocol, None, false);
         let (out, errors) = take(&about);
         if errors.is_empty() { Ok(out) } else { Err(errors) }
     }
 
-    /// Lets `items` learn what a protocol mentions of the Rust around it. To be called for each of the protocols that
-    /// are compared before any is taken in.
+    /// Records in `items` which Rust items a protocol mentions. Call this for all protocols of a comparison before
+    /// calling [`Closed::with_symbols`] for any of them.
     pub fn learn(protocol: &Protocol, items: &Items) {
         take(&About::new(protocol, Some(items), true));
     }
 
-    /// Takes in any protocol: what lies outside of the closed subset is a symbol ([`super::symbol`]), taken as the reading
-    /// of this number takes it.
+    /// Parses any protocol. Anything outside the closed subset becomes a symbol ([`super::symbol`]), under the
+    /// interpretation numbered `reading`.
     pub fn with_symbols(protocol: &Protocol, items: &Items, reading: u64) -> Closed {
         let about = About::new(protocol, Some(items), false);
         let reading = Arc::new(Reading {
@@ -105,11 +106,11 @@ impl Closed {
         out
     }
 
-    /// Fails unless a protocol runs without a symbol or a guess: a property holds or fails by what a function does, and two files may mean different
-    /// things by one name.
+    /// Fails unless a protocol runs without a symbol or a guess. This is needed because properties depend on what
+    /// functions really do, and two files may use one name for different things.
     ///
     /// # Errors
-    /// What cannot be run, and why.
+    /// A list of the items that cannot be run, with the reasons.
     pub fn require_exact(protocol: &Protocol, items: &Items) -> Result<(), String> {
         Closed::learn(protocol, items);
         let (closed, p) = (Closed::with_symbols(protocol, items, 0), protocol);
@@ -145,19 +146,19 @@ impl Closed {
         self.defaults.clone()
     }
 
-    /// A value of a type that a function outside gives for a call, in one of several ways: another one in each, as far as the type has
-    /// others.
+    /// A value of type `ty` that an external function returns for `call`. Each `way` selects another interpretation,
+    /// and so a different value where the type allows.
     pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, way: u32) -> Value {
         let reading = Reading { number: u64::from(way), ..(*self.reading).clone() };
         reading.draw(&Ty::parse(ty, protocol), &reading.symbol("result", vec![call]))
     }
 
-    /// What of the Rust around the program is a symbol here: names of functions, methods and machines.
+    /// The names of the functions, methods and state machines that are uninterpreted.
     pub fn symbols(&self) -> BTreeSet<String> {
         let mut out = BTreeSet::new();
         for leaf in self.exprs.values() {
             leaf.tree.visit(&mut |tree| {
-                // A part of a tuple is unknown only since the tuple is.
+                // Skip tuple fields: a field is unknown only because its tuple is.
                 if let Tree::Symbol(name, ..) = tree
                     && name.trim_start_matches('.').parse::<u32>().is_err()
                 {
@@ -169,7 +170,7 @@ impl Closed {
     }
 }
 
-/// Fails if values were made up in some run, for these functions and expressions.
+/// Fails if `guessed` names any function or expression. These are the ones whose results had to be invented in a run.
 pub fn none_guessed<'a>(guessed: impl IntoIterator<Item = &'a String>) -> Result<(), String> {
     let why = "for some arguments it panics or overflows, or its values have types that are not expected";
     can_run(guessed.into_iter().map(|name| format!("`{name}`: {why}")).collect())
@@ -187,7 +188,7 @@ fn can_run(obstacles: Vec<String>) -> Result<(), String> {
     }
 }
 
-/// Goes through a protocol.
+/// Parses all leaves of a protocol.
 fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
     let protocol = about.protocol;
     let mut walk = Walk {
@@ -276,7 +277,7 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
             let last = |rel| {
                 protocol.relation(rel).columns.last().map_or(Ty::Unknown, |c| Ty::parse(&c.ty, protocol))
             };
-            // `Sessions` may have another name, by an alias. Its columns tell it.
+            // An alias may hide the name `Sessions`, so also recognize it by its column types.
             let of_request = |ty: Ty| matches!(ty, Ty::Option(pair) if matches!(&*pair, Ty::Tuple(parts) if matches!(parts[..], [Ty::Req, _])));
             Engine::Listed(
                 name == "Sessions" || of_request(last(m.feed)) && of_request(last(m.done)),
@@ -290,8 +291,8 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
 
 const NOWHERE: anabranch_core::node::Seat = anabranch_core::node::Seat { role: 0, instance: 0, partition: 0 };
 
-/// The first value of a variable that is declared without one. Of a type that is not known it is `()`, which is less than all
-/// else.
+/// The initial value of a `var` that is declared without one. For an unknown type it is `()`, which is less than all
+/// other values.
 pub fn bottom(relation: &Relation, protocol: &Protocol) -> Vec<Value> {
     relation.columns.iter().map(|c| Ty::parse(&c.ty, protocol).default().unwrap_or(Value::Unit)).collect()
 }
@@ -315,7 +316,7 @@ impl Leaves for Closed {
                 _ => Some(value),
             },
             Err(Stop::Nothing) => None,
-            // Compiled, it would panic. Equal values do so alike.
+            // Compiled code would panic here. Return a symbol, so that equal arguments behave the same.
             Err(Stop::Panic) if self.total => {
                 if let Ok(mut panics) = self.panics.lock() {
                     panics.insert(leaf.text.clone());
@@ -346,14 +347,14 @@ impl Leaves for Closed {
     }
 }
 
-/// Goes through the rules with the types of the variables.
+/// Traverses the rules, and tracks the types of their variables.
 struct Walk<'a> {
     about: &'a About<'a>,
     protocol: &'a Protocol,
-    /// The role whose addresses `me` has.
+    /// The role that `me` is an address of.
     me: Option<u16>,
     vars: BTreeMap<String, Ty>,
-    /// Variables that are symbols of unknown types: of what. Where such a variable goes tells the type.
+    /// The variables bound to a symbol of unknown type, with the symbol's name. A use of the variable reveals the type.
     origins: BTreeMap<String, String>,
     out: Closed,
     errors: Vec<Unsupported>,

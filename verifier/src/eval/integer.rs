@@ -36,7 +36,7 @@ fn bits(value: &Value) -> Done<u128> {
     }
 }
 
-/// The integer of a type that has the low ones of these bits.
+/// Truncates `bits` to an integer of the given width.
 fn wrap(bits: u128, width: Width) -> Value {
     if width == U128 { bits.to_value() } else { Value::Int(width.wrap(bits as i128)) }
 }
@@ -153,7 +153,7 @@ pub(super) fn method(method: Method, a: &Value, b: &Value, known: Option<Width>)
             Value::Int(rest @ ..0) => Ok(Value::Int(rest.wrapping_add((y as i128).wrapping_abs()))),
             rest => Ok(rest),
         },
-        // Only unsigned integers have it.
+        // Only unsigned integers have `div_ceil`.
         DivCeil => Ok(wrap(
             bits(&exact(Op::Div)?)?.wrapping_add(u128::from(exact(Op::Rem)? != Value::Int(0))),
             width,

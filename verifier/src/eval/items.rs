@@ -1,8 +1,9 @@
-//! What the Rust around a program says: types and functions that its rules name.
+//! The Rust items around a program: the types and functions that its rules use.
 //!
-//! A program is only a part of a file. Types that are declared beside it get their values taken apart as compiled code
-//! does; functions whose bodies lie in the subset that [`super::parse`] knows are run. What is declared elsewhere, or
-//! lies outside of the subset, is a symbol ([`super::symbol`]). Paths are not resolved: a name counts if it can mean one thing only.
+//! A program is only a part of a file. Values of the types declared beside it are destructured as in compiled code. A
+//! function is interpreted if its body is in the subset that [`super::parse`] supports. Anything declared elsewhere, or
+//! outside the subset, is a symbol ([`super::symbol`]). Paths are not resolved, so a name is used only if it is
+//! unambiguous.
 
 use super::ty::Ty;
 use anabranch_core::data::Schema;
@@ -16,14 +17,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-/// A function as it is written.
+/// The syntax of a function.
 #[derive(Clone, Debug)]
 pub struct Written {
-    /// Its parameters; a receiver is called `self`.
+    /// The parameters. A `self` receiver is renamed to `this`.
     pub params: Vec<(syn::Pat, syn::Type)>,
-    /// What it returns.
+    /// The return type.
     pub output: Option<syn::Type>,
-    /// What it does.
+    /// The body.
     pub body: syn::Block,
 }
 
@@ -32,28 +33,28 @@ pub struct Written {
 pub struct Items {
     types: BTreeMap<String, Fields<syn::Type>>,
     pub(super) functions: BTreeMap<String, Written>,
-    /// What each of them says.
+    /// The source tokens of each item.
     texts: BTreeMap<String, TokenStream>,
     /// Functions (`f`) and methods (`.f`) whose results have a type that their caller chooses.
     pub generic: BTreeSet<String>,
     modules: BTreeSet<String>,
     imports: Vec<TokenStream>,
-    /// Why a name may not mean what it would be taken for here.
+    /// The names that cannot be interpreted reliably, each with the reason.
     doubts: BTreeMap<String, String>,
-    /// Why functions that were called for cannot be run.
+    /// The called functions that cannot be interpreted, each with the reason.
     pub(super) failures: RefCell<BTreeMap<String, String>>,
-    /// What functions return that are declared elsewhere, as learned from where their results first go. Shared by all
-    /// programs that are compared, so that a function means the same in each.
+    /// The return types of functions declared elsewhere, inferred from the first use of their results. All programs of
+    /// a comparison share them, so that a function means the same in each.
     pub(super) returns: RefCell<BTreeMap<String, Ty>>,
-    /// The same for the variants and fields that programs mention.
+    /// The shapes of types declared elsewhere, inferred from the variants and fields that programs mention.
     pub(super) mentioned: RefCell<BTreeMap<String, Shape>>,
     /// Expressions that would have panicked in some run so far.
     pub(crate) panics: Arc<Mutex<BTreeSet<String>>>,
-    /// Expressions and functions that could be run for some arguments only.
+    /// Expressions and functions that could be evaluated only for some arguments.
     pub(crate) guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// The parts of a type.
+/// The fields or variants of a type.
 #[derive(Clone, Debug)]
 pub enum Fields<T> {
     /// A struct's fields; `0`, `1` and so on in a tuple struct.
@@ -62,7 +63,7 @@ pub enum Fields<T> {
     Enum(Vec<(String, Vec<(String, T)>)>),
 }
 
-/// The parts of a type as the evaluator knows them.
+/// The fields or variants of a type, with the evaluator's types.
 pub type Shape = Fields<Ty>;
 
 impl<T> Fields<T> {
@@ -78,7 +79,7 @@ impl<T> Fields<T> {
 }
 
 impl Items {
-    /// The items of a file of Rust; none if it cannot be parsed.
+    /// Collects the items of a Rust file. A file that does not parse has none.
     pub fn of_file(text: &str) -> Items {
         let mut out = Items::default();
         out.add_file(text);
@@ -90,7 +91,7 @@ impl Items {
         self.types.contains_key(ty).then(|| self.texts.contains_key(&format!("{ty}::{method}")))
     }
 
-    /// Adds those of another file.
+    /// Adds the items of another file.
     pub fn add_file(&mut self, text: &str) {
         syn::parse_file(&anabranch_core::saved::normalize(text))
             .iter()
@@ -219,7 +220,7 @@ impl Items {
         self.doubts.entry(name.to_string()).or_insert(why.to_string());
     }
 
-    /// The function or constant that a name stands for, if that is certain.
+    /// The function or constant that `name` refers to, if that is unambiguous.
     pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&Written> {
         let is_other = |import: &TokenStream| {
             let root = import.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
@@ -239,7 +240,7 @@ impl Items {
         ["crate", "super", "self"].contains(&name) || self.modules.contains(name)
     }
 
-    /// The words of a protocol, and of all items that it may use.
+    /// The identifiers in a protocol, and in all items that it may use.
     fn reached(&self, protocol: &Protocol) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
         idents(&print(protocol).parse().unwrap_or_default(), &mut named);
@@ -250,7 +251,8 @@ impl Items {
         named
     }
 
-    /// The words of those items alone, if these files name the protocol's module.
+    /// The identifiers in the items that a protocol may use. Empty unless those items or an import name the protocol's
+    /// module.
     pub fn named_in_rust(&self, protocol: &Protocol) -> BTreeSet<String> {
         let reached = self.reached(protocol);
         let used = self.texts.iter().filter(|(name, _)| is_among(name, &reached)).map(|(_, text)| text);
@@ -262,11 +264,12 @@ impl Items {
         used.filter(|_| is_named).flat_map(words).collect()
     }
 
-    /// What a protocol may use that cannot be run, or only by a guess, and why. It has to be [taken in](super::Closed::with_symbols) before.
+    /// The items that a protocol may use but that cannot be interpreted exactly, each with the reason. The protocol
+    /// must have been [parsed](super::Closed::with_symbols) first.
     pub(super) fn doubts(&self, protocol: &Protocol) -> BTreeMap<String, String> {
         let named = self.reached(protocol);
         let mut all = self.doubts.clone();
-        // Types count wherever they are named; functions are among the failures if they are called.
+        // A type counts wherever it is named. A function counts only if it is called, and is then in `failures`.
         all.retain(|name, _| name.starts_with(char::is_uppercase) && !name.contains("::"));
         for (name, shape) in self.mentioned.borrow().iter() {
             let why = match shape {
@@ -291,7 +294,7 @@ impl Items {
         all
     }
 
-    /// The bodies of the functions and constants that a protocol imports, and of those that these name.
+    /// The bodies of the functions and constants that a protocol imports, and of all that they use transitively.
     pub fn used_by(&self, protocol: &Protocol) -> Vec<TokenStream> {
         let (mut named, mut bodies) = (BTreeSet::new(), BTreeMap::new());
         protocol.uses.iter().for_each(|import| idents(&import.0, &mut named));
@@ -309,14 +312,14 @@ impl Items {
         all.extend(
             self.types.iter().map(|(name, parts)| (name.clone(), parts.map(&|ty| Ty::of(ty, protocol)))),
         );
-        // Values of a type that holds itself cannot be listed: it counts as not known.
+        // The values of a recursive type cannot be enumerated, so treat it as unknown.
         let recursive: Vec<String> = all.keys().filter(|name| holds_itself(name, &all)).cloned().collect();
         all.retain(|name, _| !recursive.contains(name));
         all
     }
 }
 
-/// Methods of traits that operators, tables and routing call unseen. Here they do what the derived ones do.
+/// Trait methods that operators, tables and routing call implicitly. The evaluator always uses the derived behaviour.
 const IMPLICIT: [&str; 7] = ["eq", "cmp", "partial_cmp", "hash", "clone", "deref", "encode"];
 
 const RENAMED: &str = "it is imported under another name";
@@ -331,19 +334,19 @@ fn words(of: &impl ToTokens) -> BTreeSet<String> {
     words
 }
 
-/// Whether there is an attribute of this name with a word in it.
+/// Whether an attribute called `name` contains the identifier `word`.
 fn has(attributes: &[syn::Attribute], name: &str, word: &str) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident(name) && words(attribute).contains(word))
 }
 
-/// The names behind `as` in an import.
+/// The names that follow `as` in an import.
 fn renamed(import: TokenStream) -> Vec<String> {
     let text = import.to_string();
     let name = |rest: &str| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     text.split(" as ").skip(1).map(name).filter(|name| name != "_").collect()
 }
 
-/// Tokens with the name of a type in the place of `Self`.
+/// Replaces `Self` with the type name `own`.
 fn spell_self(tokens: TokenStream, own: &syn::Ident) -> TokenStream {
     let spell = |token| match token {
         TokenTree::Ident(word) if word == "Self" => TokenTree::Ident(own.clone()),
@@ -376,7 +379,7 @@ fn holds_itself(name: &str, shapes: &BTreeMap<String, Shape>) -> bool {
     false
 }
 
-/// The shape of a type's values, for making some up. Of a type that is not known only equality is: it has two values.
+/// The schema from which values of a type are generated. An unknown type supports only equality, and gets two values.
 pub fn schema(ty: &Ty, shapes: &BTreeMap<String, Shape>) -> Schema {
     let each = |all: &[(String, Ty)]| -> Vec<(String, Schema)> {
         all.iter().map(|(name, ty)| (name.clone(), schema(ty, shapes))).collect()

@@ -1,8 +1,8 @@
-//! Machines without their Rust: a machine is the list of its commands.
+//! Models a state machine without its Rust code, as the list of its commands.
 //!
-//! Whatever a deterministic machine answers follows from the commands that it was given, in their order. So its output
-//! is a symbol of that list, and a command that is lost, doubled or out of order shows in all later answers.
-//! `Sessions` is the runtime's own, around such a list: a repeated request is answered from its record.
+//! The output of a deterministic state machine depends only on the sequence of its commands. So the output is modelled
+//! as a symbol of that sequence, and a lost, duplicated or reordered command shows in all later outputs. `Sessions` is
+//! the runtime's real implementation, wrapped around this model: it answers a retried request from its record.
 
 use super::symbol::{Reading, symbol};
 use super::ty::Ty;
@@ -14,9 +14,11 @@ use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 use std::sync::Arc;
 
-/// The erased machine under a name; `None` for others. `Tally` adds up its commands (`u64`), mixing in the
-/// slots, and answers with the sum: any command that is lost, doubled or out of order shows in all later
-/// answers. Asked, it says what an even command would give at slot 0; an odd one gets no answer.
+/// The built-in state machine called `name`, if there is one.
+///
+/// `Tally` mixes its commands (`u64`) and their slots into a checksum, and outputs that checksum. So a lost, duplicated
+/// or reordered command shows in all later outputs. A query with an even command returns what that command would output
+/// at slot 0. A query with an odd command returns nothing.
 pub fn named(name: &str) -> Option<Box<dyn ErasedMachine>> {
     match name {
         "Tally" => Some(Box::new(Erased(Tally(0)))),
@@ -47,7 +49,7 @@ impl Machine for Tally {
     }
 }
 
-/// A machine of which only the name is known. Its outputs are made to fit their type.
+/// An uninterpreted state machine. Its outputs are converted to concrete values of type `output`.
 pub fn listed(sessions: bool, output: Ty, reading: Arc<Reading>) -> Box<dyn ErasedMachine> {
     let machine: Box<dyn ErasedMachine> = match sessions {
         true => Box::new(Erased(Sessions::<Listed>::default())),
@@ -107,7 +109,7 @@ impl Machine for Listed {
     }
 }
 
-/// Any value, with a wire form that says by itself what it is.
+/// Any value, with a self-describing encoding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Any(Value);
 

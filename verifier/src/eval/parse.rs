@@ -1,4 +1,4 @@
-//! From Rust to trees.
+//! Translates Rust syntax into the evaluator's expression trees.
 
 use super::integer::{self, U128};
 use super::items::{Fields, Items, Shape, Written};
@@ -14,39 +14,39 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use syn::parse::Parser as _;
 
-/// What stands in a frame: names and types by slot; and the role whose addresses `me` has, if any.
+/// The variables in scope: their names and types by slot, and the role that `me` is an address of, if any.
 #[derive(Clone, Debug, Default)]
 pub struct Frame(pub Vec<(String, Ty)>, pub Option<u16>);
 
 type Parsed = Result<(Tree, Ty), String>;
 
-/// What expressions are understood by.
+/// The context in which expressions are parsed.
 pub struct About<'a> {
     /// The program.
     pub protocol: &'a Protocol,
-    /// The Rust around it. Without, what is not known is a fault; with, a symbol.
+    /// The surrounding Rust items. If present, an unknown construct becomes a symbol. Otherwise it is an error.
     pub items: Option<&'a Items>,
-    /// The parts of types.
+    /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
-    /// Functions that were looked at: those that can be run.
+    /// The functions parsed so far. `None` marks one that cannot be interpreted.
     functions: RefCell<BTreeMap<String, Option<Arc<Function>>>>,
-    /// Whether what is met shall be remembered in `items`.
+    /// Whether to record inferred shapes and return types in `items`.
     learning: bool,
 }
 
 impl<'a> About<'a> {
-    /// A program with the Rust around it.
+    /// Creates the context for a program and its surrounding Rust items.
     pub fn new(protocol: &'a Protocol, items: Option<&'a Items>, learning: bool) -> About<'a> {
         let shapes = items.map(|items| items.shapes(protocol)).unwrap_or_default();
         About { protocol, items, shapes, functions: RefCell::default(), learning }
     }
 
-    /// What a path makes or takes apart, with these of its fields.
+    /// The struct or variant that `path` constructs or matches. It must have the `given` fields.
     pub fn constructor(&self, path: &syn::Path, given: &[String], expected: &Ty) -> Option<Constructor> {
         let names: Vec<String> = path.segments.iter().map(|s| s.ident.to_string()).collect();
         let upper = |s: &String| s.starts_with(|c: char| c.is_ascii_uppercase());
         let last = names.last().filter(|n| upper(n))?;
-        // A constant is written in capitals alone.
+        // A constant's name has no lowercase letters.
         let constant = last.len() > 1 && !last.contains(|c: char| c.is_ascii_lowercase());
         let (ty, variant) = match (names.len(), expected) {
             (1, _) if last == "Ok" || last == "Err" => {
@@ -111,7 +111,7 @@ impl<'a> About<'a> {
         Constructor::of(&ty, variant, shape)
     }
 
-    /// The enum of a variant that was imported, if nothing else has its name.
+    /// The enum that an imported variant belongs to, if no other item has the variant's name.
     pub fn only_enum_with(&self, variant: &str) -> Option<&String> {
         let mut all =
             self.shapes.iter().filter(|(ty, shape)| Constructor::of(ty, Some(variant), shape).is_some());
@@ -119,20 +119,20 @@ impl<'a> About<'a> {
         all.next().filter(|_| all.next().is_none() && !is_other).map(|(ty, _)| ty)
     }
 
-    /// Remembers what type a symbol has, the first time that it is told.
+    /// Records the return type of a symbol, unless one is already known.
     pub fn returned(&self, name: &str, ty: &Ty) {
         if let Some(items) = self.items.filter(|_| self.learning) {
             items.returns.borrow_mut().entry(name.to_string()).or_insert_with(|| ty.clone());
         }
     }
 
-    /// A function that can be run.
+    /// The parsed function called `name`, if it can be interpreted.
     fn function(&self, name: &str) -> Option<Arc<Function>> {
         if let Some(known) = self.functions.borrow().get(name) {
             return known.clone();
         }
         let written = self.items?.written(name, self.protocol)?;
-        // One that calls itself finds nothing, and stays a symbol.
+        // A recursive call finds this `None`, so a recursive function remains a symbol.
         self.functions.borrow_mut().insert(name.to_string(), None);
         let function = self.understood(name, written).map(Arc::new);
         if let (Err(what), false) = (&function, self.learning) {
@@ -160,10 +160,10 @@ impl<'a> About<'a> {
     }
 }
 
-/// Parses an expression whose value should have type `want`; says what is not understood.
+/// Parses an expression whose expected type is `want`. An error describes the unsupported construct.
 pub fn parse(e: &syn::Expr, want: &Ty, frame: &Frame, about: &About<'_>) -> Parsed {
     let (tree, ty) = Parser { about, returns: &Ty::Unknown, outer: 0, exact: false }.expr(e, want, frame)?;
-    // Symbols are made plain where their type is known at last.
+    // Convert symbols to concrete values here, where their type is finally known.
     let settle = about.items.is_some() && *want != Ty::Unknown && ty.vague();
     Ok(if settle { (Tree::Settle(want.clone(), Box::new(tree)), want.clone()) } else { (tree, ty) })
 }
@@ -173,7 +173,7 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
     match lit {
         syn::Lit::Bool(b) => Ok((Value::Bool(b.value), Ty::Bool)),
         syn::Lit::Str(s) => Ok((Value::str(&s.value()), Ty::Str)),
-        // No column has characters, so one is a pattern for strings.
+        // No column has type `char`, so a character can only be a string pattern.
         syn::Lit::Char(c) => Ok((Value::str(&c.value().to_string()), Ty::Str)),
         syn::Lit::ByteStr(s) => Ok((Value::Bytes(Bytes::from(s.value())), Ty::Bytes)),
         syn::Lit::Byte(b) => {
@@ -194,11 +194,12 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
 #[derive(Clone, Copy)]
 struct Parser<'a> {
     about: &'a About<'a>,
-    /// What the function or closure returns.
+    /// The return type of the enclosing function or closure.
     returns: &'a Ty,
-    /// So many slots lie outside of the closure. Iterators are lists here, so it would change them at other times than in Rust.
+    /// The number of slots outside the closure, which it must not assign. Iterators are eager lists here, so the
+    /// assignments would happen at other times than in Rust.
     outer: usize,
-    /// Whether what is not known is a fault: in functions, which then are symbols as a whole.
+    /// Whether an unknown construct is an error. Set in functions, which then become symbols as a whole.
     exact: bool,
 }
 
@@ -214,7 +215,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A symbol of the expression's parts, or of the variables in it.
+    /// Turns an expression into a symbol, whose arguments are its subexpressions or the variables in it.
     fn symbol(&self, e: &syn::Expr, want: &Ty, frame: &Frame) -> (Tree, Ty) {
         let (name, parts): (String, Vec<&syn::Expr>) = match e {
             syn::Expr::Call(e) => (text(&e.func).replace(' ', ""), e.args.iter().collect()),
@@ -384,7 +385,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The variable that an expression is, or the field of one.
+    /// Parses the target of an assignment: a variable, or a field of one.
     fn target(&self, e: &syn::Expr, frame: &Frame) -> Result<(Target, Ty), String> {
         let (tree, ty) = self.expr(e, &Ty::Unknown, frame)?;
         match (e, tree) {
@@ -406,7 +407,7 @@ impl Parser<'_> {
         match first {
             syn::Stmt::Expr(e, None) if rest.is_empty() => self.expr(e, want, frame),
             syn::Stmt::Expr(e, _) => {
-                // A symbol would have no effect.
+                // A statement must be exact, because a symbol would lose its side effects.
                 let (effect, _) = Parser { exact: true, ..*self }.expr(e, &Ty::Unknown, frame)?;
                 let (value, ty) = self.block(rest, want, frame)?;
                 Ok((Tree::Seq(vec![effect, value]), ty))
@@ -430,7 +431,7 @@ impl Parser<'_> {
                 let mac = syn::Expr::Macro(syn::ExprMacro { attrs: Vec::new(), mac: statement.mac.clone() });
                 self.block(&[&[syn::Stmt::Expr(mac, statement.semi_token)], rest].concat(), want, frame)
             }
-            // Variants are found by their names.
+            // Ignore an import of variants, because they are looked up by name.
             syn::Stmt::Item(syn::Item::Use(syn::ItemUse { tree: syn::UseTree::Path(path), .. }))
                 if self.about.shapes.contains_key(&path.ident.to_string())
                     && !text(path).contains(" as ") =>
@@ -441,7 +442,7 @@ impl Parser<'_> {
         }
     }
 
-    /// What a pattern binds, and what follows under it.
+    /// Parses a pattern, and then its guard and body with the pattern's variables in scope.
     fn arm(
         &self,
         pat: &syn::Pat,
@@ -594,7 +595,7 @@ impl Parser<'_> {
             let (by, _) = self.expr(&e.right, &Ty::Unknown, frame)?;
             (Tree::Binary(op, Box::new(left), Box::new(by), ty.width()), ty)
         } else {
-            // Both sides have one type: what one does not tell, the other may. The exception is `n * duration`.
+            // Both operands have the same type, so either may determine it. The exception is `n * duration`.
             let (right, other) = self.expr(&e.right, &ty.clone().or(want.clone()), frame)?;
             let operands = if other == Ty::Duration { other } else { ty.clone().or(other).or(want.clone()) };
             let learnt = ty == Ty::Unknown && operands != *want;
@@ -693,7 +694,7 @@ impl Parser<'_> {
         made.ok_or_else(|| "a default of unknown type".into())
     }
 
-    /// A function or constant by its path, if it can be run.
+    /// Parses a use of the function or constant at `path`, if it can be interpreted.
     fn run_path(&self, path: &[String], arguments: &[&syn::Expr], frame: &Frame) -> Option<Parsed> {
         match path {
             [.., ty, name] if ty.starts_with(char::is_uppercase) => {
@@ -704,7 +705,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A call of a function that can be run.
+    /// Parses a call of the function `name`, if it can be interpreted.
     fn run(&self, name: &str, arguments: &[&syn::Expr], frame: &Frame) -> Option<Parsed> {
         let function = self.about.function(name)?;
         let written = self.about.items?.functions.get(name)?;
@@ -720,7 +721,7 @@ impl Parser<'_> {
         }))
     }
 
-    /// The macros that are functions in truth.
+    /// Parses the supported macros, which behave like functions.
     fn expand(&self, mac: &syn::Macro, want: &Ty, frame: &Frame) -> Parsed {
         let unknown = |_| format!("the macro `{}`", text(mac));
         let list = syn::punctuated::Punctuated::<syn::Expr, syn::Token![,]>::parse_terminated;
@@ -805,7 +806,7 @@ impl Parser<'_> {
             return self.role_method(role as u16, &name, e, frame);
         }
         let unknown = || format!("the method `{name}`, which is not built in for such values");
-        // Changes of a variable, and open ranges, are no values.
+        // Handle methods that mutate a variable or take an open range first, since neither is a value.
         match (name.as_str(), e.args.first()) {
             ("push" | "extend", Some(item)) => {
                 let (target, ty) = self.target(&e.receiver, frame)?;
@@ -819,7 +820,7 @@ impl Parser<'_> {
                 let value = syn::ExprMethodCall { method: quote::format_ident!("{gives}"), ..e.clone() };
                 return Ok((Tree::Set(target, Box::new(self.method(&value, &ty, frame)?.0)), Ty::Unit));
             }
-            // They would move an iterator on.
+            // On a variable, these methods would advance an iterator, which lists do not model.
             ("any" | "all" | "find" | "position" | "next" | "nth", _)
                 if matches!(*e.receiver, syn::Expr::Path(_)) =>
             {
@@ -1075,7 +1076,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A closure, or the name of a function. Several parameters are one tuple.
+    /// Parses a closure, or the name of a function. Several parameters are treated as one tuple.
     fn closure(&self, e: &syn::Expr, item: &Ty, want: &Ty, frame: &Frame) -> Parsed {
         let closure = match e {
             syn::Expr::Closure(closure) => closure,
@@ -1122,7 +1123,8 @@ impl Parser<'_> {
     }
 }
 
-/// Methods that change a list, and those that give what it is then. Sorts that are not stable are missing where that can be seen.
+/// Methods that mutate a list, each with the method that returns the resulting list. Unstable sorts are omitted where
+/// their instability is observable.
 const IN_PLACE: [(&str, &str); 8] = [
     ("sort", "sorted"),
     ("sort_unstable", "sorted"),
@@ -1134,7 +1136,7 @@ const IN_PLACE: [(&str, &str); 8] = [
     ("retain", "filter"),
 ];
 
-/// A method of integers, written with operators that have an arithmetic error for the same operands.
+/// Desugars an integer method into operators that have an arithmetic error for the same operands.
 fn of_integer(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
     let a = &e.receiver;
     Some(match (e.method.to_string().as_str(), e.args.first()) {
@@ -1149,7 +1151,7 @@ fn of_integer(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
     })
 }
 
-/// A method of `Ordering`, written without it.
+/// Desugars a method of `Ordering`.
 fn of_ordering(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
     let first = &e.receiver;
     let next = match (e.method.to_string().as_str(), e.args.first()) {
@@ -1161,7 +1163,8 @@ fn of_ordering(e: &syn::ExprMethodCall) -> Option<syn::Expr> {
     Some(syn::parse_quote!(match #first { Ordering::Equal => #next, __order => __order }))
 }
 
-/// A closure that gives a key as a tuple without `Reverse`, and for each part whether that stood around it.
+/// Rewrites a sort key into a closure that returns a tuple without `Reverse`. Also returns which components were
+/// reversed.
 fn sort_key(key: &syn::Expr) -> (syn::Expr, Value) {
     let mut closure = match key {
         syn::Expr::Closure(closure) => closure.clone(),
@@ -1182,7 +1185,7 @@ fn sort_key(key: &syn::Expr) -> (syn::Expr, Value) {
     (syn::Expr::Closure(closure), Value::tuple(falling))
 }
 
-/// Where an open range begins.
+/// The start of a range such as `n..`.
 fn open(e: &syn::Expr) -> Option<&syn::Expr> {
     match e {
         syn::Expr::Paren(e) => open(&e.expr),
@@ -1191,7 +1194,7 @@ fn open(e: &syn::Expr) -> Option<&syn::Expr> {
     }
 }
 
-/// The value that a constructor makes of its parts.
+/// The tree that applies a constructor to `parts`, and its type.
 fn build(of: Constructor, parts: Vec<Tree>) -> (Tree, Ty) {
     let ty = if of.ty == "Result" { Ty::Option(Box::new(Ty::Unknown)) } else { Ty::Named(of.ty) };
     match of.variant {

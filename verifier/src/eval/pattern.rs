@@ -16,15 +16,15 @@ pub enum Pat {
     Bind(usize),
     /// `name @ p`.
     At(usize, Box<Pat>),
-    /// A constant: compares.
+    /// Matches a value equal to this constant.
     Const(Value),
-    /// A parameter: compares.
+    /// Matches a value equal to this parameter.
     Param(String),
-    /// This instance: compares.
+    /// Matches this instance's address.
     Me,
     /// A range of integers, both ends included.
     Within(i128, i128),
-    /// A tuple: the first and the last items, with or without others between.
+    /// A tuple: the patterns of its first items and, if there is a `..`, of its last items.
     Tuple(Vec<Pat>, Option<Vec<Pat>>),
     /// Some fields of a struct, by position.
     Parts(Vec<(usize, Pat)>),
@@ -157,8 +157,8 @@ impl Pat {
         }
     }
 
-    /// Matches a value; `bound[i]` is the variable i, set at its first occurrence and compared at later ones. A symbol is
-    /// made plain as far as the pattern looks into it.
+    /// Matches a value. `bound[i]` holds variable `i`, which is set at its first occurrence and compared at later ones.
+    /// A symbol is converted to a concrete value as far as the pattern inspects it.
     pub fn matches(&self, value: &Value, bound: &mut [Option<Value>], scene: &Scene<'_>) -> bool {
         if is_symbol(value) {
             let view = |ty: Ty| scene.reading.draw(&ty, value);
@@ -218,7 +218,7 @@ impl Pat {
                 **is == **name
                     && parts.iter().all(|(i, p)| items.get(*i).is_some_and(|v| p.matches(v, bound, scene)))
             }
-            // Of an enum that is not known at all: each variant is a question of its own.
+            // For an unknown enum, the interpretation decides separately for each variant whether it matches.
             (Pat::Variant(_, name, parts), _) if is_symbol(value) => {
                 scene.reading.says(&scene.reading.symbol(name, vec![value.clone()]))
                     && parts.iter().all(|(i, p)| {
@@ -238,7 +238,7 @@ impl Pat {
         }
     }
 
-    /// How many variables it has.
+    /// The number of variables in the pattern.
     pub fn size(&self) -> usize {
         let most = |all: &mut dyn Iterator<Item = &Pat>| all.map(Pat::size).max().unwrap_or(0);
         match self {
@@ -253,7 +253,7 @@ impl Pat {
     }
 }
 
-/// A struct, or a variant of an enum, taken apart.
+/// Parses a pattern that destructures a struct or an enum variant.
 fn parts(
     path: &syn::Path,
     fields: Vec<(String, &syn::Pat)>,
@@ -278,18 +278,18 @@ fn parts(
     })
 }
 
-/// What a path makes or takes apart.
+/// A struct or enum variant that an expression constructs or a pattern matches.
 pub struct Constructor {
     /// The type.
     pub ty: String,
-    /// Of an enum: which variant, by place and name.
+    /// For an enum, the variant's index and name.
     pub variant: Option<(u32, String)>,
     /// The fields.
     pub fields: Vec<(String, Ty)>,
 }
 
 impl Constructor {
-    /// The one of a name in a type's shape; `None` as name for a struct.
+    /// Looks up the variant `name` in a type's shape. For a struct, `name` must be `None`.
     pub fn of(ty: &str, name: Option<&str>, shape: &Shape) -> Option<Constructor> {
         match (shape, name) {
             (Fields::Struct(fields), None) => {

@@ -12,20 +12,20 @@ use std::time::Duration;
 /// What an expression may refer to besides its variables.
 #[derive(Clone, Copy)]
 pub struct Scene<'a> {
-    /// The node.
+    /// The node's environment.
     pub env: &'a Env,
-    /// How symbols are taken.
+    /// The interpretation of symbols.
     pub reading: &'a Reading,
 }
 
-/// Why there is no value.
+/// The reason why evaluation stopped without a value.
 #[derive(Clone, Debug)]
 pub enum Stop {
     /// Values of the wrong kind.
     Fault,
-    /// `unwrap` of nothing.
+    /// A panic, such as `unwrap` on `None`.
     Panic,
-    /// Arithmetic that has no value: an overflow, a division by zero, an index out of range.
+    /// An arithmetic error: an overflow, a division by zero, or an index out of range.
     Nothing,
     /// `return`.
     Return(Value),
@@ -33,12 +33,12 @@ pub enum Stop {
 
 pub(super) type Done<T = Value> = Result<T, Stop>;
 
-/// How deeply functions may call each other.
+/// The maximum depth of function calls.
 const DEPTH: usize = 64;
-/// No range has more numbers.
+/// The maximum length of a range.
 const LONGEST: i128 = 100_000;
 
-/// Evaluates. `frame` holds the slots' values and has its length again afterwards.
+/// Evaluates a tree. `frame` holds the values of the slots, and has its original length again on return.
 pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
     if !steps::take(1) {
         return Err(Stop::Fault);
@@ -103,7 +103,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
         },
         Tree::Match(value, first, arms) => {
             let value = eval(value, frame, scene)?;
-            assert_eq!(*first, frame.len(), "what is bound follows what is in the frame");
+            assert_eq!(*first, frame.len(), "bindings start at the end of the frame");
             for arm in arms {
                 if !bind(&arm.pattern, &value, frame, scene) {
                     continue;
@@ -149,7 +149,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
         }
         Tree::For(pattern, first, over, body) => {
             let items = list(&eval(over, frame, scene)?, scene)?;
-            assert_eq!(*first, frame.len(), "what is bound follows what is in the frame");
+            assert_eq!(*first, frame.len(), "bindings start at the end of the frame");
             for item in items {
                 if !bind(pattern, &item, frame, scene) {
                     return Err(Stop::Fault);
@@ -171,7 +171,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
         Tree::Range(a, b, closed) => {
             let (from, to) = (int(&eval(a, frame, scene)?, scene)?, int(&eval(b, frame, scene)?, scene)?);
             let to = if *closed { to.checked_add(1).ok_or(Stop::Fault)? } else { to };
-            // Each number is made, and then used.
+            // Charge two steps for each number: one to create it, and one to use it.
             let length = to.saturating_sub(from).max(0);
             if !steps::take(2 * length.min(LONGEST) as u64) || length > LONGEST {
                 return Err(Stop::Fault);
@@ -225,7 +225,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             };
             match result {
                 Ok(value) | Err(Stop::Return(value)) => value,
-                // It panics, or goes beyond what is known here: on equal arguments always.
+                // The function panics or exceeds the evaluator's abilities. It always does so for these arguments.
                 Err(Stop::Fault | Stop::Panic | Stop::Nothing) => {
                     scene.reading.guess(&function.output, &function.name, arguments)
                 }
@@ -245,7 +245,7 @@ fn changed<'a>((slot, fields): &Target, frame: &'a mut [Value]) -> Done<&'a mut 
     })
 }
 
-/// Runs the body of a function, unless too many are under way.
+/// Runs the body of a function, unless the call depth exceeds [`DEPTH`].
 fn deeper(body: impl FnOnce() -> Done) -> Done {
     thread_local!(static CALLS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
     let depth = CALLS.get();
@@ -258,7 +258,7 @@ fn deeper(body: impl FnOnce() -> Done) -> Done {
     result
 }
 
-/// Binds a pattern's variables at the end of the frame; false, and nothing bound, if it does not match.
+/// Appends a pattern's variables to the frame. If the pattern does not match, binds nothing and returns false.
 fn bind(pattern: &super::pattern::Pat, value: &Value, frame: &mut Vec<Value>, scene: &Scene<'_>) -> bool {
     let mut bound = vec![None; pattern.size()];
     let matched = pattern.matches(value, &mut bound, scene);
@@ -315,7 +315,7 @@ fn plain(value: Value) -> Value {
     }
 }
 
-/// A duration, so many times.
+/// Multiplies a duration by `n`. Returns `None` on overflow, or if `n` is negative.
 fn times(time: Duration, n: i128) -> Option<Duration> {
     let nanos = time.as_nanos().checked_mul(u128::try_from(n).ok()?)?;
     let seconds = u64::try_from(nanos / 1_000_000_000).ok()?;
@@ -323,7 +323,7 @@ fn times(time: Duration, n: i128) -> Option<Duration> {
 }
 
 fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>) -> Done {
-    // A symbol beside a number is compared as one.
+    // A symbol that is compared with a number is converted to a number.
     let order = || match (a, b) {
         _ if is_large(a) || is_large(b) => Ok(a.cmp(b)),
         (Value::Int(_), _) | (_, Value::Int(_)) => Ok(int(a, scene)?.cmp(&int(b, scene)?)),
@@ -361,7 +361,7 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>)
 /// Applies a closure to a value.
 fn apply(closure: &Tree, argument: Value, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
     let Tree::Closure(pattern, first, body) = closure else { return Err(Stop::Fault) };
-    assert_eq!(*first, frame.len(), "closure parameters follow what is in the frame");
+    assert_eq!(*first, frame.len(), "closure parameters start at the end of the frame");
     if !bind(pattern, &argument, frame, scene) {
         return Err(Stop::Fault);
     }
@@ -379,7 +379,7 @@ fn method(
     scene: &Scene<'_>,
 ) -> Done {
     use Method::*;
-    // A symbol becomes what the method is for.
+    // Convert a symbol to the receiver type that the method expects.
     if is_symbol(&receiver) {
         let of = |ty: Ty| scene.reading.draw(&ty, &receiver);
         let seen = match method {
@@ -403,7 +403,7 @@ fn method(
             return self::method(method, seen, arguments, width, frame, scene);
         }
     }
-    // Only what makes no `Result` of it may take a `Result` for an option.
+    // Treat a `Result` as an option, except in methods that must return a `Result`.
     let receiver =
         if matches!(method, Map | AndThen | OrElse | Min | Max | Cmp) { receiver } else { plain(receiver) };
     let first = |frame: &mut Vec<Value>| eval(arguments.first().ok_or(Stop::Fault)?, frame, scene);
@@ -411,7 +411,7 @@ fn method(
         apply(closure, item, frame, scene).and_then(|v| truth(&v, scene))
     };
     let bool = |b: bool| Ok::<Value, Stop>(Value::Bool(b));
-    // What would be the value otherwise is computed in any case, and may have none.
+    // Rust evaluates the argument of these methods eagerly, and that evaluation may fail.
     if let UnwrapOr | MapOr | OrElse | ThenSome = method {
         first(frame)?;
     }
@@ -514,7 +514,7 @@ fn method(
     }
 }
 
-/// Methods that take a text apart.
+/// Methods that split, strip or replace parts of a string.
 fn of_text(method: Method, text: &str, arguments: &[Value]) -> Done {
     use Method::*;
     let all = |parts: &mut dyn Iterator<Item = &str>| Value::List(parts.map(Value::str).collect());
@@ -533,7 +533,7 @@ fn of_text(method: Method, text: &str, arguments: &[Value]) -> Done {
     })
 }
 
-/// A stable sort by a comparison that may have no value, or be no order.
+/// A stable sort whose comparison may fail, or may not be a total order.
 fn sorted<T>(items: impl Iterator<Item = T>, mut is_after: impl FnMut(&T, &T) -> Done<bool>) -> Done<Vec<T>> {
     let mut done = Vec::new();
     for item in items {
@@ -546,7 +546,7 @@ fn sorted<T>(items: impl Iterator<Item = T>, mut is_after: impl FnMut(&T, &T) ->
     Ok(done)
 }
 
-/// Methods of lists, which iterators are too.
+/// Methods of lists. Iterators are represented as lists.
 fn of_list(
     method: Method,
     items: &[Value],
@@ -687,7 +687,7 @@ fn role_method(
             let by = key.route() >> scene.reading.parting;
             Value::Int(partition_of(by.into(), size.partitions).into())
         }
-        // Counted round, as compiled code does.
+        // The index wraps around, as in compiled code.
         (RoleMethod::At, Some(Value::Int(i))) => Value::Addr(whole, u32::try_from(i % count).ok()?),
         (RoleMethod::Of, Some(key)) => Value::Addr(whole, instance_of(key.route(), instances)),
         (RoleMethod::After, Some(Value::Addr(_, i))) => {

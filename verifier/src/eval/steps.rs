@@ -42,8 +42,8 @@ pub(super) fn take(steps: u64) -> bool {
     affordable
 }
 
-/// Runs the body of a function. Returns `None` if the call was abandoned. That depends only on the outermost function and its
-/// arguments, so equal calls fare alike in all nodes and protocols.
+/// Runs the body of a function. Returns `None` if the call was abandoned. That depends only on the outermost function
+/// and its arguments, so equal calls behave the same in all nodes and protocols.
 pub(super) fn call<T>(function: &str, body: impl FnOnce() -> T) -> Option<T> {
     let outermost = DEADLINE.get() == NO_DEADLINE && EXPENSIVE.with_borrow(Option::is_some);
     if outermost {

@@ -1,20 +1,20 @@
-//! Symbols: results of Rust that nobody here can run.
+//! Uninterpreted functions: a model of the Rust code that the evaluator cannot run.
 //!
-//! A function, method or constant that is not known gives a *symbol*: a term of its name and arguments. Equal arguments
-//! give equal symbols, everywhere: on all nodes, in all ticks, and in every program that shares the same [`Items`](super::Items).
+//! An unknown function, method or constant returns a *symbol*: a term made of its name and arguments. Equal arguments
+//! give equal symbols on all nodes, in all ticks, and in all programs that share the same [`Items`](super::Items).
 //!
-//! Where a plain value is needed (a condition, a column of a known type, a pattern that may not match) the symbol becomes one:
-//! [`Reading::draw`] takes it from the term and from the number of a *reading*. So in each reading an unknown function is some
-//! function, the same one throughout, and whatever is found with it is a real difference for that function. Reading 0 says yes
-//! wherever there is a question, reading 1 says no, later ones say what a hash says. Comparing two programs under several readings
-//! tries a `bool` both ways without ever mixing the two.
+//! Where a concrete value is needed (in a condition, a column of known type, or a refutable pattern), [`Reading::draw`]
+//! derives one from the term and from the number of an interpretation, called a *reading*. So each reading replaces an
+//! unknown function with one fixed function, and any difference found is real for that function. Every condition is
+//! true in reading 0, false in reading 1, and decided by a hash in later readings. Comparing two programs under several
+//! readings thus tries both values of a `bool` without mixing them.
 //!
-//! Texts and byte strings become texts of the term: different arguments give different ones. Numbers are small, since rules
-//! count up to them; so two arguments may share one, as they may for a real hash.
+//! A string or byte string is the printed term, so different arguments give different results. Numbers are small,
+//! because rules count up to them. Two arguments may therefore give the same number, as with a real hash.
 //!
-//! Omitted: what unknown functions promise each other (that one undoes another, that an order is kept). A program that
-//! relies on it may differ from itself in no reading, but a difference may rest on a function that does not do what its
-//! name says; the report lists what was taken for a symbol.
+//! Relations between unknown functions are not modelled, such as that one inverts another or preserves an order. A
+//! program that relies on them still equals itself in every reading, but a reported difference may depend on a function
+//! that does not behave as its name says. The report therefore lists the uninterpreted functions.
 
 use super::items::{Fields, Shape};
 use super::ty::{Ty, Width};
@@ -24,9 +24,9 @@ use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-/// The variant number of symbols, less the number of the reading that they are from; no enum has so many.
+/// A symbol's variant index is this value minus the number of its reading. No real enum has that many variants.
 const SYMBOL: u32 = u32::MAX;
-/// How many readings there may be.
+/// The maximum number of readings.
 pub const READINGS: u64 = 64;
 
 /// The symbol of a function on some arguments, in the first reading.
@@ -39,7 +39,8 @@ pub fn is_symbol(value: &Value) -> bool {
     matches!(value, Value::Variant(place, ..) if *place > SYMBOL - READINGS as u32)
 }
 
-/// A value made plain for a place of a type, by the reading that its symbols are from. For those who have values alone.
+/// Converts a symbol to a concrete value of type `ty`, under the reading stored in the symbol. For callers that have no
+/// [`Reading`].
 pub fn plain(ty: &Ty, value: Value) -> Value {
     match &value {
         Value::Variant(place, ..) if is_symbol(&value) => {
@@ -49,7 +50,7 @@ pub fn plain(ty: &Ty, value: Value) -> Value {
     }
 }
 
-/// The number that a value is, where only a number can stand.
+/// Converts a value, which must be an integer or a symbol, to an integer.
 pub fn number(value: &Value) -> i128 {
     match plain(&Ty::Int(Width::U64), value.clone()) {
         Value::Int(n) => n,
@@ -57,37 +58,39 @@ pub fn number(value: &Value) -> i128 {
     }
 }
 
-/// How a reading of a program takes what is not known.
+/// One interpretation of a program's uninterpreted functions.
 #[derive(Clone, Debug, Default)]
 pub struct Reading {
-    /// Its number.
+    /// The number that selects the interpretation.
     pub number: u64,
-    /// The parts of types that are known.
+    /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
-    /// How many bits of a route do not count for the partition: see [`PARTING`].
+    /// The number of low bits of a route that are ignored when choosing a partition. See [`PARTING`].
     pub parting: u32,
-    /// What [`Reading::guess`] was asked for.
+    /// The names that were passed to [`Reading::guess`].
     pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
 
-/// Any function of a key may choose its partition. Compiled code takes the last bits of the route, by which 0, 1, 2 and 3 lie
-/// together; where nothing is compiled these are left out, and the small numbers that programs mention lie apart.
+/// The number of low bits of a route that runs from source ignore. Any function of a key is a valid choice of
+/// partition. Compiled code uses the low bits, which put 0, 1, 2 and 3 in the same partition. Ignoring them spreads the
+/// small numbers that programs mention.
 pub const PARTING: u32 = 13;
 
 impl Reading {
     /// The symbol of a function on some arguments.
     pub fn symbol(&self, name: &str, args: Vec<Value>) -> Value {
-        assert!(self.number < READINGS, "no more readings than that");
+        assert!(self.number < READINGS, "the reading number is too large");
         Value::Variant(SYMBOL - self.number as u32, name.into(), args.into())
     }
 
-    /// A value for what could not be run on these arguments. Verdicts say so.
+    /// Invents a result for code that could not be evaluated on `args`, and records its name for the verdict.
     pub(super) fn guess(&self, ty: &Ty, name: &str, args: Vec<Value>) -> Value {
-        self.guessed.lock().expect("nothing panics with it").insert(name.into());
+        self.guessed.lock().expect("the lock is not poisoned").insert(name.into());
         self.draw(ty, &self.symbol(name, args))
     }
 
-    /// Two programs draw different ids for the same thing, so no function is taken to go by an id's name.
+    /// Hashes a term without its ids. Two programs generate different ids for the same thing, so functions are assumed
+    /// not to depend on an id's value.
     fn hash(&self, term: &Value, salt: u64) -> u64 {
         self.exact(&nameless(term, false), salt)
     }
@@ -96,13 +99,14 @@ impl Reading {
         crate::draw::hash(std::slice::from_ref(term), self.number << 8 | salt)
     }
 
-    /// A text that stands for a symbol. Texts of texts would double in length each time.
+    /// The string that represents a symbol. Long strings are hashed, because nesting would double their length each
+    /// time.
     fn text(&self, term: &Value) -> String {
         let text = format!("{term:?}");
         if text.len() > 500 { format!("#{:016x}", self.exact(term, 8)) } else { text }
     }
 
-    /// What this reading answers to a question.
+    /// The truth value of a term in this reading.
     pub fn says(&self, term: &Value) -> bool {
         match self.number {
             0 => true,
@@ -111,7 +115,7 @@ impl Reading {
         }
     }
 
-    /// The value of a type that a symbol stands for. Of a type that is not known, the symbol itself.
+    /// The concrete value of type `ty` that a symbol stands for. For an unknown type, returns the symbol itself.
     pub fn draw(&self, ty: &Ty, term: &Value) -> Value {
         let part = |name: &str| self.symbol(name, vec![term.clone()]);
         let parts = |all: &[(String, Ty)]| -> Vec<Value> {
@@ -157,7 +161,7 @@ impl Reading {
         }
     }
 
-    /// A value with the symbols in it made plain as far as its type says how.
+    /// Replaces the symbols in a value with concrete values, as far as `ty` determines their types.
     pub fn settle(&self, ty: &Ty, value: Value) -> Value {
         let each = |items: &[Value], ty: &dyn Fn(usize) -> Ty| -> Vec<Value> {
             items.iter().enumerate().map(|(i, v)| self.settle(&ty(i), v.clone())).collect()
@@ -177,7 +181,7 @@ impl Reading {
     }
 }
 
-/// The instance that an address names. A symbol whose type nothing has told is drawn as [`Reading::draw`] would.
+/// The instance that an address names. A symbol of unknown type is converted as [`Reading::draw`] would.
 pub(crate) fn instance(value: &Value) -> u32 {
     match value {
         Value::Addr(_, instance) => *instance,
@@ -186,7 +190,7 @@ pub(crate) fn instance(value: &Value) -> u32 {
     }
 }
 
-/// The same for a request's identity: a symbol is that of no client.
+/// The `Req` that a value holds. A symbol becomes a `Req` that belongs to no client.
 pub(crate) fn request(value: &Value) -> Req {
     match value {
         Value::Req(req) => *req,
@@ -197,7 +201,7 @@ pub(crate) fn request(value: &Value) -> Req {
     }
 }
 
-/// A value without the names of ids, and perhaps of instances.
+/// Replaces all ids in a value with a constant, and also all addresses if `instances` is set.
 pub(crate) fn nameless(value: &Value, instances: bool) -> Value {
     let all = |items: &[Value]| items.iter().map(|item| nameless(item, instances)).collect();
     match value {

@@ -4,7 +4,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::{Head, Protocol};
 use std::collections::BTreeMap;
 
-/// Functions as people write them beside their protocols.
+/// Typical helper functions that users write beside their protocols.
 const AROUND: &str = r#"
     pub enum Op { Deposit, Hold, Transfer(String) }
     impl Op {
@@ -96,7 +96,7 @@ fn program(e: &str) -> Protocol {
     parsed.protocol.unwrap_or_else(|| panic!("{e}: {:?}", parsed.diagnostics))
 }
 
-/// The value of an expression over `x`, by a reading.
+/// Evaluates an expression over `x` under the given reading.
 fn value(e: &str, x: u64, reading: u64) -> Value {
     let protocol = program(e);
     let items = Items::of_file(&[AROUND, COMPILED].concat());
@@ -131,9 +131,9 @@ fn functions_beside_a_program_are_run() {
     gives("vec![x, 1].iter().filter(|n| **n > 1).count() as u64", 3, 1);
 }
 
-/// Each expression is compiled, too.
+/// Each expression is also compiled, and the results are compared.
 #[test]
-fn it_calculates_as_rust_does() {
+fn evaluation_matches_compiled_rust() {
     const LIMIT: u64 = 3;
     macro_rules! alike {
         ($x:ident: $($e:expr;)*) => {
@@ -173,9 +173,9 @@ fn it_calculates_as_rust_does() {
     }
 }
 
-/// Equal arguments give equal results, and a question is answered both ways.
+/// Equal arguments give equal results, and a condition is true in some readings and false in others.
 #[test]
-fn what_is_not_known_is_a_function() {
+fn unknown_code_is_an_uninterpreted_function() {
     for e in [
         "elsewhere(x)",
         "unknown::hash(x)",

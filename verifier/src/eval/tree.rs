@@ -1,7 +1,7 @@
-//! The closed subset as a tree.
+//! Expression trees for the closed subset of Rust.
 //!
-//! Variables, holes, and what closures, `let` and `match` bind are slots of one frame: first the expression's variables,
-//! then its holes, then the rest in order of nesting.
+//! All variables are slots of one frame: first the expression's own variables, then its holes, then the bindings of
+//! closures, `let` and `match` in order of nesting.
 
 use super::pattern::Pat;
 use super::ty::{Ty, Width};
@@ -17,11 +17,11 @@ pub use super::parse::Frame;
 pub enum Tree {
     /// A constant.
     Const(Value),
-    /// A variable, hole, or something bound within.
+    /// A variable, a hole, or a local binding.
     Slot(usize),
     /// A parameter of the deployment.
     Param(String),
-    /// This instance, as an address of this role (a part's addresses are its whole's).
+    /// `me`, as an address of the given role. A part uses the addresses of the role it was split from.
     Me(u16),
     /// This partition.
     Partition,
@@ -31,7 +31,7 @@ pub enum Tree {
     List(Vec<Tree>),
     /// `Some(e)`.
     Some(Box<Tree>),
-    /// A variant of an enum: place, name and fields.
+    /// An enum variant: its index, name and fields.
     Make(u32, String, Vec<Tree>),
     /// `e.0`.
     Field(Box<Tree>, usize),
@@ -47,11 +47,11 @@ pub enum Tree {
     If(Box<Tree>, Box<Tree>, Box<Tree>),
     /// `match e { … }`, and `let` with what follows it. The arms bind slots from the given one on.
     Match(Box<Tree>, usize, Vec<Arm>),
-    /// One after the other; the value of the last.
+    /// A sequence of statements, with the value of the last.
     Seq(Vec<Tree>),
     /// `x = e`.
     Set(Target, Box<Tree>),
-    /// `x.push(e)`, or with several at once `x.extend(e)`.
+    /// `x.push(e)`, or `x.extend(e)` if the flag is set.
     Grow(Target, Box<Tree>, bool),
     /// `for p in e { … }`.
     For(Box<Pat>, usize, Box<Tree>, Box<Tree>),
@@ -61,28 +61,28 @@ pub enum Tree {
     Try(Box<Tree>),
     /// `a..b` (or `a..=b`): the numbers as a list.
     Range(Box<Tree>, Box<Tree>, bool),
-    /// `e.zip(n..)`, or with the pairs turned round `(n..).zip(e)`.
+    /// `e.zip(n..)`, or `(n..).zip(e)` if the flag is set.
     Number(Box<Tree>, Box<Tree>, bool),
     /// `e as T`.
     Cast(Box<Tree>, Width),
-    /// `format!`: texts and values in turn.
+    /// `format!`: literal strings, each optionally followed by a value.
     Format(Vec<(String, Option<Tree>)>),
     /// A method call; `Width` is the receiver's.
     Method(Method, Box<Tree>, Vec<Tree>, Option<Width>),
     /// `|p| e`: binds the pattern's variables to slots from the given one on. Only as an argument.
     Closure(Box<Pat>, usize, Box<Tree>),
-    /// A method of a role; the second is the role whose addresses it has.
+    /// A method of a role. The second field is the role whose addresses the method returns.
     Role(u16, u16, RoleMethod, Vec<Tree>),
-    /// A function that is run.
+    /// A call of an interpreted function.
     Call(Arc<Function>, Vec<Tree>),
-    /// Something that is not known, by name: see [`super::symbol`].
+    /// A call of an uninterpreted function, by name. See [`super::symbol`].
     Symbol(String, Vec<Tree>, Ty),
-    /// Makes symbols in a value plain, for a place of a known type.
+    /// Converts the symbols in a value to concrete values of a known type.
     Settle(Ty, Box<Tree>),
 }
 
 impl Tree {
-    /// Shows a tree and all trees in it, also in functions that it calls.
+    /// Calls `each` on this tree and all its subtrees, including the bodies of called functions.
     pub fn visit(&self, each: &mut dyn FnMut(&Tree)) {
         each(self);
         match self {
@@ -123,30 +123,30 @@ impl Tree {
 /// The variants of `std::cmp::Ordering`.
 pub const ORDERINGS: [&str; 3] = ["Less", "Equal", "Greater"];
 
-/// What is changed: a slot, and the fields that lead into it.
+/// The target of an assignment: a slot, and a path of fields within it.
 pub type Target = (usize, Vec<usize>);
 
 /// An arm of a `match`.
 #[derive(Clone, Debug)]
 pub struct Arm {
-    /// What it is for.
+    /// The pattern.
     pub pattern: Pat,
     /// `if …`.
     pub guard: Option<Tree>,
-    /// What comes of it.
+    /// The expression that is evaluated if the arm matches.
     pub body: Tree,
 }
 
 /// A function of the Rust around a program.
 #[derive(Clone, Debug)]
 pub struct Function {
-    /// Its name, for the symbol that stands for it where it cannot go on.
+    /// The name, which also names the symbol that replaces a failed call.
     pub name: String,
-    /// Its parameters bind the first slots.
+    /// The parameters, which bind the first slots.
     pub params: Vec<Pat>,
-    /// What it does.
+    /// The body.
     pub body: Tree,
-    /// What it returns.
+    /// The return type.
     pub output: Ty,
 }
 
@@ -174,7 +174,7 @@ pub enum Op {
     Ge,
 }
 
-/// What roles offer.
+/// A method of a role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)]
 pub enum RoleMethod {
@@ -194,7 +194,7 @@ macro_rules! methods {
         #[allow(missing_docs)]
         pub enum Method { $($variant),* }
         impl Method {
-            /// The method under a name.
+            /// Looks up a method by name.
             pub fn named(name: &str) -> Option<Method> {
                 match name { $($($name)|* => Some(Method::$variant),)* _ => None }
             }

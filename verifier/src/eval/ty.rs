@@ -33,24 +33,24 @@ pub enum Ty {
     List(Box<Ty>),
     /// A type that the program takes from the Rust around it.
     Named(String),
-    /// Anything else, also an integer literal whose type nothing tells.
+    /// Any other type, including that of an integer literal whose type cannot be inferred.
     Unknown,
 }
 
 /// An integer type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Width {
-    /// Whether it has a sign.
+    /// Whether the type is signed.
     pub signed: bool,
-    /// How many bits.
+    /// The number of bits.
     pub bits: u8,
 }
 
 impl Width {
-    /// `u64`: what counts and lengths are.
+    /// `u64`, the type of counts and lengths.
     pub const U64: Width = Width { signed: false, bits: 64 };
 
-    /// The type under a name; `usize` counts as 64 bits wide.
+    /// Looks up an integer type by name. `usize` is 64 bits wide.
     pub fn named(name: &str) -> Option<Width> {
         let signed = match name.as_bytes().first()? {
             b'u' => false,
@@ -73,7 +73,7 @@ impl Width {
         if self.signed { -1 << (self.bits - 1) } else { 0 }
     }
 
-    /// The greatest value that an `i128` holds, too.
+    /// The greatest value of the type that also fits in an `i128`.
     pub fn max(self) -> i128 {
         match (self.signed, self.bits) {
             (_, 128) => i128::MAX,
@@ -82,12 +82,12 @@ impl Width {
         }
     }
 
-    /// Whether a number is one of this type.
+    /// Whether `n` is in the type's range.
     pub fn holds(self, n: i128) -> bool {
         self.min() <= n && n <= self.max()
     }
 
-    /// The number modulo the type's size, as Rust's casts and wrapping operations have it.
+    /// Wraps `n` to the type's range, as Rust's casts and wrapping operations do.
     pub fn wrap(self, n: i128) -> i128 {
         if self.bits == 128 {
             return n;
@@ -106,7 +106,7 @@ impl Ty {
         }
     }
 
-    /// What an iteration over it yields, or what is inside an `Option`.
+    /// The item type of a list or an `Option`.
     pub fn item(&self) -> Ty {
         match self {
             Ty::List(item) | Ty::Option(item) => (**item).clone(),
@@ -114,7 +114,7 @@ impl Ty {
         }
     }
 
-    /// The more telling of two types of one value.
+    /// Merges two partially known types of one value into the more specific type.
     pub fn or(self, other: Ty) -> Ty {
         match (self, other) {
             (Ty::Unknown, other) => other,
@@ -127,7 +127,7 @@ impl Ty {
         }
     }
 
-    /// Whether a part of it is not known.
+    /// Whether any part of the type is unknown.
     pub fn vague(&self) -> bool {
         match self {
             Ty::Unknown => true,
@@ -156,7 +156,7 @@ impl Ty {
         })
     }
 
-    /// The type that tokens spell, with the protocol's aliases and roles.
+    /// Parses a type, and resolves the protocol's aliases and roles.
     pub fn parse(tokens: &Tokens, protocol: &Protocol) -> Ty {
         match syn::parse2::<syn::Type>(tokens.0.clone()) {
             Ok(ty) => Ty::of(&ty, protocol),
@@ -164,7 +164,7 @@ impl Ty {
         }
     }
 
-    /// The same for a parsed type.
+    /// Like [`Ty::parse`], for a `syn` type.
     pub fn of(ty: &syn::Type, protocol: &Protocol) -> Ty {
         match ty {
             syn::Type::Tuple(t) if t.elems.is_empty() => Ty::Unit,
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrapping_is_rusts() {
+    fn wrapping_matches_rust_casts() {
         for n in [-300i128, -129, -128, -1, 0, 127, 128, 255, 256, 70_000] {
             assert_eq!(Width::named("u8").unwrap().wrap(n), i128::from(n as u8));
             assert_eq!(Width::named("i8").unwrap().wrap(n), i128::from(n as i8));

@@ -1,4 +1,4 @@
-//! States of aggregates: multisets of contributions, from which results are computed afresh.
+//! The state of aggregates: multisets of contributions, from which results are recomputed.
 
 use super::pipe::Contribution;
 use crate::draw;
@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The contributions to one group, with how often each was made.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    /// Combinations.
+    /// The contributions, with their multiplicities.
     pub members: BTreeMap<Contribution, i64>,
-    /// Rows that it showed at the last release.
+    /// The group's rows as of the last release.
     pub shown: BTreeSet<Row>,
 }
 
-/// What the rows of all groups depend on together: numbers given by `index`.
+/// The numbers that `index` assigns, which depend on all groups together.
 #[derive(Clone, Debug, Default)]
 pub struct Numbering {
     bindings: BTreeMap<Vec<Value>, usize>,
@@ -45,10 +45,10 @@ pub fn number<'a>(all: impl Iterator<Item = &'a Contribution>, functions: usize,
     }
 }
 
-/// Computes an expression over slots, if it has a value.
+/// Evaluates an expression over slots. Returns `None` on an arithmetic error.
 pub type Evaluate<'e> = dyn Fn(&PExpr, &dyn Fn(Slot) -> Value) -> Option<Value> + 'e;
 
-/// Whether a sum or a gap is one of its type.
+/// Whether the result of a sum or of `first_gap` fits its integer type.
 fn holds(protocol: &Protocol, function: &AggregateColumn, result: &Value) -> bool {
     let ty = function.args.first().and_then(|ty| ty.as_ref()).map(|ty| Ty::parse(ty, protocol));
     match (function.function, ty.and_then(|ty| ty.width()), result) {

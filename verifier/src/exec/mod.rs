@@ -1,12 +1,12 @@
-//! The plan executor: carries out a [`RolePlan`] over erased values.
+//! The plan executor: runs a [`RolePlan`] on type-erased values.
 //!
-//! It does what the plan says, no more and no less, with the plainest data structures, so that mistakes in plans
-//! show: views are kept by their delta pipelines only, reads go through the index that the plan names, and
-//! lists of events keep repetitions where the plan sees no need to look for them. Facts that the plan claims
-//! (single derivations, distinct heads, group sizes …) are asserted while it runs.
+//! It follows the plan exactly, with the simplest data structures, so that bugs in plans become visible. Views are
+//! maintained only by their delta pipelines, reads use the index that the plan names, and lists of events keep
+//! duplicates wherever the plan does not remove them. The plan's claims (single derivations, distinct heads, group
+//! sizes and so on) are asserted at run time.
 //!
-//! [`pipe`] runs a pipeline, [`apply`] changes state and releases views, [`tick`] is the order of a tick,
-//! [`aggregate`], [`machines`] and [`timers`] are what their names say. Omitted: logs, wire formats.
+//! [`pipe`] runs a pipeline, [`apply`] changes state and releases views, and [`tick`] orders the phases of a tick.
+//! [`aggregate`], [`machines`] and [`timers`] implement those features. There is no WAL and no wire format.
 
 pub mod aggregate;
 pub mod apply;
@@ -43,42 +43,43 @@ pub struct Exec {
     replaced: bool,
     tick: u64,
     args: TickArgs,
-    /// Shared with the copies of this node that have changed nothing of them.
+    /// The stored relations. Each is copy-on-write, and shared with the forks of this node.
     stores: Vec<Arc<Store>>,
     views: BTreeMap<RelIx, Arc<ViewState>>,
     /// Rows derived for insert-only recursive views since their last release.
     candidates: BTreeMap<RelIx, BTreeSet<Row>>,
     /// Recursive units with changed inputs.
     dirty_units: BTreeSet<usize>,
-    /// Rows of members during a recomputation.
+    /// The rows of a recursive unit's members while it is recomputed.
     work: BTreeMap<RelIx, BTreeSet<Row>>,
-    /// By standing rule: rows to insert at its turn.
+    /// For each standing rule, the rows to insert when the rule is next run.
     pending: Vec<BTreeSet<Row>>,
-    /// Facts to be taken up, in a recursive stratum.
+    /// The worklist of a recursive stratum.
     queue: Option<VecDeque<(RelIx, Row)>>,
     /// Contributions to aggregated events of this tick.
     contributed: BTreeMap<RelIx, Vec<pipe::Contribution>>,
     machines: BTreeMap<MachineId, MachineState>,
     waits: Waits,
-    /// More rows than this in a relation break a tick off.
+    /// A tick fails if a relation has more rows than this.
     bound: usize,
     /// Rows of events that the last tick scheduled.
     scheduled: BTreeMap<RelIx, BTreeSet<Row>>,
-    /// Notes which rules gave something; shared with all copies.
+    /// Records which rules have fired. Shared with all forks.
     fired: Option<Fired>,
-    /// Whether `random()` is one of two numbers, so that two protocols can draw the same.
+    /// Whether `random()` returns one of two numbers, so that two protocols can generate the same.
     pub(crate) draws_alike: bool,
-    /// Whether outcomes have no facts.
+    /// Whether outcomes omit their facts.
     lean: bool,
-    /// See [`Engine::insist`]; and the last expression that had no value.
+    /// See [`Engine::insist`]. `no_value` is the last expression that had an arithmetic error.
     insists: bool,
     no_value: Cell<Option<LeafId>>,
-    /// Durable tables and machines after the last tick that did not break.
+    /// The durable tables and state machines after the last successful tick.
     durable: (BTreeMap<RelIx, Arc<Store>>, BTreeMap<MachineId, MachineState>),
 }
 
 impl Exec {
-    /// A fresh node. `setup.params` must hold all parameters without default; `defaults` the others.
+    /// Creates a node with empty state. `setup.params` must hold all parameters without a default, and `defaults` the
+    /// others.
     pub fn new(
         protocol: Arc<Protocol>,
         leaves: Arc<dyn Leaves>,
@@ -89,7 +90,7 @@ impl Exec {
         Exec::with_plan(protocol, plan, leaves, setup, defaults)
     }
 
-    /// The same with a plan of the caller's, which may have been tampered with.
+    /// Like [`Exec::new`], with a plan from the caller, which may have been modified.
     pub fn with_plan(
         protocol: Arc<Protocol>,
         plan: impl Into<Arc<RolePlan>>,
@@ -135,19 +136,19 @@ impl Exec {
         exec
     }
 
-    /// Makes it fit for searches: it notes which rules give something, spares what it would check of its plan, and if it is
-    /// `lean` the facts of each tick, too.
+    /// Configures the executor for searches: it records in `fired` which rules fire, and skips the assertions about its
+    /// plan. If `lean` is set, outcomes also omit their facts.
     pub fn note(mut self, fired: Fired, lean: bool) -> Exec {
         (self.fired, self.lean) = (Some(fired), lean);
         self
     }
 
-    /// The plan that is carried out.
+    /// The plan that is executed.
     pub fn plan(&self) -> &RolePlan {
         &self.plan
     }
 
-    /// Starts an incarnation from what is durable.
+    /// Starts an incarnation from the durable state.
     fn begin(&mut self) {
         let plan = self.plan.clone();
         let (tables, machines) = self.durable.clone();
@@ -216,7 +217,7 @@ impl Exec {
         }
     }
 
-    /// Notes what a crash leaves.
+    /// Saves the state that survives a crash.
     fn remember(&mut self) {
         let mut tables = BTreeMap::new();
         for (i, relation) in self.plan.relations.iter().enumerate() {
@@ -230,7 +231,7 @@ impl Exec {
         self.durable = (tables, machines);
     }
 
-    /// What is stored of a relation, to be changed.
+    /// Mutable access to a relation's store.
     fn store(&mut self, rel: RelIx) -> &mut Store {
         Arc::make_mut(&mut self.stores[rel.index()])
     }

@@ -1,4 +1,4 @@
-//! What clients ask, with parts that earlier answers gave.
+//! Client requests, whose arguments may contain parts of earlier responses.
 
 use super::intern::Facts;
 use super::state::Asking;
@@ -7,19 +7,20 @@ use crate::eval::symbol::symbol;
 use anabranch_core::value::Value;
 use std::cmp::Ordering;
 
-/// The name of the symbol that stands for a part of an answer.
+/// The name of the symbol that stands for a part of a response.
 const TOLD: &str = "told";
 
-/// An argument, or a part of one, that the client takes from what it was told before.
+/// A placeholder for an argument, or a part of one, that the client takes from an earlier response.
 ///
-/// `operation` counts the client's own operations from 0. `path` leads to the value: first the column of the reply, then a
-/// place in a tuple, list (counted round), or variant; what is in an option is at 0. An empty path leads to the first id. If there is nothing, it is `otherwise`.
+/// `operation` counts the client's own operations from 0. `path` selects the value: first a column of the response,
+/// then positions in tuples, lists (modulo their length) or variants. The content of an option is at position 0. An
+/// empty path selects the first id. If there is no such value, `otherwise` is used.
 pub fn told(operation: usize, path: &[u32], otherwise: Value) -> Value {
     let path = path.iter().map(|n| Value::Int(i128::from(*n))).collect();
     symbol(TOLD, vec![Value::Int(operation as i128), Value::List(path), otherwise])
 }
 
-/// The operation, path and substitute of what [`told`] made.
+/// The operation, path and fallback of a placeholder made by [`told`].
 pub(crate) fn reference(value: &Value) -> Option<(u32, &[Value], &Value)> {
     match value {
         Value::Variant(u32::MAX, name, parts) if **name == *TOLD => match &parts[..] {
@@ -32,12 +33,12 @@ pub(crate) fn reference(value: &Value) -> Option<(u32, &[Value], &Value)> {
     }
 }
 
-/// Whether a value holds a part of an answer.
+/// Whether a value contains a placeholder for a part of a response.
 pub(crate) fn is_told(value: &Value) -> bool {
     fill(value, &mut |_, _| None) != *value
 }
 
-/// One client's requests without one. Those that held a part of its answer have the substitute.
+/// Removes request `gone` from one client's requests. Placeholders that refer to its response become their fallbacks.
 pub(crate) fn without(calls: &[Call], gone: usize) -> Vec<Call> {
     let mut renumbered = |part: &Value| {
         let (operation, path, otherwise) = reference(part)?;
@@ -56,9 +57,9 @@ pub(crate) fn without(calls: &[Call], gone: usize) -> Vec<Call> {
 /// A request in a client's script.
 pub(crate) struct Ask {
     call: Call,
-    /// Earlier operations whose answers it holds parts of.
+    /// The earlier operations whose responses this request uses.
     needs: Vec<u32>,
-    /// The node that is asked, and the fact, if it needs none.
+    /// The receiving node and the fact, if the request uses no earlier response.
     fixed: Option<(u32, u32)>,
     /// Whether the request is declared `resend`.
     pub resend: bool,
@@ -80,13 +81,13 @@ impl Ask {
         if needs.iter().any(|earlier| *earlier as usize >= op) {
             return Err(format!("`{}` uses a part of a response that has not arrived yet", call.request));
         }
-        // Also what needs answers must fit, so that nothing is wrong later.
+        // Also validate a request with placeholders, using the fallbacks, so that it cannot fail later.
         let asked = system.call(client, op, &plain, facts)?;
         let fixed = needs.is_empty().then_some(asked);
         Ok(Ask { call: call.clone(), needs, fixed, resend: !system.is_asked_once(facts.get(asked.1).rel) })
     }
 
-    /// Whether it holds a part of the answer to an earlier operation.
+    /// Whether this request uses a part of the response to `operation`.
     pub fn needs(&self, operation: u32) -> bool {
         self.needs.contains(&operation)
     }
@@ -97,7 +98,7 @@ impl Ask {
     }
 }
 
-/// A call with the parts that `find` finds put in.
+/// Fills in a call's placeholders with the values that `find` returns, or else with their fallbacks.
 fn filled(call: &Call, find: &mut dyn FnMut(u32, &[Value]) -> Option<Value>) -> Call {
     Call { args: call.args.iter().map(|v| fill(v, find)).collect(), ..call.clone() }
 }
@@ -109,7 +110,7 @@ fn fill(value: &Value, find: &mut dyn FnMut(u32, &[Value]) -> Option<Value>) -> 
     })
 }
 
-/// A value with others in place of those parts for which there is one.
+/// Copies a value, replacing each part for which `other` returns a replacement.
 pub(crate) fn replaced(value: &Value, other: &mut dyn FnMut(&Value) -> Option<Value>) -> Value {
     if let Some(other) = other(value) {
         return other;
@@ -124,7 +125,7 @@ pub(crate) fn replaced(value: &Value, other: &mut dyn FnMut(&Value) -> Option<Va
     }
 }
 
-/// What a path leads to.
+/// The value that `path` selects.
 fn part<'v>(values: &'v [Value], path: &[Value]) -> Option<&'v Value> {
     let Some((Value::Int(first), rest)) = path.split_first() else { return first_id(values) };
     within(values.get(usize::try_from(*first).ok()?)?, rest)
@@ -152,7 +153,7 @@ fn first_id(values: &[Value]) -> Option<&Value> {
 }
 
 impl World {
-    /// The node and the fact of a client's present request; `None` if it has asked all.
+    /// The receiving node and the fact of a client's current request, or `None` if the client has finished.
     pub(crate) fn asked(&mut self, client: usize, asking: &Asking) -> Option<(u32, u32)> {
         let ask = self.calls[client].get(asking.op as usize)?;
         if ask.fixed.is_some() {
@@ -165,6 +166,6 @@ impl World {
             if given.refused { None } else { part(&given.values, path).cloned() }
         });
         let asked = self.system.call(client, asking.op as usize, &call, &mut self.facts);
-        Some(asked.expect("it fitted with other values"))
+        Some(asked.expect("the call was validated with its fallback values"))
     }
 }

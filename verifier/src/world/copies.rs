@@ -1,11 +1,11 @@
-//! Engines that say in how many ways messages are given, over those that only say how often they send them.
+//! Adds derivation counts to the messages of an engine that only reports how many copies it sent.
 
 use crate::engine::{Engine, Facts, Input, Outcome};
 use crate::interp::Onlooker;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 
-/// An engine with somebody who counts the ways.
+/// An engine, with an observer that counts the derivations of its messages.
 pub(super) struct Counted {
     pub engine: Box<dyn Engine>,
     pub onlooker: Onlooker,

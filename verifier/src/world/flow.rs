@@ -1,7 +1,7 @@
-//! What can be told from the rules alone: which inputs draw ids, whose ticks depend on a seed, which relations a
-//! tick can see the beginning of, and whether instances of a role are interchangeable.
+//! Static analyses of the rules: which inputs generate ids, which roles' ticks depend on a seed, which roles act in
+//! their first tick, and whether the instances of a role are interchangeable.
 //!
-//! All of it errs on the safe side.
+//! All analyses are conservative.
 
 use anabranch_lang::ir::query::{
     atoms, body_exprs, nested_body_exprs, nested_exprs, nested_literals, pattern_vars,
@@ -11,8 +11,8 @@ use anabranch_lang::ir::*;
 use proc_macro2::TokenStream;
 use std::collections::BTreeSet;
 
-/// The relations of a role that may change, or have events, in a tick with an event of `from` or in a deferred tick
-/// after it, and the rules that may give something then.
+/// The relations of a role that may change or have events, and the rules that may fire, in a tick with an event of
+/// `from` or in the deferred ticks after it.
 pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelId>, BTreeSet<RuleId>) {
     let mut changed = BTreeSet::from([from]);
     let mut rules = BTreeSet::new();
@@ -21,7 +21,8 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
         let before = (changed.len(), rules.len());
         for (id, rule, summary) in &summaries {
             let event_driven = summary.driving_event.is_some();
-            // A lookup follows changes in a standing rule, and in any rule that has `new (..)`.
+            // A change to a looked-up relation triggers a rule without a driving event, and any rule that has
+            // `new (..)`.
             let follows = !event_driven || summary.reads.iter().any(|read| read.joined);
             let triggers = |read: &Mention<'_>| {
                 let fires = if read.atom.is_some() { !event_driven || read.drives(p) } else { follows };
@@ -47,7 +48,7 @@ pub(crate) fn reached(p: &Protocol, role: RoleId, from: RelId) -> (BTreeSet<RelI
     }
 }
 
-/// The heads of a role's rules that draw an id.
+/// The head relations of a role's rules that generate an id.
 pub(crate) fn drawn_into(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     p.rules_of(role)
         .filter(|(_, rule)| Summary::of(p, rule).generates.id.is_some())
@@ -55,7 +56,7 @@ pub(crate) fn drawn_into(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
         .collect()
 }
 
-/// The inputs of a role (messages, requests, timers, `start`) whose ticks may draw an id.
+/// The inputs of a role (messages, requests, timers, `start`) whose ticks may generate an id.
 pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     let inputs = (0..p.relations.len() as u32).map(RelId).filter(|r| {
         let relation = p.relation(*r);
@@ -75,7 +76,7 @@ pub(crate) fn minting(p: &Protocol, role: RoleId) -> BTreeSet<RelId> {
         .collect()
 }
 
-/// Whether what a role's ticks do depends on their seed.
+/// Whether a role's ticks depend on their seed.
 pub(crate) fn seeded(p: &Protocol, role: RoleId) -> bool {
     let depends = |h: &Hole| match h {
         Hole::Random => true,
@@ -85,13 +86,14 @@ pub(crate) fn seeded(p: &Protocol, role: RoleId) -> bool {
     p.rules_of(role).any(|(_, rule)| nested_exprs(rule).iter().any(|e| e.holes.iter().any(depends)))
 }
 
-/// Whether a role's rules draw random numbers.
+/// Whether a role's rules call `random()`.
 pub(crate) fn draws(p: &Protocol, role: RoleId) -> bool {
     p.rules_of(role).any(|(_, rule)| Summary::of(p, rule).generates.random.is_some())
 }
 
-/// Whether a protocol draws at most one random number for what a tick takes: by one rule, or one `on` block, from one request
-/// or message alone. What ticks draw apart it can then draw in ticks of their own, so a search may try several numbers.
+/// Whether a protocol generates at most one random number per input: in a single rule or `on` block, from one request
+/// or message alone. The protocol can then generate each number in a tick of its own, so a search may try several
+/// numbers.
 pub(crate) fn draws_apart(p: &Protocol) -> bool {
     let random =
         |literal: &Literal| Generated::by(body_exprs(std::slice::from_ref(literal))).random.is_some();
@@ -115,13 +117,13 @@ pub(crate) fn draws_apart(p: &Protocol) -> bool {
     blocks.len() <= 1
 }
 
-/// Whether a role's rules look at `start`.
+/// Whether a role's rules read `start`.
 pub(crate) fn reads_start(p: &Protocol, role: RoleId) -> bool {
     let start = p.role(role).start;
     p.rules_of(role).any(|(_, rule)| atoms(&rule.body).iter().any(|(a, _)| a.rel == start))
 }
 
-/// Whether a role has table rules without an event, which may do something in a tick of nothing.
+/// Whether a role has table rules without an event, which may fire in a tick without input.
 pub(crate) fn stands(p: &Protocol, role: RoleId) -> bool {
     p.rules_of(role).any(|(_, rule)| {
         let table = matches!(&rule.head, Head::Now { rel, .. } if p.relation(*rel).is_table());
@@ -132,7 +134,7 @@ pub(crate) fn stands(p: &Protocol, role: RoleId) -> bool {
     })
 }
 
-/// For each timer of a role: the state that must have rows for the timer to have any.
+/// For each timer of a role: the relations that must be non-empty for the timer to have rows.
 pub(crate) fn timers(p: &Protocol, role: RoleId) -> Vec<Vec<RelId>> {
     let mine = p.relations.iter().filter(|r| r.role == Some(role));
     let rows = mine.filter_map(|r| if let RelationKind::Timer(t) = &r.kind { Some(&t.rows) } else { None });
@@ -150,13 +152,13 @@ pub(crate) fn interchangeable(p: &Protocol, family: u16) -> bool {
         let of = |i: usize| p.family(RoleId(i as u32)).0 as u16;
         p.roles.iter().enumerate().any(|(i, r)| r.name == name && of(i) == family)
     };
-    // An id says which node drew it, but nothing can look: see `ids_are_opaque`.
+    // An id contains the node that generated it, but rules cannot observe that: see `ids_are_opaque`.
     let harmless = |word: &str| word == "Id" || p.roles.iter().any(|r| !own(&r.name) && word == r.name);
     let holds = |ty: &str| holds(p, ty, &harmless, 0);
     !p.roles.iter().any(|r| own(&r.name) && r.partitioned) && blind(p, &holds, &own)
 }
 
-/// Whether drawn ids may be renamed: they are compared for equality only.
+/// Whether generated ids may be renamed, because rules only compare them for equality.
 pub(crate) fn ids_are_opaque(p: &Protocol) -> bool {
     let harmless = |word: &str| p.roles.iter().any(|r| word == r.name);
     let holds = |ty: &str| holds(p, ty, &harmless, 0);
@@ -164,14 +166,15 @@ pub(crate) fn ids_are_opaque(p: &Protocol) -> bool {
     !seeded && !p.roles.iter().any(|r| r.partitioned) && blind(p, &holds, &|_| false)
 }
 
-/// Whether rules only ever compare values of some types for equality.
+/// Whether rules only ever compare values of the types that `holds` selects for equality.
 ///
-/// Variables are known to hold such values by the types of the columns that bind them; a type that is not one of
-/// the plainest counts as holding some. Any expression over such a variable that is more than the variable itself,
-/// an equality of two, or a size of a role is taken to look inside.
+/// A variable holds such a value if the type of the column that binds it does. Any type other than the basic ones is
+/// assumed to hold one. An expression over such a variable is assumed to inspect the value, unless it is the variable
+/// itself, an equality, or the size of a role.
 fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool) -> bool {
     let holds = |ty: &Tokens| holds(&ty.0.to_string().replace(' ', ""));
-    // Lattices order; a variable of an address begins with instance 0; machines keep what nobody sees; a param names one.
+    // These break symmetry: a lattice orders values, an address `var` starts at instance 0, a state machine has hidden
+    // state, and a parameter names a specific value.
     let lattice = |r: &Relation| {
         let var = matches!(r.kind, RelationKind::Var(_));
         r.columns.iter().any(|c| (var || c.lattice.is_some()) && holds(&c.ty))
@@ -193,7 +196,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
         .chain(timers)
         .map(|(body, args)| (body, args.iter().chain(nested_body_exprs(body)).collect(), None));
     let bodies = p.rules.iter().map(|r| (&r.body, nested_exprs(r), Some(&r.head))).chain(others);
-    // Only ids that were drawn are renamed, but all addresses.
+    // Only generated ids are renamed, but all addresses are, including those from external functions.
     let of_addresses = p.roles.iter().any(|role| own(&role.name));
     let is_answer = |r: &&Relation| of_addresses && r.call == Some(Call::Done);
     if p.relations.iter().filter(is_answer).any(|r| r.columns.iter().any(|c| holds(&c.ty))) {
@@ -220,7 +223,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
         {
             return false;
         }
-        // What is bound by an expression over an address may be one.
+        // A variable bound by an expression over an address may also be an address.
         for literal in nested_literals(body) {
             if let Literal::Let(pattern, e) | Literal::For(pattern, e) = literal {
                 let from = e.vars.iter().any(|v| named.contains(v.as_str()));
@@ -254,7 +257,7 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
                     return false;
                 }
             }
-            // A function that is given the role can take any instance of it.
+            // A function that receives the role can pick any of its instances.
             let text = e.tokens.0.to_string().replace(' ', "");
             let is_passed =
                 |role: &String| [',', ')'].iter().any(|end| text.contains(&format!("{role}{end}")));
@@ -268,14 +271,15 @@ fn blind(p: &Protocol, holds: &dyn Fn(&str) -> bool, own: &dyn Fn(&str) -> bool)
     true
 }
 
-/// Whether an expression may have an address that it was not given: from a function, a constant, or a variable that is `made` so.
+/// Whether an expression may construct an address that it was not given: through a function, a constant, or a variable
+/// in `made`.
 fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
     let is_given = |word: &String| {
         let is_variant = word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
         is_variant || word.starts_with("__hole") || e.vars.contains(word) && !made.contains(word.as_str())
     };
     let text = e.tokens.0.to_string();
-    // What else begins with a small letter is a param, a role, a field or a word of Rust.
+    // Any other lowercase word is a parameter, a role, a field or a Rust keyword.
     let is_unknown = |word: &String| {
         word.starts_with(char::is_uppercase)
             || made.contains(word.as_str())
@@ -290,7 +294,7 @@ fn makes_up(e: &Expr, made: &BTreeSet<&str>) -> bool {
         || e.holes.iter().any(aggregated)
 }
 
-/// The variables that such expressions bind.
+/// The variables bound by expressions for which [`makes_up`] holds.
 fn made_up(body: &[Literal]) -> BTreeSet<&str> {
     let mut made = BTreeSet::new();
     for literal in nested_literals(body) {
@@ -303,7 +307,7 @@ fn made_up(body: &[Literal]) -> BTreeSet<&str> {
     made
 }
 
-/// The expressions that stand in a column, or name a receiver, each with the type of its place.
+/// The expressions that fill a column or name a receiver, each with the type expected there.
 fn places<'r>(
     p: &Protocol,
     body: &'r [Literal],
@@ -335,17 +339,17 @@ fn places<'r>(
     all
 }
 
-/// Methods that neither order addresses nor make one.
+/// Methods that neither order nor construct addresses.
 const HARMLESS: [&str; 6] = ["len", "majority", "is_some", "is_none", "clone", "unwrap_or"];
 
-/// Whether a type may hold something else than what is plain or `harmless`. The protocol's own names for types are looked
-/// into, others are not.
+/// Whether a type may contain a type that is neither in [`PLAIN`] nor `harmless`. The protocol's own aliases are
+/// resolved, but other types are not.
 fn holds(p: &Protocol, ty: &str, harmless: &dyn Fn(&str) -> bool, depth: usize) -> bool {
     let word = |c: char| c.is_alphanumeric() || c == '_';
     ty.split(|c| !word(c)).filter(|w| !w.is_empty()).any(|w| {
         let alias = p.aliases.iter().position(|a| a.name == w);
         let known = PLAIN.contains(&w) || harmless(w);
-        // One that is deeper than there are names goes round in a circle.
+        // A depth beyond the number of aliases means that they form a cycle.
         let innocent = |i: usize| {
             depth < p.aliases.len() && !holds(p, &p.aliases[i].ty.0.to_string(), harmless, depth + 1)
         };
@@ -353,7 +357,7 @@ fn holds(p: &Protocol, ty: &str, harmless: &dyn Fn(&str) -> bool, depth: usize) 
     })
 }
 
-/// Types that hold no address, and what they are composed with.
+/// Basic types and containers that hold no address themselves.
 const PLAIN: &[&str] = &[
     "u8", "u16", "u32", "u64", "u128", "i8", "i16", "i32", "i64", "i128", "bool", "String", "Bytes", "Req",
     "Duration", "Option", "Vec",
@@ -365,8 +369,8 @@ fn words(tokens: &TokenStream) -> BTreeSet<String> {
     out
 }
 
-/// Only names, tuples, calls without arguments to `len` and `majority`, `==`, `!=`, `&&`, `||` and arithmetic on what
-/// `len` gives: nothing that could order addresses.
+/// Whether an expression cannot order addresses: it has only names, literals, tuples, fields, `Some`, [`HARMLESS`]
+/// methods, and operators without `<` or `>`.
 fn innocent(tokens: &TokenStream) -> bool {
     let text = tokens.to_string();
     let ordered = text.replace("&&", "").replace("==", "").replace("!=", "").replace("->", "");

@@ -1,18 +1,18 @@
-//! What clients asked and were told.
+//! Histories of client requests and responses.
 //!
-//! An operation counts as begun when a node takes it and as ended when a node answers. All other histories of the
-//! same run have it begin earlier or end later, and what those show is weaker: fewer operations precede each other. So
-//! a history is which operation was told what, and for each taken operation which ones had ended before it.
+//! An operation begins when a node receives it, and ends when a node responds. In all other histories of the same run
+//! it begins earlier or ends later. Those histories are weaker, because fewer operations precede each other. So a
+//! history records each operation's response and, for each received operation, which operations had ended before it.
 
 use super::World;
 use super::intern::Interner;
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 
-/// What a client was told.
+/// A response to a client.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct Given {
-    /// Refused, not answered.
+    /// Whether the response is a refusal.
     pub refused: bool,
     /// The columns of the reply, or the error.
     pub values: Vec<Value>,
@@ -21,21 +21,21 @@ pub struct Given {
 /// One operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct Operation {
-    /// Whether a node took it.
+    /// Whether a node received the request.
     pub taken: bool,
-    /// Operations (by number, as bits) that had ended when it was first taken.
+    /// Bit set of the operations that had ended when this one was first received.
     pub after: u64,
-    /// What it was told: the answer's number and the node that gave it.
+    /// The interned response, and the node that sent it.
     pub(crate) told: Option<(u32, u32)>,
-    /// The client went on without an answer.
+    /// Whether the client timed out and continued without a response.
     pub unknown: bool,
 }
 
-/// A history: operations in order of clients and scripts.
+/// A history: the operations, ordered by client and then by position in the client's script.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
 pub struct History(pub Vec<Operation>);
 
-/// All histories that were met; number 0 is the empty one.
+/// All histories seen so far, interned. Number 0 is the empty history.
 pub(crate) struct Histories(Interner<History>);
 
 impl Histories {
@@ -47,7 +47,7 @@ impl Histories {
     pub fn get(&self, number: u32) -> &History {
         self.0.get(number)
     }
-    /// Changes one operation of a history.
+    /// Applies `change` to a copy of a history, and returns the number of the result.
     pub fn change(&mut self, number: u32, change: impl FnOnce(&mut History)) -> u32 {
         let mut history = self.get(number).clone();
         change(&mut history);
@@ -66,7 +66,7 @@ impl History {
             .fold(0, |bits, (i, _)| bits | 1 << i)
     }
 
-    /// An answer turns out to have been lost: the operation never ended, so none came after it.
+    /// Records that a response was lost. The operation never ended, so no other operation is ordered after it.
     pub(crate) fn lose(&mut self, number: usize) {
         self.0[number].told = None;
         self.0[number].unknown = true;
@@ -77,16 +77,17 @@ impl History {
 }
 
 impl World {
-    /// A history that a state carries.
+    /// The history with this number, as stored in a state.
     pub fn history(&self, number: u32) -> &History {
         self.histories.get(number)
     }
-    /// What an operation was told.
+    /// The response to an operation, if it has one.
     pub fn given(&self, operation: &Operation) -> Option<&Given> {
         operation.told.map(|(answer, _)| self.answers.get(answer))
     }
 
-    /// Adds the requests that a history has answers to, each with whether one was no refusal.
+    /// Adds the names of the requests that have responses in `history`, each with whether some response was not a
+    /// refusal.
     pub(crate) fn answered_in(&self, history: &History, names: &mut BTreeMap<String, bool>) {
         let calls = self.scope.clients.iter().flatten();
         for (call, operation) in calls.zip(&history.0) {

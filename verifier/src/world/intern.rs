@@ -1,4 +1,4 @@
-//! Numbers for what is met again and again.
+//! Interns facts and other recurring values as small numbers.
 
 use super::System;
 use crate::engine::Row;
@@ -8,7 +8,7 @@ use anabranch_lang::ir::RelId;
 use rustc_hash::{FxHashMap, FxHashSet};
 use std::hash::Hash;
 
-/// Gives each different thing a number, from 0.
+/// Assigns consecutive numbers, from 0, to distinct values.
 #[derive(Debug)]
 pub(crate) struct Interner<T> {
     numbers: FxHashMap<T, u32>,
@@ -39,8 +39,8 @@ impl<T: Clone + Eq + Hash> Interner<T> {
     }
 }
 
-/// What may change places with its like without anybody noticing: instances of a role that no rule tells apart,
-/// and drawn ids.
+/// A value that symmetry reduction may rename: an instance of a role whose instances no rule distinguishes, or a
+/// generated id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(crate) enum Atom {
     /// An instance of a role and of all its parts.
@@ -49,12 +49,12 @@ pub(crate) enum Atom {
     Id(Id),
 }
 
-/// A fact, cut into its atoms and the rest.
+/// A fact, split into its atoms and the rest.
 #[derive(Clone, Debug)]
 pub(crate) struct Fact {
     pub rel: RelId,
     pub row: Row,
-    /// Hash of the relation and of all that are no atoms.
+    /// A hash of the relation and of all values that are not atoms.
     pub shape: u64,
     /// The atoms in order of appearance.
     pub atoms: Vec<u32>,
@@ -62,15 +62,15 @@ pub(crate) struct Fact {
 
 /// All facts, with their atoms.
 pub(crate) struct Facts {
-    /// By relation.
+    /// The number of each row, by relation.
     numbers: Vec<FxHashMap<Row, u32>>,
     cut: Vec<Fact>,
     pub atoms: Interner<Atom>,
-    /// By role: the role at the root of its family, if instances of it are interchangeable.
+    /// For each role: the root of its family, if its instances are interchangeable.
     symmetric: Vec<Option<u16>>,
     /// Whether ids may be renamed.
     opaque: bool,
-    /// Atoms that something outside of nodes and messages mentions: they keep their names.
+    /// Atoms that occur outside of nodes and messages. They are never renamed.
     pub pinned: FxHashSet<u32>,
 }
 
@@ -106,14 +106,14 @@ impl Facts {
         number
     }
 
-    /// Lets the atoms of some values keep their names.
+    /// Excludes the atoms in `values` from renaming.
     pub fn pin(&mut self, values: &[Value]) {
         let mut fact = Fact { rel: RelId(0), row: Vec::new(), shape: 0, atoms: Vec::new() };
         values.iter().for_each(|value| self.cut(value, &mut fact));
         self.pinned.extend(fact.atoms);
     }
 
-    /// How many instances keep their names.
+    /// The number of instances that are excluded from renaming.
     pub fn pinned_instances(&self) -> usize {
         self.pinned.iter().filter(|atom| matches!(self.atoms.get(**atom), Atom::Instance(..))).count()
     }
@@ -123,7 +123,7 @@ impl Facts {
         self.opaque || self.symmetric.iter().any(Option::is_some)
     }
 
-    /// In the order in which they were first met.
+    /// All facts, in the order in which they were interned.
     pub fn all(&self) -> &[Fact] {
         &self.cut
     }

@@ -1,8 +1,8 @@
-//! States of single nodes, and what a node does with an input in a state: each computed once.
+//! Caches the states of single nodes, and the macro-step that each input causes in each state.
 //!
-//! Two states of a node are one if it will behave alike: the same rows rest, the same timer rows wait, machines
-//! hold the same, the incarnation is the same, and ids that it will draw are as new. (At the end of a macro-step
-//! nothing is scheduled, and what rests is what is carried over.)
+//! Two states of a node are identified if the node will behave the same in both. They have the same stored rows,
+//! pending timer rows, state machine contents and incarnation, and will generate the same ids. (At the end of a
+//! macro-step nothing is scheduled, so the stored rows are all that is carried over.)
 
 use super::intern::{Facts, Interner, mix};
 use super::state::Flight;
@@ -18,44 +18,44 @@ use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-/// Ticks after which a macro-step is taken to have no end.
+/// The number of ticks after which a macro-step is considered non-terminating.
 pub(crate) const ENDLESS: usize = 200;
-/// A macro-step that leaves up to so many rows counts as one in budgets.
+/// A macro-step that leaves at most this number of rows counts as one macro-step in budgets.
 const FEW_ROWS: usize = 200;
-/// So many further rows cost as much as another one.
+/// The number of additional rows that cost as much as another macro-step.
 const ROWS_A_RUN: usize = 10;
 /// The number of evaluator steps that cost as much as another macro-step.
 const STEPS_A_RUN: u64 = 5000;
-/// A state without rows takes about as much memory as so many.
+/// The memory overhead of a state, measured in rows.
 const EMPTY_ROWS: usize = 10;
 
-/// What is said of such a one.
+/// The error message for a non-terminating macro-step.
 pub(crate) fn endless() -> String {
     format!("a macro-step did not end within {ENDLESS} ticks")
 }
 
-/// Where histories are compared, ticks that only choose have one of so many seeds, and a base tries them all. Otherwise it might
-/// never come upon what the other has chosen.
+/// When histories are compared, a tick that uses its seed only for choices gets one of this number of seeds, and the
+/// original tries them all. Otherwise the original might never make the same choice as the new protocol.
 pub(crate) const SEEDS: u32 = 4;
 
-/// What tells a node's states apart.
+/// The identity of a node state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Key {
     pub node: u32,
     incarnation: u32,
     /// Whether `start` is still to come.
     starting: bool,
-    /// How often the node has drawn ids, by a hash of the input.
+    /// How often the node has generated ids, by a hash of the input.
     minted: Vec<(u64, u32)>,
-    /// State relations.
+    /// The rows of state relations, as interned facts.
     pub rows: Vec<u32>,
-    /// Timer rows that wait.
+    /// The pending timer rows.
     pub waiting: Vec<u32>,
     hidden: Vec<Value>,
 }
 
 impl Key {
-    /// A hash of what names no atoms.
+    /// A hash of the fields that contain no atoms.
     pub fn rest(&self) -> u64 {
         use std::hash::{Hash, Hasher};
         let mut hasher = rustc_hash::FxHasher::default();
@@ -67,72 +67,73 @@ impl Key {
 struct Local {
     engine: Box<dyn Engine>,
     key: Key,
-    /// The state after a crash, once it was asked for.
+    /// The state after a crash, computed on demand.
     crashed: Option<u32>,
-    /// Number of its rows that properties read.
+    /// The interned set of this state's rows that properties read.
     view: Option<u32>,
 }
 
-/// What a node is given in a macro-step.
+/// A node's state and its input for one macro-step.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Given2 {
     pub local: u32,
     /// Facts of messages, requests and timer rows, sorted.
     pub facts: Vec<u32>,
-    /// Which seed, and in which order a tick's different answers to one request arrive.
+    /// Selects the seed, and the order in which a tick's different responses to one request arrive.
     pub choice: u32,
     pub now_ms: u64,
 }
 
-/// What a macro-step does.
+/// The result of a macro-step.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
-    /// By tick.
+    /// The output of each tick.
     pub ticks: Vec<TickOut>,
-    /// The state afterwards, or what broke in the last tick.
+    /// The resulting state, or the error of the last tick.
     pub next: Result<u32, String>,
     /// For each tick but the last: the state after a crash that follows it.
     pub crashed: Vec<u32>,
-    /// In how many ways the answers can come first that a tick gives to one request.
+    /// The number of variants, such as which of a tick's responses to one request arrives first.
     pub orders: u32,
 }
 
-/// What one tick hands out.
+/// The output of one tick.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct TickOut {
-    /// The first copy of each message arrives; others may.
+    /// The messages sent. The first copy of each must arrive; further copies are at risk.
     pub sent: Vec<Flight>,
-    /// Client, [attempt](World::op_of), and what it is told.
+    /// The responses: client, [attempt](World::op_of), and interned response.
     pub answered: Vec<(u32, u32, u32)>,
-    /// Client, attempt, and the instance that it is sent to instead.
+    /// The redirects: client, attempt, and target instance.
     pub redirected: Vec<(u32, u32, u32)>,
     /// Calls and durable events.
     pub effects: Vec<(RelId, Row)>,
 }
 
-/// All states of nodes that were met.
+/// The cache of all node states seen so far, and of their macro-steps.
 pub(crate) struct Locals {
     numbers: FxHashMap<Key, u32>,
-    /// By node: its first state.
+    /// The initial state of each node.
     fresh: FxHashMap<usize, u32>,
     all: Vec<Local>,
     steps: FxHashMap<Given2, Rc<Step>>,
     views: Interner<Vec<u32>>,
-    /// By role.
+    /// For each role, the inputs whose ticks may generate ids.
     minting: Vec<BTreeSet<RelId>>,
     drawn_into: Vec<BTreeSet<RelId>>,
     seeded: Vec<bool>,
-    /// Whether rules draw random numbers.
+    /// For each role, whether its rules call `random()`.
     draws: Vec<bool>,
-    /// Nodes that call functions outside.
+    /// For each node, whether it calls external functions.
     calling: Vec<bool>,
-    /// Whether a tick with nothing but `start` may do something.
+    /// For each role, whether a tick with only `start` may have an effect.
     starting: Vec<bool>,
-    /// By role: it reads `start`.
+    /// For each role, whether it reads `start`.
     alone: Vec<bool>,
-    /// What each timer needs to have rows: those wait from the first tick on.
+    /// For each role and timer, the relations that must be non-empty for the timer to have rows from the first tick on.
     timers: Vec<Vec<Vec<RelId>>>,
-    /// Macro-steps that an engine ran; one that leaves many rows, or interprets much Rust, counts as several.
+    /// The number of macro-steps that engines ran. One that leaves many rows, or interprets much Rust, counts as
+    /// several.
     pub runs: usize,
     /// See [`World::kept`].
     pub kept: usize,
@@ -161,13 +162,13 @@ impl Locals {
         }
     }
 
-    /// Forgets what steps lead to: where nodes may crash in their midst is noted only if they may crash at all, and a choice is
-    /// one among so many seeds.
+    /// Clears the cached macro-steps. They depend on the scope: crashes within a macro-step are recorded only if it
+    /// allows crashes, and the meaning of a choice depends on its number of seeds.
     pub fn forget_steps(&mut self) {
         self.steps.clear();
     }
 
-    /// Forgets all states. Their numbers mean nothing from now on.
+    /// Clears all cached states, which invalidates their numbers.
     pub fn forget_states(&mut self) {
         self.forget_steps();
         self.numbers.clear();
@@ -180,7 +181,7 @@ impl Locals {
         self.all.len()
     }
 
-    /// Whether a node calls functions outside.
+    /// Whether a node calls external functions.
     pub fn calls(&self, node: usize) -> bool {
         self.calling[node]
     }
@@ -199,7 +200,7 @@ impl Locals {
         rows
     }
 
-    /// A number for the rows that properties read.
+    /// Interns the rows of a state that properties read, and returns their number.
     pub fn view(&mut self, local: u32, facts: &Facts, properties: &Properties) -> u32 {
         let known = &mut self.all[local as usize];
         if let Some(view) = known.view {
@@ -213,7 +214,7 @@ impl Locals {
 }
 
 impl World {
-    /// A node that has not run yet.
+    /// The initial state of a node.
     pub(crate) fn fresh(&mut self, node: usize) -> u32 {
         if let Some(known) = self.locals.fresh.get(&node) {
             return *known;
@@ -273,12 +274,12 @@ impl World {
         crashed
     }
 
-    /// Whether the node has a tick to run although nothing is there for it: its first.
+    /// Whether the node must still run its first tick, even without input.
     pub(crate) fn restless(&self, local: u32) -> bool {
         self.locals.all[local as usize].key.starting
     }
 
-    /// Whether that tick takes nothing else, as in a role that reads `start`.
+    /// Whether the node's first tick is pending and takes no other input, as in a role that reads `start`.
     pub(crate) fn starts_alone(&self, node: usize, local: u32) -> bool {
         self.restless(local) && self.locals.alone[usize::from(self.seats[node].role)]
     }
@@ -295,12 +296,12 @@ impl World {
         seeds * self.drawn(role)
     }
 
-    /// How many numbers a role's `random()` is tried with.
+    /// The number of values to try for a role's `random()`.
     fn drawn(&self, role: usize) -> u32 {
         if self.locals.draws[role] { self.scope.draws.clamp(1, DRAWS) } else { 1 }
     }
 
-    /// What a macro-step does, computed when first asked for.
+    /// The result of a macro-step, cached after the first call.
     pub(crate) fn step(&mut self, given: &Given2) -> Rc<Step> {
         if let Some(step) = self.locals.steps.get(given) {
             return step.clone();
@@ -312,7 +313,7 @@ impl World {
         step
     }
 
-    /// Runs a macro-step; `watch` is shown each tick's input and outcome.
+    /// Runs a macro-step, and calls `watch` with each tick's input and outcome.
     pub(crate) fn run(&mut self, given: &Given2, watch: &mut dyn FnMut(&Input, &Outcome)) -> Step {
         self.locals.runs += 1;
         let local = &self.locals.all[given.local as usize];
@@ -322,7 +323,7 @@ impl World {
         let role = RoleId(u32::from(self.seats[node].role));
 
         let (choice, mut order) = (given.choice % self.choices(node), given.choice / self.choices(node));
-        // The seed: from what is taken, and how often that drew ids before.
+        // The seed depends on the inputs, and on how often the same inputs have generated ids before.
         let draws = &self.locals.minting[role.index()];
         let hash = |drawing: bool| {
             let mut all: Vec<u64> = Vec::new();
@@ -348,12 +349,13 @@ impl World {
             seed = mix(seed, u64::from(minted[place].1));
             minted[place].1 += 1;
         }
-        // Searches from sources draw what the end of the seed says ([`drawn`]).
+        // In a search from source, the seed modulo `DRAWS` determines `random()` (see `draw::drawn`).
         let (random, drawn) = (self.locals.draws[role.index()], self.drawn(role.index()));
         let only_chooses = self.scope.histories && !drawing && !random;
         let args = |tick: usize| {
             let seed = match only_chooses {
-                // A rewrite may rename what is chosen among, and then the few seeds may all give the base one order.
+                // A rewrite may rename the candidates of a choice, and then the few seeds may all give the original the
+                // same order.
                 true if choice >= SEEDS * SEEDS => mix(tick as u64, u64::from(choice)),
                 // Further choices vary one tick against the others.
                 true => {
@@ -375,7 +377,8 @@ impl World {
             let into = if timer { &mut input.fired } else { &mut input.arrived };
             into.entry(fact.rel).or_default().insert(fact.row.clone());
         }
-        // A macro-step that draws nothing after all is not counted: else a retry that is ignored would give new states without end.
+        // Count a macro-step only if it really generates an id. Otherwise ignored retries would create infinitely many
+        // states.
         let before = drawing.then(|| self.locals.resting(given.local, &self.facts));
         let mut drew = false;
         let mut step = Step { ticks: Vec::new(), next: Ok(0), crashed: Vec::new(), orders: 1 };
@@ -408,7 +411,7 @@ impl World {
                     out.sent.push(Flight { message, risk: false });
                 }
             }
-            // Its client may go at any later time, or never.
+            // The client of a watched request may disconnect at any later time, or never.
             for (request, gone) in self.system.protocol.watched() {
                 for row in input.arrived.get(&request).into_iter().flatten() {
                     let (from, fact) = (node as u32, self.facts.number(gone, row));
@@ -438,8 +441,8 @@ impl World {
         }
     }
 
-    /// A redirect may come before the answers of its tick, as `order` says. A client that does not repeat then hears none of them. Gives the
-    /// number of ways.
+    /// Lets `order` decide whether a redirect arrives before the responses of the same tick. A client without `resend`
+    /// then receives none of those responses. Returns the number of variants.
     fn send_away(&self, out: &mut TickOut, order: &mut u32) -> u32 {
         let mut ways = 1;
         for &(client, attempt, _) in &out.redirected {
@@ -495,8 +498,8 @@ impl World {
     }
 }
 
-/// What one tick says to a request has no order: lets another of its answers come first, as `order` says, whose rest
-/// is for later ticks. Gives the number of ways.
+/// A tick's responses to one request are unordered. Consumes a part of `order` to choose which comes first, and leaves
+/// the rest for later ticks. Returns the number of variants.
 fn turn(answered: &mut [(u32, u32, u32)], order: &mut u32) -> u32 {
     let mut ways = 1;
     for same in answered.chunk_by_mut(|a, b| (a.0, a.1) == (b.0, b.1)) {
@@ -507,7 +510,7 @@ fn turn(answered: &mut [(u32, u32, u32)], order: &mut u32) -> u32 {
     ways
 }
 
-/// Takes one of `n` ways off an order.
+/// Removes the lowest digit, in base `n`, from the mixed-radix number `order`, and returns it.
 pub(super) fn turned(order: &mut u32, n: u32) -> u32 {
     let way = *order % n;
     *order /= n;

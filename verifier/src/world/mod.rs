@@ -1,44 +1,46 @@
-//! An abstract world: nodes as facts, not as bytes, for searches that go through every order of events.
+//! The model that the model checker and the equivalence check explore. Nodes hold facts instead of bytes.
 //!
-//! Over anything that is an [`Engine`], a run is a sequence of *moves* from a first
-//! state: a node takes some of what is there for it, a node crashes, a client gives up. What may happen is what
-//! `docs/language.md` permits, and no less, within a [`Scope`]:
+//! The model works with any [`Engine`]. A run is a sequence of *moves* from an initial state: a node processes some of
+//! its inputs, a node crashes, or a client times out. Within a [`Scope`], the model has all behaviours that
+//! `docs/language.md` permits:
 //!
-//! - **Network.** A set with repetitions of messages in flight; any of them may arrive next, also several in one tick
-//!   ([`Scope::together`]). A message that is never delivered is merely slow. A crash puts everything in flight
-//!   to and from the node *at risk*: it may still arrive, or not; only a run in which all that is not at
-//!   risk has arrived counts as complete. So losses need no move of their own.
-//! - **Copies.** A message that a tick gives in *n* ways is in flight up to *n* times ([`Scope::copies`]), all copies but one
-//!   at risk. Equal ones that a tick takes together are one fact, like one copy that is lost.
-//! - **Macro-steps** are one move: deferred ticks follow at once, unless the node crashes between two of them.
-//! - **Parts that share fate** crash together, behind a barrier: what one has sent another before is lost.
-//! - **Crashes** restart the node at once: a node that is down is a slow one whose crash comes later.
-//! - **Durability.** A tick's outputs leave with its end. That a crash may also take back ticks of which nothing has
-//!   left is covered: it is the run in which the node crashed before them, and what they took was lost.
-//! - **Timers.** Any subset of the rows that wait may fire, at any time, whatever the clock says. While anything else is
-//!   under way this is bounded ([`Scope::timers`]); once nothing else can happen, rows fire freely.
-//! - **The clock** is one for all nodes, and stands still but for [`Scope::pause`]: it goes on once between an answer and that client's next
-//!   request. So clients can tell that time has passed, and the move may fall wherever it does in another protocol's run.
-//! - **Clients** ask one thing after the other. A request counts as asked when a node takes it and as answered when a
-//!   node answers: other runs only differ in that requests were asked earlier and answers came later, and
-//!   what they show follows from these ([`crate::equivalence`]). A client whose node crashed may give up (the outcome is
-//!   unknown), or ask again under the same identity where the request is declared `resend`; so may one that waits while
-//!   nothing is under way ([`Scope::repeats`]), as timers then fire.
-//!   What a client asks may hold parts of earlier answers ([`told`]): they are filled in when it asks.
-//! - **Functions outside** answer each call at any later tick, with different results or a failure (`outside.rs`). A crash of the
-//!   node that called takes the answer with it.
-//! - **Limits.** A program that counts its firings has no end of states. [`Scope::limits`] bounds how many rows of a timer
-//!   fire in a run, and [`Scope::anew`] how many after a crash: bounds on what is searched, like the number of crashes.
-//! - **Ids** are drawn from what a tick takes, not from how many came before, so that orders that come to the same
-//!   state are seen to do so.
+//! - **Network.** A multiset of messages in flight. Any of them may arrive next, and several may arrive in one tick
+//!   ([`Scope::together`]). A message that is never delivered is merely slow. A crash puts all messages in flight to
+//!   and from the node *at risk*: they may or may not arrive. A run is complete only if all messages that are not at
+//!   risk have arrived. So message loss needs no move of its own.
+//! - **Copies.** A message with *n* derivations in a tick is in flight up to *n* times ([`Scope::copies`]), and all
+//!   copies but one are at risk. Equal messages received in one tick merge into one fact, as if a copy were lost.
+//! - **A macro-step** is one move: deferred ticks follow immediately, unless the node crashes between two of them.
+//! - **Parts that share fate** crash together and restart behind a barrier, so earlier messages between them are lost.
+//! - **Crashes** restart the node immediately. A node that stays down is equivalent to a slow node that crashes later.
+//! - **Durability.** A tick's outputs are sent when it ends. A real crash may also roll back ticks that have released
+//!   no output. That is equivalent to a run in which the node crashed before those ticks, and their inputs were lost.
+//! - **Timers.** Any subset of the pending rows may fire at any time, regardless of the clock. While anything else is
+//!   in flight, firings are bounded ([`Scope::timers`]). Once nothing else can happen, rows fire freely.
+//! - **The clock** is shared by all nodes. It advances only by [`Scope::pause`], once between a response and that
+//!   client's next request. So clients can observe that time has passed, and the move can be aligned with the same move
+//!   in another protocol's run.
+//! - **Clients** send one request at a time. A request begins when a node receives it, and ends when a node responds.
+//!   Other runs differ only in that requests begin earlier and end later, so their histories are implied
+//!   ([`crate::equivalence`]). A client whose node crashed may time out, with an unknown outcome, or retry with the
+//!   same `Req` if the request is declared `resend`. A waiting client may also retry while nothing is in flight
+//!   ([`Scope::repeats`]), just as timers fire then. A request may contain parts of earlier responses ([`told`]), which
+//!   are filled in when it is sent.
+//! - **External functions** complete each call at any later tick, with one of several results or a failure
+//!   (`outside.rs`). A crash of the calling node loses the result.
+//! - **Limits.** A program that counts its timer firings has infinitely many states. [`Scope::limits`] bounds how many
+//!   rows of a timer fire in a run, and [`Scope::anew`] how many fire after a crash. Like the number of crashes, these
+//!   bounds define the scope.
+//! - **Ids** are generated from a tick's inputs, not from a counter, so that different interleavings can reach the same
+//!   state.
 //!
-//! Nodes' states are interned, and what a node does with an input in a state is computed once
-//! ([`local`]): a search over millions of world states runs each engine some thousands of times.
+//! Node states are interned, and a node's transition for a given state and input is computed once ([`local`]). A search
+//! over millions of global states therefore runs each engine only some thousands of times.
 //!
-//! Streams are put into plain rules first, as when a program is compiled; `logged` messages outlive crashes.
+//! Streams are first expanded into plain rules, as in compilation. `logged` messages survive crashes.
 //!
-//! Omitted: what [`System::unmodelled`] names; clocks that differ; duplicates and corruption, which the session
-//! layer keeps away and the byte-level simulator tests.
+//! Not modelled: the behaviours that [`System::unmodelled`] lists, clock skew, and duplicated or corrupted frames. The
+//! session layer filters out such frames, and the simulator tests that.
 //!
 //! [`Engine`]: crate::engine::Engine
 
@@ -74,47 +76,48 @@ use local::Locals;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
-/// What running a macro-step costs, in moves whose steps are known.
+/// The cost of running a macro-step on an engine, in units of moves whose result is cached.
 pub const STEP: usize = 50;
 
-/// A system with its clients, and everything that is remembered about it from state to state.
+/// A system with its clients, and the caches that all states of a search share.
 pub struct World {
-    /// What runs.
+    /// The protocol and its layout.
     pub system: System,
-    /// How far a search goes.
+    /// The clients, faults and bounds of the search.
     pub scope: Scope,
-    /// Nodes, by dense number.
+    /// The nodes, by dense index.
     pub seats: Vec<Seat>,
     pub(crate) facts: Facts,
     pub(crate) messages: Interner<Message>,
     pub(crate) answers: Interner<Given>,
     pub(crate) locals: Locals,
     pub(crate) histories: Histories,
-    /// Number of each client's first operation.
+    /// The index of each client's first operation in a history.
     pub(crate) offsets: Vec<usize>,
     /// See [`System::attempts`].
     attempts: u32,
-    /// What each client asks.
+    /// The requests of each client.
     pub(crate) calls: Vec<Vec<Ask>>,
-    /// Nodes that crash together, by node.
+    /// For each node, the nodes that crash together with it.
     pub(crate) fates: Vec<Vec<usize>>,
-    /// Whether a node may crash.
+    /// For each node, whether it may crash.
     frail: Vec<bool>,
-    /// Moves are offered without the ways in which a tick may answer, or crash in its midst: nothing is run to know them.
+    /// If set, moves omit the variants of a tick (response orders, crashes within a macro-step), so that listing moves
+    /// runs no engine.
     pub(crate) brief: bool,
-    /// A request that some run answered when it had been answered otherwise.
+    /// The name of a request that got two different responses in some run.
     pub contradicted: Option<String>,
-    /// Requests after which a long run was too large to go on.
+    /// Requests after which a long run was too large to continue.
     pub(crate) too_large: BTreeSet<String>,
-    /// A search here stops after so many moves, a macro-step that an engine has to run counting as [`STEP`].
+    /// The cost limit of a search, in moves. A macro-step that an engine has to run counts as [`STEP`].
     pub patience: usize,
     checked: FxHashMap<Vec<u32>, Option<usize>>,
-    /// By property, the atoms that a row has fitted in these states.
+    /// For each property, a bit set of the atoms that have matched a row in the checked states.
     pub(crate) matched: Vec<u64>,
     violations: Vec<Violation>,
 }
 
-/// A message: sender and receiver by node number (clients come after the nodes), and the fact.
+/// A message: the indexes of its sender and receiver (clients come after the nodes), and its fact.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(crate) struct Message {
     pub from: u32,
@@ -123,7 +126,7 @@ pub(crate) struct Message {
 }
 
 impl World {
-    /// A world in which nothing has happened. An error says what of the program or the calls does not fit.
+    /// Creates a world with empty caches. Fails if the program is unsupported, or the scope does not fit it.
     pub fn new(system: System, scope: Scope) -> Result<World, String> {
         if let Some(what) = system.unsupported() {
             return Err(format!("the model checker does not support {what}"));
@@ -159,8 +162,8 @@ impl World {
         Ok(world)
     }
 
-    /// Begins anew with another scope. What is known of single nodes' steps stays known, which spares most of the work of a
-    /// search that is like an earlier one. An error says what of the calls does not fit.
+    /// Switches to another scope. The cached transitions of single nodes are kept, which saves most of the work of a
+    /// similar search. Fails if the scope's requests do not fit the program.
     pub fn again(&mut self, scope: Scope) -> Result<(), String> {
         let (mut calls, mut offsets, mut total) = (Vec::new(), Vec::new(), 0);
         for (client, script) in scope.clients.iter().enumerate() {
@@ -169,7 +172,8 @@ impl World {
             let call = |(op, call): (usize, &Call)| Ask::new(&self.system, client, op, call, &mut self.facts);
             calls.push(script.iter().enumerate().map(call).collect::<Result<Vec<_>, String>>()?);
         }
-        // The order of requests, and the responses that a crash loses, are sets of 64 bits. One client needs neither without a crash.
+        // The order of requests and the responses that a crash loses are 64-bit sets. A single client without crashes
+        // needs neither.
         if total > 64 && (scope.clients.len() > 1 || scope.crashes > 0) {
             return Err(
                 "with several clients or a crash, the model checker supports at most 64 requests".into()
@@ -190,7 +194,7 @@ impl World {
         Ok(())
     }
 
-    /// How many groups of an instance's nodes there are that crash apart; of the instance that has most.
+    /// The largest number of groups of nodes that crash independently within one instance.
     pub(crate) fn apart(&self) -> usize {
         let whole = |node: usize| {
             let seat = self.seats[node];
@@ -201,17 +205,17 @@ impl World {
         groups().map(|one| groups().filter(|other| *other == one).count()).max().unwrap_or(1)
     }
 
-    /// How often an engine ran a macro-step, and how many different states of nodes there are.
+    /// The number of macro-steps that engines have run, and the number of distinct node states.
     pub fn effort(&self) -> (usize, usize) {
         (self.locals.runs, self.locals.len())
     }
 
-    /// How many rows all those states have together. A row takes some hundred bytes.
+    /// The total number of rows in all cached node states. A row takes a few hundred bytes.
     pub(crate) fn kept(&self) -> usize {
         self.locals.kept
     }
 
-    /// The operation that an attempt of a client is for: one less than the number of its `Req`.
+    /// The operation that a client's attempt belongs to. `attempt` is the number of its `Req` minus one.
     pub(crate) fn op_of(&self, attempt: u32) -> u32 {
         attempt / self.attempts
     }
@@ -221,7 +225,7 @@ impl World {
         (self.seats.len() + client) as u32
     }
 
-    /// The first `never` that a state violates. Looked at once for each combination of rows that properties
+    /// The first `never` that a state violates. The result is cached for each combination of the rows that properties
     /// read.
     pub fn violation(&mut self, state: &State, properties: &Properties) -> Option<Violation> {
         if properties.is_empty() {

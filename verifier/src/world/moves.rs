@@ -1,4 +1,4 @@
-//! What may happen next, and what it leads to.
+//! The transition relation: which moves are enabled in a state, and which state each leads to.
 
 use super::local::{Given2, Step, TickOut};
 use super::outside::WAYS;
@@ -15,52 +15,52 @@ use std::rc::Rc;
 const CROWD: usize = 16;
 const SAMPLE: usize = 2;
 
-/// Something that may happen.
+/// A transition of the model.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Move {
-    /// A node takes something, and perhaps crashes after one of the macro-step's ticks but the last.
+    /// A node runs a macro-step, and may crash after any of its ticks except the last.
     Tick {
         /// The node.
         node: u32,
-        /// What it takes of what is in flight.
+        /// The messages and requests that the node receives.
         flights: Vec<Flight>,
         /// Timer rows that fire, as facts.
         fired: Vec<u32>,
-        /// Which seed, and which of a tick's different answers to one request comes first.
+        /// Selects the seed, and which of a tick's different responses to one request comes first.
         choice: u32,
-        /// The tick after which it crashes, from 0.
+        /// The index of the tick after which the node crashes, if it does.
         crash: Option<u32>,
     },
     /// A node, or the parts of an instance that share fate, crash and restart.
     Crash {
-        /// One of them.
+        /// One of the nodes that crash.
         node: u32,
-        /// Operations whose answers were still on the way and are lost, as bits.
+        /// Bit set of the operations whose responses were still in flight, and are lost.
         lost: u64,
     },
-    /// A client goes on without an answer: the outcome is unknown.
+    /// A client times out and continues without a response. The outcome is unknown.
     GiveUp {
         /// The client.
         client: u32,
     },
-    /// A client asks again, under the same identity.
+    /// A client retries its request with the same `Req`.
     AskAgain {
         /// The client.
         client: u32,
-        /// The node.
+        /// The node that the retry is sent to.
         to: u32,
     },
-    /// The clock goes on, while a client is between two requests or after its last.
+    /// The clock advances, while a client is between two requests or after its last.
     Pause,
 }
 
-/// What a move led to.
+/// The result of a move.
 pub struct Moved {
-    /// The state, or what broke.
+    /// The next state, or the error that halted the node.
     pub state: Result<State, String>,
-    /// Whether every complete run has to make it sooner or later, if nothing else takes it away.
+    /// Whether the move is mandatory: every complete run must eventually make it, unless another move disables it.
     pub must: bool,
-    /// What the node did.
+    /// The macro-step that the node ran.
     pub(crate) step: Option<Rc<Step>>,
 }
 
@@ -73,14 +73,14 @@ impl Move {
         }
     }
 
-    /// Whether it is a fault.
+    /// Whether the move includes a crash.
     pub fn is_fault(&self) -> bool {
         matches!(self, Move::Crash { .. } | Move::Tick { crash: Some(_), .. })
     }
 }
 
 impl World {
-    /// Whether nothing is under way: timers may now fire freely.
+    /// Whether nothing is in flight, so that timers may fire freely.
     pub fn quiet(&mut self, state: &State) -> bool {
         let unhurried = self.scope.unhurried;
         let idle = state.net.iter().all(|f| f.risk || unhurried && self.unheard(state, *f));
@@ -89,7 +89,7 @@ impl World {
             && (0..state.locals.len()).all(|n| !self.restless(state.locals[n]))
     }
 
-    /// Whether something in flight is a request that no node has taken: its client may as well ask later.
+    /// Whether `flight` is a request that no node has received yet. Its client could equally have sent it later.
     fn unheard(&self, state: &State, flight: Flight) -> bool {
         let client = (self.messages.get(flight.message).from as usize).checked_sub(self.seats.len());
         client.is_some_and(|client| {
@@ -102,12 +102,13 @@ impl World {
         op as usize >= self.calls[client].len()
     }
 
-    /// Whether a client is still to have its pause. Its request may be in flight, but has not been asked.
+    /// Whether a client is still waiting for the clock to advance. Its request may be in flight, but does not count as
+    /// sent.
     fn rests(&self, state: &State, client: usize) -> bool {
         self.scope.pause > 0 && state.clients[client].op > state.pauses
     }
 
-    /// Whether something in flight is such a request, or one that waits for the nodes to come to rest.
+    /// Whether `flight` is a request that cannot be delivered yet: its client waits for the clock, or for quiescence.
     fn early(&self, state: &State, flight: Flight) -> bool {
         let message = self.messages.get(flight.message);
         let client = (message.from as usize).checked_sub(self.seats.len());
@@ -115,7 +116,7 @@ impl World {
             || self.unsettled(state) && self.unheard(state, flight)
     }
 
-    /// Whether clients wait for the nodes to come to rest, and these have not.
+    /// Whether the scope makes clients wait until the nodes are quiescent, and they are not yet.
     fn unsettled(&self, state: &State) -> bool {
         let sure = |f: &Flight| !f.risk && (self.messages.get(f.message).from as usize) < self.seats.len();
         self.scope.settled
@@ -126,8 +127,9 @@ impl World {
         (0..state.clients.len()).any(|client| self.rests(state, client)) && !self.unsettled(state)
     }
 
-    /// Whether a client may go on without an answer: after a crash, and wherever rules hear that clients go. An answer counts as soon as it
-    /// is given, so who goes while it is on its way does so before his request is taken.
+    /// Whether a client may continue without a response: after a crash, or if rules watch for clients that disconnect.
+    /// A response counts as soon as it is sent, so a client that disconnects while it is in flight is modelled as doing
+    /// so before its request is received.
     fn may_give_up(&self, state: &State, client: usize) -> bool {
         let asking = &state.clients[client];
         let watched = |(request, _)| request == self.facts.get(asking.fact).rel;
@@ -136,7 +138,7 @@ impl World {
             && (asking.doubt || self.system.protocol.watched().any(watched))
     }
 
-    /// What a node may take: different messages, timer rows, and how many of those may fire.
+    /// The inputs available to a node: distinct messages, timer rows, and the number of those rows that may fire.
     fn inputs(&self, state: &State, node: usize, quiet: bool) -> (Vec<Flight>, Vec<u32>, u32) {
         let mut flights: Vec<Flight> = Vec::new();
         for flight in &state.net {
@@ -152,8 +154,9 @@ impl World {
         (flights, waiting.collect(), left)
     }
 
-    /// Whether a node with a crowd of inputs can take them in more than so many ways. [`World::moves`] runs and keeps a macro-step for each,
-    /// and a thousand messages are half a million pairs: so a search with a budget asks this first.
+    /// Whether a node with over [`CROWD`] inputs can receive them in more than `most` combinations. A search with a
+    /// budget checks this first, because [`World::moves`] runs and caches a macro-step for each combination, and a
+    /// thousand messages form half a million pairs.
     pub(crate) fn is_wider(&mut self, state: &State, most: usize) -> bool {
         let waiting = state.locals.iter().map(|local| self.locals.key(*local).waiting.len());
         if state.net.len() + waiting.max().unwrap_or(0) <= CROWD {
@@ -162,20 +165,20 @@ impl World {
         let quiet = self.quiet(state);
         (0..state.locals.len()).any(|node| {
             let (flights, mut waiting, left) = self.inputs(state, node, quiet);
-            // Rows that can only fire alone do not multiply.
+            // Rows that can only fire alone do not multiply the combinations.
             waiting.retain(|row| left > 1 && self.spend(&mut state.spent.clone(), state.crashes, &[*row; 2]));
             let items = flights.len() + waiting.len();
             items > CROWD && count_subsets(items, self.scope.together.max(1)) > most
         })
     }
 
-    /// All that may happen in a state, in a fixed order.
+    /// Lists all enabled moves of a state, in a fixed order.
     pub fn moves(&mut self, state: &State, out: &mut Vec<Move>) {
         self.offer(state, None, out);
     }
 
-    /// The same for a random run, which makes one of them: of a crowd of inputs only some are offered. If a node has anything that it must
-    /// take, such a move is among them.
+    /// Like [`World::moves`], for a random run, which makes only one move. If a node has many inputs, only a sample is
+    /// offered. If a node has a mandatory input, the sample includes one.
     pub(crate) fn some_moves(&mut self, state: &State, dice: &mut Dice, out: &mut Vec<Move>) {
         self.offer(state, Some(dice), out);
     }
@@ -214,7 +217,8 @@ impl World {
                 {
                     return;
                 }
-                // Equal ones that arrive together are one. Of those at risk all but one may as well be lost.
+                // Equal messages that arrive together merge into one. For those at risk, that is the same as losing all
+                // but one.
                 let equal = |f: &Flight| state.net.iter().filter(|g| *g == f).count();
                 if some.iter().any(|f| !f.risk && equal(f) > 1) {
                     let all =
@@ -235,7 +239,8 @@ impl World {
         for (client, asking) in state.clients.iter().enumerate() {
             let most = if quiet { self.scope.repeats } else { self.scope.hasty };
             let patient = !asking.doubt && asking.repeats < most;
-            // An answer counts as soon as it is given: who asks again while it is on its way does so before that.
+            // A response counts as soon as it is sent, so a retry while it is in flight is modelled as an earlier
+            // retry.
             let hasty = patient && asking.repeats < self.scope.hasty;
             if self.may_give_up(state, client) {
                 out.push(Move::GiveUp { client: client as u32 });
@@ -248,7 +253,7 @@ impl World {
                 if let RelationKind::Request(Request { resend: true, by, .. }) = &relation.kind {
                     let size = relation.role.map_or(0, |r| self.system.layout.roles[r.index()].instances);
                     let row = &self.facts.get(fact).row;
-                    // A request `by` a key stays with that key's instance, unless it is sent elsewhere.
+                    // A request `by` a key stays with that key's instance, unless it is redirected.
                     let redirects =
                         |rule: &Rule| matches!(rule.head, Head::Redirect { rel: of, .. } if of == rel);
                     let by = by.filter(|_| !self.system.protocol.rules.iter().any(redirects));
@@ -270,7 +275,7 @@ impl World {
         }
     }
 
-    /// A tick, with every way to crash in between.
+    /// Adds the moves for a macro-step: each of its variants, with each crash point between its ticks.
     fn tick(
         &mut self,
         node: usize,
@@ -316,14 +321,14 @@ impl World {
         }
     }
 
-    /// Whether the timers that fire no more after a crash have fired. If a crash came first, everybody would wait for them for
-    /// ever, whatever else is wrong.
+    /// Whether the timers that cannot fire after a crash have fired. If the crash came first, all clients would wait
+    /// for those timers forever, which would mask other bugs.
     fn ripe(&self, state: &State) -> bool {
         let over = |name: &String| self.scope.anew.get(name) == Some(&0);
         self.scope.limits.iter().zip(&state.spent).all(|((name, most), spent)| spent >= most || !over(name))
     }
 
-    /// All sets of answers that a crash of a node may lose.
+    /// Calls `each` with every set of responses that a crash of `node` may lose.
     fn lost(&self, state: &State, node: usize, each: &mut dyn FnMut(u64)) {
         let losable = if self.scope.histories { self.losable(state, node) } else { 0 };
         let mut lost = losable;
@@ -336,8 +341,8 @@ impl World {
         }
     }
 
-    /// Operations whose answers, given by a node or by one that shares its fate, may still be on the way: nobody
-    /// has taken what their clients ask next.
+    /// The operations whose responses, sent by `node` or by a node that shares its fate, may still be in flight. That
+    /// is possible as long as no node has received the client's next request.
     fn losable(&self, state: &State, node: usize) -> u64 {
         let history = self.history(state.history);
         let mut bits = 0;
@@ -369,7 +374,7 @@ impl World {
         Given2 { local: state.locals[node as usize], facts, choice, now_ms }
     }
 
-    /// Whether a tick takes a request, and whether it answers one.
+    /// Whether a tick receives a request, and whether it responds to one.
     pub(crate) fn shows(
         &mut self,
         state: &State,
@@ -388,7 +393,7 @@ impl World {
     pub fn make(&mut self, state: &State, chosen: &Move) -> Option<Moved> {
         let moved = self.moved(state, chosen)?;
         if let Err(why) = &moved.state {
-            self.system.breaks.lock().expect("nothing panics with it").insert(why.clone());
+            self.system.breaks.lock().expect("the lock is not poisoned").insert(why.clone());
         }
         Some(moved)
     }
@@ -409,7 +414,7 @@ impl World {
                     return None;
                 }
                 let mut must = crash.is_none() && flights.iter().all(|f| !f.risk);
-                // No property may rely on two inputs that meet in a tick.
+                // No property may rely on two inputs arriving in the same tick.
                 must &= self.scope.histories || flights.chunk_by(|a, b| a == b).count() + fired.len() <= 1;
                 if !self.spend(&mut next.spent, next.crashes, fired) {
                     return None;
@@ -483,7 +488,7 @@ impl World {
         }
     }
 
-    /// Whether a step comes to the same without the timer rows that it takes.
+    /// Whether a macro-step would have the same result without the timer rows that fire in it.
     fn is_as_without_timers(
         &mut self,
         step: &Step,
@@ -500,13 +505,13 @@ impl World {
         step.next == without.next && step.ticks == without.ticks
     }
 
-    /// Whether a crash that loses the answer to an operation leaves its client waiting.
+    /// Whether a client keeps waiting if a crash loses the response to operation `op`.
     fn waits_on(&self, client: usize, op: usize) -> bool {
         self.scope.persistent
             || self.scope.histories && self.scope.crashes > 0 && self.calls[client][op].resend
     }
 
-    /// A client goes on to its next request.
+    /// Advances a client to its next request.
     fn proceed(&mut self, state: &mut State, client: usize) {
         let asking = &mut state.clients[client];
         let waits_on = self.waits_on(client, asking.op as usize);
@@ -520,7 +525,7 @@ impl World {
         self.ask(state, client);
     }
 
-    /// Takes back that a client went on from an operation. No node has taken what it asked next.
+    /// Moves a client back to operation `number`. No node may have received its next request.
     fn wait_again(&mut self, state: &mut State, client: usize, number: usize) {
         state.history = self.histories.change(state.history, |h| h.0[number].unknown = false);
         let asking = &mut state.clients[client];
@@ -529,10 +534,10 @@ impl World {
         }
         asking.op -= 1;
         (asking.doubt, asking.repeats) = (true, 0);
-        (_, asking.fact) = self.asked(client, asking).expect("it was asked before");
+        (_, asking.fact) = self.asked(client, asking).expect("the client has sent this request before");
     }
 
-    /// If a fact is a row of a limited timer: the timer's place, and how many rows may fire.
+    /// If `fact` is a row of a limited timer, returns the timer's index in the limits, and how many rows may fire.
     fn limited(&self, fact: u32, crashed: bool) -> Option<(usize, u32)> {
         if self.scope.limits.is_empty() {
             return None;
@@ -544,18 +549,18 @@ impl World {
         Some((place, *anew.unwrap_or(most)))
     }
 
-    /// Whether a row of a timer waits that the scope lets fire no more.
+    /// Whether a timer row is pending that the scope's limits prevent from firing.
     pub(crate) fn holds_back(&self, state: &State) -> bool {
         let mut waiting = state.locals.iter().flat_map(|local| &self.locals.key(*local).waiting);
         waiting.any(|row| !self.spend(&mut state.spent.clone(), state.crashes, &[*row]))
     }
 
-    /// Whether a row of a timer waits that need not fire, since something is under way.
+    /// Whether a timer row is pending that need not fire, because something is in flight.
     pub(crate) fn starves(&mut self, state: &State) -> bool {
         state.locals.iter().any(|local| !self.locals.key(*local).waiting.is_empty()) && !self.quiet(state)
     }
 
-    /// Counts rows of limited timers that fire; false if they are too many.
+    /// Counts the firings of limited timers. Returns false if a limit is exceeded.
     fn spend(&self, spent: &mut [u32], crashes: u32, fired: &[u32]) -> bool {
         fired.iter().filter_map(|f| self.limited(*f, crashes > 0)).all(|(place, most)| {
             spent[place] += 1;
@@ -563,7 +568,7 @@ impl World {
         })
     }
 
-    /// A client of which a node hears that it has gone may go on without an answer.
+    /// If `message` tells a node that a client has disconnected, lets that client continue without a response.
     fn left(&self, state: &mut State, message: u32) {
         let gone = self.facts.get(self.messages.get(message).fact);
         if self.system.protocol.relation(gone.rel).call != Some(Call::Gone) {
@@ -574,7 +579,7 @@ impl World {
         }
     }
 
-    /// Notes that a node takes a request, if the message is one.
+    /// Records that a node receives a request, if the message is one.
     fn requested(&mut self, state: &mut State, node: u32, Flight { message, risk, .. }: Flight) {
         let from = self.messages.get(message).from as usize;
         let Some(client) = from.checked_sub(self.seats.len()) else { return };
@@ -588,7 +593,8 @@ impl World {
             let number = self.offsets[client] + op;
             let history = self.histories.get(state.history);
             let is_first = !history.0[number].taken;
-            // It was on its way when a node crashed, or was asked or repeated afterwards: those who doubt have given up before.
+            // The request survived a crash in flight, or was sent or retried after it. A client in doubt would have
+            // timed out before this move.
             if state.clients[client].op as usize == op && (is_first || !risk && self.calls[client][op].resend)
             {
                 state.clients[client].doubt = false;
@@ -603,7 +609,7 @@ impl World {
         }
     }
 
-    /// The state after a macro-step, or after a crash in its midst.
+    /// The state after a macro-step, or after a crash between two of its ticks.
     fn finish(
         &mut self,
         mut next: State,
@@ -649,7 +655,8 @@ impl World {
     fn redirected(&mut self, state: &mut State, client: usize, attempt: u32, to: u32) {
         let (op, asking) = (self.op_of(attempt), &mut state.clients[client]);
         if asking.op != op {
-            // It may overtake the answer, and a client that does not repeat would have its request taken anew.
+            // The redirect may overtake the response. A client without `resend` would then have its request executed
+            // again.
             let number = self.offsets[client] + op as usize;
             let told = self.scope.histories && self.histories.get(state.history).0[number].told.is_some();
             let request = &self.scope.clients[client][op as usize].request;
@@ -670,7 +677,8 @@ impl World {
             row[0] = Value::Req(self.system.req(client, attempt + 1));
             (asking.fact, asking.taken) = (self.facts.number(rel, &row), 0);
         }
-        // Under one `Req` it goes where it has not been; else the client waits, and asks again.
+        // With an unchanged `Req`, the request goes only to nodes that have not received it. Otherwise the client waits
+        // and retries.
         let (taken, fact) = (asking.taken, asking.fact);
         for to in self.system.receivers(rel, to, &row).into_iter().filter(|to| taken >> to & 1 == 0) {
             self.ask_at(state, client, to, fact);
@@ -697,7 +705,7 @@ impl World {
         self.proceed(state, client);
     }
 
-    /// Whether a role, or a part of it, answers a request that another role takes and that is not repeated.
+    /// Whether role `whole`, or a part of it, responds to a request without `resend` that another role receives.
     fn answers_once(&self, whole: RoleId, fact: u32) -> bool {
         let (p, asked) = (&self.system.protocol, self.facts.get(fact).rel);
         let request = p.relation(asked);
@@ -710,8 +718,8 @@ impl World {
             && p.rules.iter().any(answers)
     }
 
-    /// A crash of all nodes that share a node's fate; `fallen` is where that one restarts, if it crashed in the
-    /// midst of a macro-step.
+    /// Crashes `node` and all nodes that share its fate. If `node` crashed within a macro-step, `fallen` is its state
+    /// after the restart.
     pub(crate) fn crash(&mut self, state: &mut State, node: u32, fallen: Option<u32>, lost: u64) {
         state.crashes += 1;
         for (place, name) in self.scope.limits.keys().enumerate() {
@@ -729,7 +737,8 @@ impl World {
                 _ => self.crashed(state.locals[*member]),
             };
         }
-        // To a client it is one node: whoever has taken its request may have needed the part that crashed.
+        // A client sees an instance as one node: any part that received its request may have needed the part that
+        // crashed.
         let seat = |n: usize| {
             let seat = self.seats[n];
             (self.system.protocol.family(RoleId(u32::from(seat.role))), seat.instance)
@@ -738,8 +747,8 @@ impl World {
         let hit = |n: u32| group.contains(&(n as usize));
         let logged =
             |m: &super::Message| self.system.protocol.relation(self.facts.get(m.fact).rel).delivery.logged;
-        // Parts restart behind a barrier: what one sent another, or itself, before is gone with both. So are answers of functions
-        // outside.
+        // Parts restart behind a barrier, so earlier messages from a part to another or to itself are lost. So are the
+        // results of external calls.
         let barrier =
             self.system.protocol.role(RoleId(u32::from(self.seats[node as usize].role))).shares_fate;
         let heard =
@@ -765,7 +774,7 @@ impl World {
             });
             let asking = &mut state.clients[client];
             let held = whole.iter().any(|n| asking.taken >> n & 1 == 1);
-            // Nor does a client that cannot repeat wait for ever for another role's answer.
+            // A client without `resend` also does not wait forever for a response that the crashed role would send.
             let owed =
                 asking.taken != 0 && fact.is_some_and(|fact| self.answers_once(seat(node as usize).0, fact));
             asking.doubt |= sent || held || owed;
@@ -776,7 +785,8 @@ impl World {
         for number in 0..64 {
             if lost >> number & 1 == 1 {
                 state.history = self.histories.change(state.history, |h| h.lose(number));
-                // The client asked again only after the crash, so that request is not at risk. One that it gave up before still is.
+                // The client sent its next request only after the crash, so that request is not at risk. Requests on
+                // which it timed out earlier still are.
                 let client = self.offsets.partition_point(|first| *first <= number) - 1;
                 let (me, lost) = (self.client(client), (number - self.offsets[client]) as u32);
                 for flight in &mut state.net {
@@ -792,7 +802,7 @@ impl World {
                     self.wait_again(state, client, number);
                     continue;
                 }
-                // What it asks now, it asks without that answer.
+                // Rebuild the current request without the lost response.
                 let asks = self.calls[client].get(state.clients[client].op as usize);
                 if asks.is_some_and(|ask| ask.needs(lost)) {
                     state.net.retain(|flight| self.messages.get(flight.message).from != me);
@@ -803,7 +813,7 @@ impl World {
     }
 }
 
-/// All sets of 1 to `most` numbers below `n`.
+/// Calls `each` with every subset of `0..n` that has 1 to `most` elements.
 fn subsets(n: usize, most: usize, chosen: &mut Vec<usize>, each: &mut dyn FnMut(&[usize])) {
     fn go(from: usize, n: usize, most: usize, chosen: &mut Vec<usize>, each: &mut dyn FnMut(&[usize])) {
         for i in from..n {
@@ -818,7 +828,7 @@ fn subsets(n: usize, most: usize, chosen: &mut Vec<usize>, each: &mut dyn FnMut(
     go(0, n, most, chosen, each);
 }
 
-/// How many those are, or a vast number.
+/// The number of sets that [`subsets`] enumerates, or a very large number on overflow.
 fn count_subsets(n: usize, most: usize) -> usize {
     let sizes = (0..most.min(n)).scan(1usize, |sets, k| {
         *sets = sets.saturating_mul(n - k) / (k + 1);

@@ -1,8 +1,9 @@
-//! Functions outside, which rules `call` and nobody here can run.
+//! Models the external functions that rules `call`, which the model checker cannot run.
 //!
-//! A function may take long, give the same to equal calls or not, and fail. So a call is answered at any later tick, in any of
-//! [`WAYS`]. What it gives follows from its arguments: who calls with others is told something else, and two protocols that make the
-//! same calls can hear the same. Ids and addresses in the arguments do not count, since their names mean nothing.
+//! A function may be slow, may return different results for equal calls, and may fail. So a call completes at any later
+//! tick, with one of [`WAYS`] outcomes. The result is computed from the arguments: different arguments give different
+//! results, and two protocols that make the same calls can get the same results. Ids and addresses in the arguments are
+//! ignored, because their names are arbitrary.
 
 use super::System;
 use super::local::turned;
@@ -12,10 +13,10 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::{Call, RelId, Relation, RoleId};
 use std::sync::Arc;
 
-/// In how many ways a call is answered: twice with results, and by a failure.
+/// The number of outcomes of a call: two results and a failure.
 pub(crate) const WAYS: u32 = 3;
 
-/// A value that a function outside gives: the column, the call, and which way.
+/// Computes a value that an external function returns, from the column, the call, and the index of the outcome.
 pub(super) type Results = Arc<dyn Fn((RelId, usize), Value, u32) -> Value>;
 
 /// Whether the rows of a relation leave the protocol other than as responses: it is a call or a durable event.
@@ -36,13 +37,13 @@ impl System {
         effects.flat_map(|(rel, rows)| rows.iter().map(move |row| (*rel, row.clone()))).collect()
     }
 
-    /// Whether a role calls functions outside.
+    /// Whether a role calls external functions.
     pub(super) fn calls(&self, role: RoleId) -> bool {
         self.protocol.relations.iter().any(|r| r.call == Some(Call::Made) && r.role == Some(role))
     }
 
-    /// The answers to a tick's calls, in the ways that `order` says, whose rest is for what comes after; and in how many ways they
-    /// can come.
+    /// The outcomes of a tick's calls, and the number of possible combinations. Consumes a part of `order` to choose
+    /// among them, and leaves the rest for later choices.
     pub(super) fn hear(&self, facts: &Facts, order: &mut u32) -> (Vec<(RelId, Row)>, u32) {
         let made = facts.iter().filter(|(rel, _)| self.protocol.relation(**rel).call == Some(Call::Made));
         let (mut heard, mut ways) = (Vec::new(), 1u32);
@@ -56,7 +57,7 @@ impl System {
     fn answer(&self, call: RelId, row: &Row, way: u32) -> (RelId, Row) {
         let made = self.protocol.relation(call);
         let part = if way + 1 == WAYS { Call::Failed } else { Call::Done };
-        let rel = self.protocol.of_call(made, part).expect("a call has both answers");
+        let rel = self.protocol.of_call(made, part).expect("a call has relations for both result and failure");
         let key = made.key.unwrap_or(made.columns.len());
         let term = Value::tuple([Value::str(&made.name), nameless(&Value::tuple(row.iter().cloned()), true)]);
         let results = (key..self.protocol.relation(rel).columns.len())

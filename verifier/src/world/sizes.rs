@@ -4,8 +4,9 @@ use anabranch_core::node::Layout;
 use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The size in which a protocol is tried: one instance of what takes requests, two of the rest; parts have as many as their
-/// whole. Partitioned roles have two partitions. A number for any role of a sharded protocol applies to all.
+/// The layout in which a protocol is tested. By default, a role that receives requests has one instance, and any other
+/// role has two. A part has as many as the role it was split from. Partitioned roles have two partitions. In a sharded
+/// protocol, a partition count given for any role applies to all.
 pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTreeMap<String, u32>) -> Layout {
     let all = p.permitted_instances(instances, |role| if takes(p, role.index()) { 1 } else { 2 });
     let whole = |role: usize| &p.role(p.family(RoleId(role as u32))).name;
@@ -20,7 +21,7 @@ pub fn layout(p: &Protocol, instances: &BTreeMap<String, u32>, partitions: &BTre
     layout
 }
 
-/// How many nodes there are of each of some roles, in words.
+/// Describes the number of instances and partitions of each role, as text.
 pub fn counted<'r>(roles: impl Iterator<Item = &'r str>, layout: &Layout) -> String {
     let each = roles.zip(&layout.roles).map(|(name, size)| match size.partitions {
         1 => format!("{} {name}", size.instances),
@@ -40,7 +41,7 @@ pub fn timers(p: &Protocol) -> BTreeSet<String> {
     p.relations.iter().filter(|r| matches!(r.kind, RelationKind::Timer(_))).map(|r| r.name.clone()).collect()
 }
 
-/// Fails if a timer is limited that none of the protocols has.
+/// Fails if `limits` names a timer that none of the protocols has.
 pub(crate) fn have_timers(protocols: &[&Protocol], limits: &BTreeMap<String, u32>) -> Result<(), String> {
     let all = BTreeSet::from_iter(protocols.iter().flat_map(|p| timers(p)));
     let Some(name) = limits.keys().find(|name| !all.contains(*name)) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! States of the world.
+//! The global states of the model.
 
 use super::{Message, Move, World};
 
@@ -6,42 +6,42 @@ use super::{Message, Move, World};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Flight {
     pub(crate) message: u32,
-    /// It may never arrive: a crash may have lost it, or it is a copy more than must arrive.
+    /// Whether the message may never arrive, because a crash may have lost it or because it is an extra copy.
     pub(crate) risk: bool,
 }
 
-/// Where a client stands.
+/// The state of a client.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Asking {
-    /// The operation that it waits for; as many as it has if it is done.
+    /// The index of the current operation. Equals the number of operations once the client has finished.
     pub(crate) op: u32,
-    /// Nodes that have taken it in their present incarnation.
+    /// Bit set of the nodes that have received the request in their current incarnation.
     pub(crate) taken: u64,
-    /// A node that may have had it crashed.
+    /// Whether a node that may have received the request has crashed.
     pub(crate) doubt: bool,
-    /// How often it was repeated when nothing else was under way.
+    /// How often the request was retried while nothing else was in flight.
     pub(crate) repeats: u32,
-    /// The request that it waits for, as a fact; of no meaning once it is done.
+    /// The current request, as an interned fact. Meaningless once the client has finished.
     pub(crate) fact: u32,
-    /// Answers to earlier operations that later requests hold parts of: the operation, and the answer.
+    /// The earlier responses that later requests use, as pairs of operation and interned response.
     pub(crate) told: Vec<(u32, u32)>,
 }
 
-/// A state of the world.
+/// A global state of the model: nodes, network and clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct State {
-    /// By node.
+    /// The interned state of each node.
     pub(crate) locals: Vec<u32>,
-    /// Sorted.
+    /// The messages in flight, sorted.
     pub(crate) net: Vec<Flight>,
     pub(crate) clients: Vec<Asking>,
     pub(crate) crashes: u32,
     pub(crate) firings: u32,
-    /// How often the clock has gone on.
+    /// How often the clock has advanced.
     pub(crate) pauses: u32,
-    /// Rows that fired, by limited timer.
+    /// The number of rows that fired, for each limited timer.
     pub(crate) spent: Vec<u32>,
-    /// 0 unless histories are kept.
+    /// The interned history. Always 0 unless the scope records histories.
     pub(crate) history: u32,
     /// A number for the calls and durable events so far. Only a search that compares them sets it.
     pub(crate) effects: u32,
@@ -53,13 +53,13 @@ impl State {
         self.net.insert(place, flight);
     }
 
-    /// Whether the move that led here gave a client an answer.
+    /// Whether the move that led to this state gave a client a response.
     pub(crate) fn answers(&self, before: &State, chosen: &Move) -> bool {
         let mut clients = self.clients.iter().zip(&before.clients);
         matches!(chosen, Move::Tick { .. }) && clients.any(|(now, then)| now.op != then.op)
     }
 
-    /// Takes a message out of flight; false if it is not there.
+    /// Removes a message from the network. Returns false if it is not in flight.
     pub(crate) fn take(&mut self, flight: Flight) -> bool {
         match self.net.binary_search(&flight) {
             Ok(place) => {
@@ -70,7 +70,7 @@ impl State {
         }
     }
 
-    /// The state in words: equal states have equal words and the reverse.
+    /// Encodes the state as 32-bit words. Two states are equal if and only if their encodings are.
     pub(crate) fn words(&self, out: &mut Vec<u32>) {
         out.clear();
         out.extend(&self.locals);
@@ -95,7 +95,7 @@ impl State {
 }
 
 impl World {
-    /// The state in which nothing has happened but that clients have asked their first requests.
+    /// The initial state: no node has run, and each client's first request is in flight.
     pub fn first(&mut self) -> State {
         let locals = (0..self.seats.len()).map(|node| self.fresh(node)).collect();
         let spent = vec![0; self.scope.limits.len()];
@@ -118,7 +118,7 @@ impl World {
         state
     }
 
-    /// Sends a client's present request, if there is one.
+    /// Sends a client's current request, if there is one.
     pub(crate) fn ask(&mut self, state: &mut State, client: usize) {
         if let Some((to, fact)) = self.asked(client, &state.clients[client]) {
             state.clients[client].fact = fact;

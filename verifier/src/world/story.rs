@@ -1,4 +1,4 @@
-//! Runs in words.
+//! Describes runs as text.
 
 use super::{Move, World};
 use crate::engine::Row;
@@ -7,7 +7,7 @@ use anabranch_lang::ir::{Call, RelId};
 use std::fmt::Write;
 
 impl World {
-    /// A value with the names of roles.
+    /// Formats a value, with role names in addresses.
     pub fn show(&self, value: &Value) -> String {
         value.named(&self.system.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
@@ -29,7 +29,7 @@ impl World {
         self.show_row(fact.rel, &fact.row)
     }
 
-    /// The rows that nodes have after some moves, a few of each relation; nothing if a rule breaks on the way.
+    /// Lists the nodes' rows after `moves`, a few for each relation. Returns an empty string if a move fails.
     pub fn rows_after(&mut self, moves: &[Move]) -> String {
         const SHOWN: usize = 8;
         let first = self.first();
@@ -54,7 +54,7 @@ impl World {
         out
     }
 
-    /// What some moves do, one per line, from the first state.
+    /// Describes `moves` step by step, starting from the initial state.
     pub fn story(&mut self, moves: &[Move]) -> String {
         let mut out = String::new();
         let mut state = self.first();

@@ -1,4 +1,4 @@
-//! What runs: a protocol in a layout, with what evaluates it; and how far a search goes.
+//! The inputs of a search: a [`System`] is a protocol with its layout and engines, and a [`Scope`] bounds its runs.
 
 use super::copies::Counted;
 use super::flow;
@@ -35,35 +35,36 @@ type Maker = Arc<dyn Fn(&Setup) -> Box<dyn Engine>>;
 pub struct System {
     /// The rules.
     pub protocol: Arc<Protocol>,
-    /// Its expressions.
+    /// The evaluator of the protocol's expressions.
     pub leaves: Arc<dyn Leaves>,
     /// Instances and partitions.
     pub layout: Arc<Layout>,
     /// All parameters.
     pub params: BTreeMap<String, Value>,
     maker: Maker,
-    /// Where the rules stand in the user's file, if they were compiled.
+    /// The location of each rule in the user's file, if the rules were compiled.
     pub places: Vec<String>,
-    /// Of columns, by the text of their type: with these, stories name structs and fields.
+    /// Column schemas, by the text of their type. Descriptions of runs use them to name structs and fields.
     pub(crate) schemas: Arc<BTreeMap<String, Schema>>,
-    /// What functions outside give.
+    /// The results of external functions.
     pub(super) results: Results,
-    /// Which rules gave something so far, where that is noted.
+    /// Which rules have fired so far, if the engine records that.
     pub fired: Option<Fired>,
-    /// All that has stopped a node in some world of this system or of its copies, whatever came of that run.
+    /// Every error that has halted a node in any run of this system or of its clones.
     pub breaks: Arc<std::sync::Mutex<BTreeSet<String>>>,
-    /// The messages that may be given in several ways, once that was asked.
+    /// The messages that may have several derivations in a tick, computed on demand.
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
-    /// Bits of a route that do not count for the partition ([`PARTING`]).
+    /// The number of low bits of a route that are ignored when choosing a partition ([`PARTING`]).
     pub(crate) parting: u32,
-    /// Whether clients have other sessions than usual, so that what is routed by a `Req`, or by an id drawn for it, lies elsewhere.
+    /// Whether clients use alternative sessions, so that facts routed by a `Req`, or by an id generated for it, go to
+    /// another partition.
     pub(crate) mirrored: bool,
 }
 
-/// A client that was redirected so often waits: there would be no end of states.
+/// A client stops following redirects after this number of attempts, which keeps the state space finite.
 const ATTEMPTS: u32 = 4;
 
-/// Whose request this is; a great number if it is nobody's.
+/// The index of the client that sent `req`, or a very large number if no client did.
 pub(super) fn client_of(req: Req) -> usize {
     (req.session as u32).wrapping_sub(1) as usize
 }
@@ -73,55 +74,58 @@ pub(super) fn client_of(req: Req) -> usize {
 pub struct Call {
     /// The request's name.
     pub request: String,
-    /// The instance that is asked.
+    /// The instance that the request is sent to.
     pub at: u32,
     /// The arguments, without the `Req`.
     pub args: Vec<Value>,
 }
 
-/// How far a search goes. All of this is part of what is searched, not a bound that stops the search.
+/// Defines the runs that a search covers. These bounds limit the model; they do not cut a search short.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// What each client asks, one thing after the other.
+    /// The requests of each client, which it sends one at a time.
     pub clients: Vec<Vec<Call>>,
-    /// At most so many crashes.
+    /// The maximum number of crashes.
     pub crashes: u32,
-    /// At most so many timer rows fire while anything else is under way.
+    /// The maximum number of timer rows that fire while anything else is in flight.
     pub timers: u32,
     /// Whether timer rows fire once nothing else can happen.
     pub quiet_timers: bool,
-    /// Timers, by name, of which at most so many rows fire in all: for those that would go on to new states for ever.
+    /// The maximum total number of rows that fire, by timer name. Needed for timers that would create new states
+    /// forever.
     pub limits: BTreeMap<String, u32>,
-    /// Of these timers so many rows fire after a crash, however many fired before; it waits for those that then fire no more. Clients
-    /// repeat requests anew, too: what a crash takes is missed only by what still happens.
+    /// The maximum number of rows that fire after a crash, by timer name, regardless of earlier firings. A crash is
+    /// delayed until the timers with a limit of 0 here have fired. It also resets the clients' retry counts, because
+    /// only later activity reveals what the crash lost.
     pub anew: BTreeMap<String, u32>,
-    /// Whether these limits leave out rows that fire while something is under way, and change nothing: as at a frozen partition.
+    /// Whether the limits ignore rows that fire while something is in flight and have no effect, as at a frozen
+    /// partition.
     pub spare_idle: bool,
-    /// The role whose nodes crash, with all its parts; any if none is named.
+    /// The role whose nodes may crash, including its parts. `None` means any role.
     pub frail: Option<String>,
-    /// Whether nodes crash only while nothing is under way.
+    /// Whether nodes crash only while nothing is in flight.
     pub still: bool,
-    /// Whether clients may ask late, ask again late, and give up late: timers do not wait for them.
+    /// Whether clients may be slow to send, retry and time out, so that timers do not wait for them.
     pub unhurried: bool,
-    /// How often a client that waits repeats a request (one declared `resend`) when nothing else is under way.
-    /// Repeats that were redirected do not count.
+    /// How often a waiting client retries a `resend` request while nothing else is in flight. Retries that were
+    /// redirected do not count.
     pub repeats: u32,
-    /// How often a client that waits repeats such a request although something is under way, perhaps its answer.
+    /// How often a waiting client retries a `resend` request while something is in flight, possibly its response.
     pub hasty: u32,
-    /// Whether a client whose answer a crash loses may go on waiting, for another answer. Else only one that repeats its request does.
-    /// Any node's crash may then make it miss an answer that is on its way.
+    /// Whether any client may keep waiting for another response after a crash has lost one. Otherwise only a client
+    /// that retries does. If set, a crash of any node may lose a response in flight.
     pub persistent: bool,
-    /// A tick takes at most so many messages, requests and timer rows.
+    /// The maximum number of messages, requests and timer rows in one tick.
     pub together: usize,
-    /// A message that a tick gives in several ways arrives at most so often.
+    /// The maximum number of copies of a message that has several derivations in a tick.
     pub copies: u32,
-    /// How many seeds are tried for ticks that `choose`, number or draw at random.
+    /// The number of seeds tried for ticks that use `choose`, `index()` or `random()`.
     pub seeds: u32,
-    /// How many numbers `random()` may draw in a search from sources.
+    /// The number of values that `random()` may return in a search from source.
     pub draws: u32,
-    /// Whether clients ask, and the clock goes on, only when no node has anything to take but timer rows.
+    /// Whether clients send, and the clock advances, only when no node has any input other than timer rows.
     pub settled: bool,
-    /// By so many milliseconds the clock goes on after each answer to a client, before its next request.
+    /// The milliseconds by which the clock advances between each response and that client's next request.
     pub pause: u64,
     /// Whether the history of requests and replies is part of the state.
     pub histories: bool,
@@ -169,7 +173,7 @@ impl Leaves for Thunks {
     }
 }
 
-/// Parses a text; its first mistake as one line.
+/// Parses a protocol. On failure, returns the first error as one line.
 fn parse(text: &str) -> Result<Arc<Protocol>, String> {
     let parsed = anabranch_lang::parse_str(text);
     if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
@@ -178,10 +182,10 @@ fn parse(text: &str) -> Result<Arc<Protocol>, String> {
     parsed.protocol.map(Arc::new).ok_or_else(|| "no protocol".into())
 }
 
-/// The rules of a compiled protocol, whose `require`s go by these params.
+/// The rules of a compiled protocol, with the integers in `params` as defaults, so that `require`s use those values.
 ///
 /// # Errors
-/// If its text is damaged.
+/// If the protocol's embedded text does not parse.
 pub fn rules_of(
     descriptor: &dyn node::Protocol,
     params: &BTreeMap<String, Value>,
@@ -195,10 +199,10 @@ pub fn rules_of(
     Ok(rules)
 }
 
-/// A protocol in plain rules, as it is compiled. What is `logged` stays so: this world knows what that means.
+/// Expands a protocol into plain rules, as compilation does. `logged` is kept, because the model supports it directly.
 ///
 /// # Errors
-/// What is said and does not run yet.
+/// If the protocol uses a construct that cannot be expanded.
 pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
     let mut rest = (*protocol).clone();
     let mut logged = BTreeSet::new();
@@ -216,26 +220,28 @@ pub fn plain(protocol: Arc<Protocol>) -> Result<Arc<Protocol>, String> {
 }
 
 impl System {
-    /// A program's text on the reference interpreter. Its expressions must lie in the closed subset of
+    /// Runs a program's text on the reference interpreter. Its expressions must be in the closed subset of
     /// [`crate::eval`].
     pub fn interpreted(text: &str, instances: &[u32]) -> Result<System, String> {
         System::of_protocol(parse(text)?, instances, false)
     }
 
-    /// The same on the plan executor, which is faster.
+    /// Like [`System::interpreted`], but on the plan executor, which is faster.
     pub fn planned(text: &str, instances: &[u32]) -> Result<System, String> {
         System::of_protocol(parse(text)?, instances, true)
     }
 
-    /// The same with what scaled protocols say beyond plain rules put into those
-    /// ([`anabranch_lang::expand`]), as it is before it is compiled. Otherwise `logged` is an axiom here: a crash takes nothing of it.
+    /// Like [`System::planned`], but expands all constructs of scaled protocols into plain rules
+    /// ([`anabranch_lang::expand`]), as compilation does. The other constructors assume that no crash loses a `logged`
+    /// message.
     pub fn in_plain_rules(text: &str, instances: &[u32]) -> Result<System, String> {
         let said = parse(text)?;
         let plain = anabranch_lang::expand::expand(&said).map_err(|errors| errors[0].message.clone())?;
         System::of_protocol(Arc::new(plain), instances, true)
     }
 
-    /// A checked protocol on interpreter or executor. Streams and the like are put into plain rules first.
+    /// Runs a checked protocol on the interpreter or, if `planned`, on the executor. Streams and similar constructs are
+    /// first expanded into plain rules.
     pub fn of_protocol(protocol: Arc<Protocol>, instances: &[u32], planned: bool) -> Result<System, String> {
         if instances.len() != protocol.roles.len() {
             return Err(format!("{} roles, but {} sizes", protocol.roles.len(), instances.len()));
@@ -245,10 +251,10 @@ impl System {
         Ok(System::evaluated(protocol, closed, BTreeMap::new(), Layout::of(instances), planned))
     }
 
-    /// Any protocol in plain rules ([`plain`]) on the plan executor, without compiling anything: what its rules name of the
-    /// Rust around them is run, or a symbol ([`crate::eval::symbol`]).
+    /// Runs any protocol in plain rules ([`plain`]) on the plan executor, without compiling anything. The Rust items
+    /// that its rules use are interpreted, or treated as uninterpreted functions ([`crate::eval::symbol`]).
     ///
-    /// `given` are values of parameters, other than their defaults.
+    /// `given` overrides the defaults of parameters.
     pub fn with_symbols(
         protocol: Arc<Protocol>,
         items: &Items,
@@ -264,15 +270,17 @@ impl System {
         System { parting: PARTING, ..System::evaluated(protocol, closed, given, layout, true).on_executor() }
     }
 
-    /// The same on the plan executor, which tells of all rules that give something, and lets two protocols draw the same.
+    /// Switches to the plan executor, which reports the firings of all rules, and lets two protocols generate the same
+    /// random values.
     pub fn on_executor(self) -> System {
         self.executed(true)
     }
 
-    /// The same; unless it `draws_alike`, `random()` gives what it does in compiled nodes.
+    /// Switches to the plan executor. Unless `draws_alike` is set, `random()` returns the same values as in compiled
+    /// nodes.
     pub(crate) fn executed(self, draws_alike: bool) -> System {
         let protocol = self.protocol.clone();
-        // Only who counts the ways of messages, answers calls or compares effects looks at the facts of each tick.
+        // A tick's facts are needed only to count derivations of messages, complete calls, or compare effects.
         let looked_at = |role| self.repeats(role) || self.has_effects(role);
         let lean: Vec<bool> = (0..protocol.roles.len()).map(|r| !looked_at(RoleId(r as u32))).collect();
         // Each role is planned once: a search makes many engines.
@@ -329,7 +337,7 @@ impl System {
         }
     }
 
-    /// Compiled nodes. `params` are those that have no default, or another value.
+    /// Runs compiled nodes. `params` gives the parameters that have no default, or whose default is overridden.
     pub fn compiled(
         descriptor: &'static dyn node::Protocol,
         instances: &[u32],
@@ -346,7 +354,7 @@ impl System {
         let defaults = descriptor.params().into_iter().filter_map(|p| Some((p.name.to_string(), p.default?)));
         let mut all: BTreeMap<String, Value> = defaults.collect();
         all.extend(params);
-        // A rule with `<=` may be part of those that read it, and then nothing is known of it.
+        // A `<=` rule may be inlined into the rules that read it, so its firings are unknown. Count it as fired.
         let unknown = |rule: &Rule| AtomicBool::new(matches!(rule.head, Head::Now { .. }));
         let fired: Fired = protocol.rules.iter().map(unknown).collect();
         let (rules, noted) = (protocol.clone(), fired.clone());
@@ -354,7 +362,7 @@ impl System {
             Arc::new(move |s| Box::new(Compiled::new(rules.clone(), descriptor, s).note(noted.clone())));
         let leaves = Arc::new(Thunks(descriptor));
         let (layout, repeated) = (Arc::new(layout), Arc::default());
-        // The same for each protocol that makes the same calls.
+        // The pool has no constants, so that all protocols that make the same calls get the same results.
         let pool = Pool::new(&Constants::default(), Arc::default());
         let shapes: BTreeMap<u32, Vec<Schema>> = descriptor
             .messages()
@@ -364,7 +372,7 @@ impl System {
         let results: Results = Arc::new(move |(rel, column), call, way| {
             let mut dice = Dice::part(crate::draw::hash(&[call], 0), column as u64);
             let mut draw = |way| pool.draw(&shapes[&rel.0][column], &mut dice, way);
-            // The second result is of the other sort, where a type has two.
+            // The second result should differ in kind from the first, such as `None` and `Some`, or another variant.
             let sort = |value: &Value| match value {
                 Value::Option(inner) => Value::Bool(inner.is_some()),
                 Value::Variant(index, ..) => Value::Int((*index).into()),
@@ -391,7 +399,7 @@ impl System {
         })
     }
 
-    /// The same with more partitions of a role.
+    /// Sets the number of partitions of a role.
     pub fn partitioned(mut self, role: &str, partitions: u32) -> Result<System, String> {
         let found = self.protocol.roles.iter().position(|r| r.name == role);
         let place = found.ok_or_else(|| format!("there is no role `{role}`"))?;
@@ -401,7 +409,7 @@ impl System {
         Ok(self)
     }
 
-    /// The same, in which arithmetic without a value stops a node. The language defines it, so comparisons go on.
+    /// Makes an arithmetic error halt its node. Comparisons do not use this, since the language defines that case.
     pub fn insisting(self) -> System {
         let maker = self.maker.clone();
         let maker: Maker = Arc::new(move |setup| {
@@ -412,7 +420,7 @@ impl System {
         System { maker, ..self }
     }
 
-    /// Fails if a `require` does not hold. Compiled protocols are asked when the system is made.
+    /// Fails if a `require` does not hold. For a compiled protocol, the constructor checks this.
     pub(crate) fn meets_requirements(&self) -> Result<(), String> {
         let seat = Seat { role: 0, instance: 0, partition: 0 };
         let env = Env { layout: self.layout.clone(), seat, params: self.params.clone() };
@@ -430,7 +438,7 @@ impl System {
         (0..self.protocol.roles.len() as u32).any(|role| super::flow::draws(&self.protocol, RoleId(role)))
     }
 
-    /// The same in another size.
+    /// Replaces the layout.
     pub fn sized(mut self, layout: Layout) -> System {
         self.layout = Arc::new(layout);
         self
@@ -440,14 +448,14 @@ impl System {
         self.repeated.get_or_init(|| Keys::of(&self.protocol).repeated())
     }
 
-    /// Whether a role may give a message in several ways.
+    /// Whether a role may derive the same message several times in a tick.
     fn repeats(&self, role: RoleId) -> bool {
         let repeats =
             |rule: &Rule| matches!(&rule.head, Head::Send { rel, .. } if self.repeated().contains(rel));
         self.protocol.rules_of(role).any(|(_, rule)| repeats(rule))
     }
 
-    /// A node of the first incarnation.
+    /// Creates the engine of a node in its first incarnation.
     pub(crate) fn engine(&self, seat: Seat) -> Box<dyn Engine> {
         let setup = Setup {
             params: self.params.clone(),
@@ -471,14 +479,14 @@ impl System {
             .with_places(self.places.clone())
     }
 
-    /// No property at all.
+    /// An empty set of properties.
     pub fn no_properties(&self) -> Properties {
         let mut protocol = (*self.protocol).clone();
         protocol.invariants.clear();
         Properties::new(Arc::new(protocol), self.leaves.clone(), self.layout.clone(), self.params.clone())
     }
 
-    /// The first construct that this world does not model.
+    /// The first construct that the model does not support.
     pub fn unsupported(&self) -> Option<String> {
         let p = &self.protocol;
         if let Some(role) = p.roles.iter().find(|r| r.held || r.sequencer) {
@@ -488,14 +496,15 @@ impl System {
         p.relations.iter().find(odd).map(|r| format!("how `{}` travels", r.name))
     }
 
-    /// The nodes that take a fact of a message or request at an instance: one, or all partitions.
+    /// The nodes of an instance that receive a message or request: one partition, or all of them.
     pub(crate) fn receivers(&self, rel: RelId, instance: u32, row: &[Value]) -> Vec<u32> {
         let nodes =
             routing::receivers(&self.protocol, &*self.leaves, &self.layout, rel, row, instance, self.parting);
         nodes.into_iter().map(|n| n.0).collect()
     }
 
-    /// A client's session: [`client_of`] reads it. A mirrored one has its first requests at the other one of two partitions.
+    /// A client's session, which [`client_of`] maps back to the client. A mirrored session routes its first requests to
+    /// the opposite partition.
     fn session(&self, client: usize) -> u64 {
         let (usual, attempts) = (client as u64 + 1, u64::from(self.attempts()));
         let partition = |session, number| (Value::Req(Req { session, number }).route() >> self.parting) & 1;
@@ -508,7 +517,8 @@ impl System {
         (0..1000).map(|high| high << 32 | usual).find(fits).unwrap_or(usual)
     }
 
-    /// How many `Req`s each operation has: without `resend`, a redirect is followed under a new one.
+    /// The number of `Req`s reserved for each operation. Without `resend`, a client follows a redirect with a new
+    /// `Req`.
     pub(super) fn attempts(&self) -> u32 {
         let renews = |rule: &Rule| matches!(rule.head, Head::Redirect { rel, .. } if self.is_asked_once(rel));
         if self.protocol.rules.iter().any(renews) { ATTEMPTS } else { 1 }
@@ -519,7 +529,7 @@ impl System {
         matches!(self.protocol.relation(rel).kind, RelationKind::Request(Request { resend: false, .. }))
     }
 
-    /// What the language permits this protocol, and no scope of this world has. Verdicts name it.
+    /// The behaviours that the language permits for this protocol, but that no scope includes. Verdicts list them.
     pub fn unmodelled(&self) -> Vec<&'static str> {
         let p = &self.protocol;
         let early = |r: &Relation| matches!(r.kind, RelationKind::Request(Request { early: true, .. }));
@@ -537,12 +547,12 @@ impl System {
         all.into_iter().filter_map(|(has, what)| has.then_some(what)).collect()
     }
 
-    /// That of a client's attempt, counted from 0 over all its operations.
+    /// The `Req` of a client's attempt. Attempts are counted from 0 across all its operations.
     pub(super) fn req(&self, client: usize, attempt: u32) -> Req {
         Req { session: self.session(client), number: u64::from(attempt) + 1 }
     }
 
-    /// A call as its node and fact.
+    /// Resolves a call to its receiving node and its interned fact.
     pub(super) fn call(
         &self,
         client: usize,
@@ -580,7 +590,7 @@ impl System {
         }
     }
 
-    /// Nodes that crash together, by node: the parts of an instance that share fate.
+    /// For each node, the nodes that crash together with it: the parts of its instance that share fate.
     pub(super) fn fates(&self, seats: &[Seat]) -> Vec<Vec<usize>> {
         let role = |s: &Seat| self.protocol.role(RoleId(u32::from(s.role)));
         let family = |s: &Seat| self.protocol.family(RoleId(u32::from(s.role)));
@@ -597,7 +607,7 @@ impl System {
         seats.iter().map(group).collect()
     }
 
-    /// By role: the root of its family, if neither the protocol nor clients tell its instances apart.
+    /// For each role: the root of its family, if neither the protocol nor clients distinguish its instances.
     pub(super) fn symmetric_roles(&self) -> Vec<Option<u16>> {
         let p = &self.protocol;
         let family = |i: usize| p.family(RoleId(i as u32)).0 as u16;
@@ -609,7 +619,7 @@ impl System {
         all.map(|root| (!asked(root) && flow::interchangeable(p, root)).then_some(root)).collect()
     }
 
-    /// A node number's name.
+    /// The name of the node with this index.
     pub fn node_name(&self, node: u32) -> String {
         let roles: Vec<&str> = self.protocol.roles.iter().map(|role| role.name.as_str()).collect();
         crate::routing::place_name(&roles, &self.layout, node)
