@@ -1,6 +1,6 @@
-//! Feeds decoders damaged input for as long as one likes and reports how much of it was refused:
-//! `cargo run --release -p anabranch-core --example fuzz -- [INPUTS] [FIRST SEED] [TARGET]`.
-//! A failure names the target and the seed; run it alone with `1 SEED TARGET`.
+//! Fuzzes the decoders with corrupted input, and reports how many inputs they rejected:
+//! `cargo run --release -p anabranch-core --example fuzz -- [INPUTS] [FIRST SEED] [TARGET]`. A failure names the target
+//! and the seed. Reproduce it with the arguments `1 SEED TARGET`.
 
 #[path = "../tests/fuzz/targets.rs"]
 mod targets;
@@ -25,7 +25,7 @@ fn main() {
         if only.as_ref().is_some_and(|only| only != name) {
             continue;
         }
-        // Every input for the log is a disk with several files.
+        // An input for the WAL is a whole disk with several files, so run fewer.
         let inputs = if name == "log" && only.is_none() { inputs.div_ceil(20) } else { inputs };
         let mut refused = 0u64;
         for seed in first..first + inputs {

@@ -1,43 +1,44 @@
-//! Arithmetic that has no value: an overflow, a division by zero, an index that is out of range.
+//! Detects arithmetic errors in rules: overflow, division by zero, and out-of-range indices.
 //!
-//! Rust panics there, or wraps, as the build has it. In a rule neither may happen: one client's number would stop every
-//! replica, or be wrong in all of them. So compiled code looks before it calculates. `a + b` becomes
-//!
+//! Rust panics or wraps on these errors, depending on the build profile. Neither is acceptable in a rule: one client's
+//! number would stop every replica, or give a wrong result in all of them. So compiled code checks each operation
+//! before it performs it. `a + b` becomes
 //! ```text
 //! match (a, b) { (mut l, mut r) => { Two(&mut l, &mut r).may_add(fault); l + r } }
 //! ```
 //!
-//! The look notes the [`Fault`] and puts an operand there with which the operation has a value, so that it may stand anywhere,
-//! in a closure too. Whoever evaluates the expression then asks the fault once, and gives the match up. All that is known at
-//! compile time; what remains is the branch on the overflow.
+//! A failed check records a [`Fault`] and substitutes a safe operand. It needs no early return, so it works anywhere,
+//! including in closures. The code that evaluates the expression tests the fault once at the end, and discards the
+//! match. After optimization, only the branch on overflow remains.
 //!
-//! Which types are looked at is for rustc to find out, since a macro knows none: methods of [`Two`] by value ([`Checks`])
-//! come before those by reference ([`Passes`]), which do nothing and are there for every type.
+//! A macro does not know types, so autoref specialization selects the types to check. The by-value methods of [`Two`]
+//! ([`Checks`]) take precedence over the by-reference ones ([`Passes`]), which exist for every type and do nothing.
 
 use crate::data::Bytes;
 use std::cell::{Cell, RefCell};
 use std::slice::SliceIndex;
 use std::time::Duration;
 
-/// Whether some operation of an expression had no value.
+/// Records whether an operation in an expression had an arithmetic error.
 #[derive(Debug, Default)]
 pub struct Fault(Cell<u32>);
 
 impl Fault {
-    /// Notes that one had none.
+    /// Records an arithmetic error.
     #[cold]
     pub fn note(&self) {
         self.0.set(self.0.get().max(1));
     }
-    /// Whether one had none.
+    /// Whether an arithmetic error was recorded.
     #[inline(always)]
     pub fn is_noted(&self) -> bool {
         self.0.get() > 0
     }
-    /// A closure or a `loop` begins again. Nothing leaves these, and with what stands in for a missing value they may never end.
+    /// Counts a closure call or `loop` iteration after an error. The error does not exit these, and with substituted
+    /// operands they may never terminate.
     ///
     /// # Panics
-    /// If that has gone on for very long: a node that ends is started again, and one that hangs is not.
+    /// After 2^28 such iterations. A node that exits is restarted, but a node that hangs is not.
     #[inline(always)]
     pub fn go_on(&self) {
         if self.is_noted() {
@@ -50,12 +51,13 @@ impl Fault {
     }
 }
 
-/// Matches of rules that were given up since their arithmetic had no value.
+/// Counts the rule matches that were discarded because of an arithmetic error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost(Cell<(u64, &'static str)>, RefCell<Vec<(&'static str, i64)>>);
 
 impl Lost {
-    /// A match of a view comes, or goes. Views follow row by row, so one may come of a mix of rows that is gone again before anybody looks.
+    /// Adds or retracts a failed match of the view rule at `place`. Views are updated row by row, so a match may come
+    /// from a transient combination of rows that is never visible.
     #[cold]
     pub fn weigh(&self, place: &'static str, weight: i64) {
         let mut open = self.1.borrow_mut();
@@ -64,25 +66,25 @@ impl Lost {
             None => open.push((place, weight)),
         }
     }
-    /// All views are up to date: the matches that have stayed count.
+    /// Counts the failed view matches that were not retracted. Call this when all views are up to date.
     #[inline]
     pub fn settle(&mut self) {
         while let Some((place, sum)) = self.1.get_mut().pop() {
             (0..sum).for_each(|_| self.add(place));
         }
     }
-    /// One more, of the rule at this place.
+    /// Counts one discarded match of the rule at the source location `place`.
     #[cold]
     pub fn add(&self, place: &'static str) {
         let (count, _) = self.0.get();
         self.0.set((count.saturating_add(1), place));
     }
-    /// How many there were since this was asked last, and the rule of the last of them.
+    /// Returns and resets the count, with the source location of the last match's rule.
     #[inline]
     pub fn take(&self) -> Option<(u64, &'static str)> {
         if self.0.get().0 == 0 { None } else { Some(self.0.take()) }
     }
-    /// Takes over those of another.
+    /// Moves the count of `other` into this one.
     #[inline]
     pub fn join(&self, other: &Lost) {
         if let Some((more, place)) = other.take() {
@@ -93,37 +95,37 @@ impl Lost {
 
 /// An integer type.
 pub trait Int: Copy + 'static {
-    /// 0, with which everything can be added, subtracted and multiplied, and by which everything can be shifted.
+    /// 0, a safe right operand for addition, subtraction, multiplication and shifts.
     const ZERO: &'static Self;
-    /// 1, by which everything can be divided.
+    /// 1, a safe divisor.
     const ONE: &'static Self;
-    /// Whether a + b has a value, and so on.
+    /// Whether `self + other` is defined.
     fn adds(self, other: Self) -> bool;
-    /// a - b.
+    /// Whether `self - other` is defined.
     fn subtracts(self, other: Self) -> bool;
-    /// a * b.
+    /// Whether `self * other` is defined.
     fn multiplies(self, other: Self) -> bool;
-    /// a / b and a % b.
+    /// Whether `self / other` and `self % other` are defined.
     fn divides(self, other: Self) -> bool;
-    /// The next multiple of b.
+    /// Whether `self.next_multiple_of(other)` is defined.
     fn aligns(self, other: Self) -> bool;
-    /// a to the power of n.
+    /// Whether `self.pow(n)` is defined.
     fn powers(self, n: u32) -> bool;
-    /// -a and the absolute value.
+    /// Whether `-self` and the absolute value are defined.
     fn negates(self) -> bool;
-    /// a shifted by so many bits.
+    /// Whether a shift by `by` bits is defined.
     fn shifts(by: Option<u32>) -> bool;
-    /// As a number of bits.
+    /// The value as a shift amount, if it fits in a `u32`.
     fn bits(self) -> Option<u32>;
 }
 
 /// An integer or a reference to one.
 pub trait Operand {
-    /// Its type.
+    /// The integer type.
     type Int: Int;
-    /// Its value.
+    /// The integer's value.
     fn int(&self) -> Self::Int;
-    /// Puts 0 or 1 in its place.
+    /// Replaces the operand with `value`, which is 0 or 1.
     fn put(&mut self, value: &'static Self::Int);
 }
 
@@ -231,11 +233,11 @@ pub struct At<'a, C: ?Sized, I>(pub &'a C, pub &'a I);
 
 macro_rules! checks {
     ($($(#[$doc:meta])* $name:ident)*) => {
-        /// Looks whether an operation has a value. Unless it says otherwise, it has.
+        /// Checks an operation for an arithmetic error. The default methods check nothing.
         pub trait Checks: Sized {
             $($(#[$doc])* #[inline(always)] fn $name(self, _fault: &Fault) {})*
         }
-        /// The same for types of which nothing is known.
+        /// The no-op fallback for types that do not implement [`Checks`].
         pub trait Passes: Sized {
             $($(#[$doc])* #[inline(always)] fn $name(self, _fault: &Fault) {})*
         }
@@ -248,7 +250,7 @@ checks! {
     may_sub
     /// `*`
     may_mul
-    /// `/`, `%` and their kin.
+    /// `/`, `%` and related methods.
     may_div
     /// `next_multiple_of`
     may_align
@@ -258,7 +260,7 @@ checks! {
 impl<A, B> Passes for &Two<'_, A, B> {}
 impl<A> Passes for &One<'_, A> {}
 
-/// Puts `by` in the place of the right operand if there is no value.
+/// Unless `has_value`, records a fault and replaces the operand `right` with `by`.
 #[inline(always)]
 fn look<B: Operand>(has_value: bool, right: &mut B, by: &'static B::Int, fault: &Fault) {
     if !has_value {
@@ -324,7 +326,7 @@ impl Checks for Two<'_, u32, Duration> {
     }
 }
 
-/// Looks at operations whose right operand has a type of its own.
+/// Checks shifts, whose operands may have different types.
 pub trait Shifts: Sized {
     /// `<<`, `>>`
     fn may_shift(self, fault: &Fault);
@@ -335,7 +337,7 @@ impl<A: Operand, B: Operand> Shifts for Two<'_, A, B> {
         look(A::Int::shifts(self.1.int().bits()), self.1, B::Int::ZERO, fault);
     }
 }
-/// `pow`
+/// Checks `pow`.
 pub trait Powers: Sized {
     /// `pow`
     fn may_pow(self, fault: &Fault);
@@ -345,9 +347,9 @@ impl<A: Operand> Powers for Two<'_, A, u32> {
         look(self.0.int().powers(*self.1), self.1, u32::ZERO, fault);
     }
 }
-/// `c[i]`, `c[a..b]`
+/// Checks the bounds of `c[i]` and `c[a..b]`.
 pub trait Reaches: Sized {
-    /// Whether there is such a place.
+    /// Whether the index or range is in bounds.
     fn reaches(self) -> bool;
 }
 macro_rules! reaches {
@@ -379,7 +381,7 @@ reaches! {
     [] std::sync::Arc<String> => str;
 }
 
-/// The operations above for types of which nothing is known.
+/// The no-op fallback for [`Shifts`], [`Powers`] and [`Reaches`].
 pub trait PassesToo: Sized {
     /// `<<`, `>>`
     #[inline(always)]
@@ -400,7 +402,7 @@ impl<C: ?Sized, I> PassesToo for &At<'_, C, I> {}
 mod tests {
     use super::*;
 
-    /// What compiled code makes of an operation: its value, or `None` if it has none.
+    /// Evaluates an operation as compiled code does. Gives `None` on an arithmetic error.
     macro_rules! checked {
         ($method:ident, $left:expr, $right:expr, |$l:ident, $r:ident| $value:expr) => {{
             let fault = Fault::default();
@@ -415,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_have_a_value_or_none() {
+    fn arithmetic_errors_are_detected() {
         assert_eq!(checked!(may_add, 2u64, 3, |l, r| l + r), Some(5));
         assert_eq!(checked!(may_add, u64::MAX, 1, |l, r| l + r), None);
         assert_eq!(checked!(may_add, &u8::MAX, &1u8, |l, r| l + r), None);
@@ -435,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_pass_or_have_their_own() {
+    fn other_types_are_unchecked_or_have_their_own_checks() {
         assert_eq!(checked!(may_add, String::from("a"), "b", |l, r| l + r), Some("ab".to_owned()));
         let second = Duration::from_secs(1);
         assert_eq!(checked!(may_add, second, second, |l, r| l + r), Some(second * 2));
@@ -450,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_there_or_not() {
+    fn indices_are_bounds_checked() {
         let list = vec![1, 2, 3];
         assert!(At(&list, &2).reaches() && !At(&list, &3).reaches());
         assert!(At(&list, &(1..)).reaches() && !At(&list, &(2..5)).reaches());

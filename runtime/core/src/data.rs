@@ -1,10 +1,10 @@
-//! The `Data` trait: everything that may stand in a column.
+//! The `Data` trait, which every column type implements.
 //!
 //! Implemented for `()`, `bool`, `u8` to `u128`, `i8` to `i128`, `String`, `Bytes`, [`Id`](crate::id::Id),
 //! [`Req`](crate::id::Req), `Duration`, tuples up to twelve, arrays, `Option`, `Result`, `Vec`,
-//! `BTreeSet`, `BTreeMap`, and every [`Address`]; structs and enums derive it. Not for `usize` (its width depends on
-//! the machine), floats (no total order) and recursive types (a [`Schema`] is finite, and so is the depth
-//! of decoding).
+//! `BTreeSet`, `BTreeMap`, and every [`Address`]. Structs and enums derive it. It is not implemented for `usize` (its
+//! width depends on the machine), floats (no total order) or recursive types (a [`Schema`] and the depth of decoding
+//! must be finite).
 
 mod address;
 mod bytes;
@@ -31,19 +31,19 @@ use std::hash::Hash;
 
 /// A column type. Derived with `#[derive(Data)]` for structs and enums.
 ///
-/// Obligations (checked by [`laws::check`] in tests, which a user may call for own types):
-/// - `decode(encode(x)) == x`, and an encoding takes at least one byte: the memory that decoding may take
-///   is bounded by its input's length;
-/// - `from_value(to_value(x)) == Some(x)`; `to_value` keeps order and equality;
-/// - `stable_hash` depends only on `to_value(x)`, as [`Value::stable_hash`] does, and is the same on every
-///   machine and version.
+/// Implementations must obey these laws, which tests can check with [`laws::check`]:
+/// - `decode(encode(x)) == x`, and an encoding takes at least one byte, so that the input's length bounds the memory
+///   that decoding uses;
+/// - `from_value(to_value(x)) == Some(x)`, and `to_value` preserves order and equality;
+/// - `stable_hash` depends only on `to_value(x)`, as [`Value::stable_hash`] does, and is the same on every machine and
+///   in every version.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no type for a column, a key, or what `let` and `for` take apart",
     label = "this does not implement `anabranch::Data`",
     note = "derive `Data` for a type of yours; convert others, as by `as u64`, `.cloned()`, `.to_string()` or `.ok()`"
 )]
 pub trait Data: Clone + Eq + Ord + Hash + std::fmt::Debug + Send + 'static {
-    /// Names the same constant of all types within this one, so that the compiler finds a cycle where types hold each other.
+    /// Refers to the same constant of all nested types, so that rustc reports a cycle for mutually recursive types.
     #[doc(hidden)]
     const NOT_RECURSIVE: () = ();
 
@@ -60,15 +60,15 @@ pub trait Data: Clone + Eq + Ord + Hash + std::fmt::Debug + Send + 'static {
     /// Feeds a hasher whose result decides routing, `choose`, `index()` and `random()`. Integers of all
     /// widths hash alike, so that it agrees with [`Value`]'s.
     fn stable_hash(&self, hasher: &mut StableHasher);
-    /// What chooses instances and partitions ([`instance_of`](crate::node::instance_of),
-    /// [`partition_of`](crate::node::partition_of)): the low half of the stable hash with seed 0, except that an
-    /// [`Id`](crate::id::Id) carries its own.
+    /// The routing value, which selects an instance ([`instance_of`](crate::node::instance_of)) and a partition
+    /// ([`partition_of`](crate::node::partition_of)). It is the low 32 bits of the stable hash with seed 0, except that
+    /// an [`Id`](crate::id::Id) carries its own.
     fn route(&self) -> u32 {
         let mut hasher = StableHasher::new(0);
         self.stable_hash(&mut hasher);
         hasher.finish() as u32
     }
-    /// Reads a value that must take the whole input.
+    /// Decodes a value, and fails if any input remains.
     fn decode_all(input: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::new(input);
         let value = Self::decode(&mut reader)?;

@@ -1,8 +1,7 @@
-//! What the log needs of a disk: one folder of files.
+//! The storage interface of the write-ahead log: one directory of files.
 //!
-//! What a disk may do at a crash is what POSIX lets it: everything that was not synced may be there, not be
-//! there, or be there in part, in any order. [`SimDisk`] does all of that on purpose. The real one is in
-//! the crate `anabranch`.
+//! Crash semantics are those of POSIX: unsynced writes may be kept, lost or torn, in any order. [`SimDisk`] injects all
+//! of these faults. The real implementation is in the crate `anabranch`.
 
 mod sim;
 
@@ -10,28 +9,27 @@ pub use sim::{Crash, SimDisk};
 
 use std::fmt;
 
-/// A folder. Names are plain file names.
+/// A data directory. Names are plain file names.
 ///
-/// Obligations of an implementation:
-/// - after `sync(name)` the file's present contents and length survive a crash, if the file itself does;
-/// - after `sync_dir` the files that exist, and their names, survive a crash, and those that do not exist
-///   do not return;
-/// - between those, a crash may keep any part of what was done;
-/// - a failed `sync` says nothing about what is on the disk, and no later `sync` makes up for it: systems count what
-///   they could not write as written, so it must be written anew.
+/// An implementation must provide these semantics:
+/// - After `sync(name)`, the file's current contents and length survive a crash, if the file itself does.
+/// - After `sync_dir`, existing files and their names survive a crash, and removed files do not reappear.
+/// - A crash may keep any subset of the changes since those calls.
+/// - After a failed `sync`, the contents on disk are unknown, and a later `sync` does not repair them. Operating
+///   systems mark the pages that they could not write as clean, so the data must be written again.
 pub trait Disk: Send {
     /// All files, sorted by name.
     fn list(&mut self) -> Result<Vec<String>, DiskError>;
     /// A file's contents.
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError>;
-    /// The same in pieces, whose memory can be freed one by one.
+    /// A file's contents in chunks, which can be freed one by one.
     fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
         Ok(vec![self.read(name)?])
     }
-    /// Makes an empty file, or empties one.
+    /// Creates an empty file, or truncates an existing one.
     fn create(&mut self, name: &str) -> Result<(), DiskError>;
-    /// Writes at an offset that is at most the file's length, over what is there, and makes the file longer where
-    /// need be. After an error any part of `bytes` may have been written.
+    /// Writes `bytes` at the offset `at`, which is at most the file's length, and extends the file if necessary. After
+    /// an error, any part of `bytes` may have been written.
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError>;
     /// Makes a file's contents durable.
     fn sync(&mut self, name: &str) -> Result<(), DiskError>;
@@ -41,13 +39,13 @@ pub trait Disk: Send {
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
     /// Makes creations, renames and removals durable.
     fn sync_dir(&mut self) -> Result<(), DiskError>;
-    /// Fails if the next start would not find what is written here: somebody has removed the folder, say.
+    /// Fails if the next start would not find the data written here, for example because the directory was removed.
     fn check(&mut self) -> Result<(), DiskError> {
         Ok(())
     }
-    /// Another handle on the same folder, for another thread.
+    /// Another handle to the same directory, for another thread.
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError>;
-    /// A number that nobody who sends to the node can guess.
+    /// A number that the node's clients and peers cannot guess.
     fn nonce(&mut self) -> u64;
 }
 
@@ -90,14 +88,14 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     }
 }
 
-/// Why a disk did not do what it was asked.
+/// A failed disk operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskError {
-    /// What was tried, as a verb: `write`, `sync` …
+    /// The operation, as a verb such as `write` or `sync`.
     pub op: &'static str,
     /// The file.
     pub name: String,
-    /// What happened.
+    /// The cause.
     pub kind: DiskErrorKind,
 }
 
@@ -108,9 +106,9 @@ pub enum DiskErrorKind {
     Full,
     /// There is no such file.
     NotFound,
-    /// The simulated machine has crashed: nothing works until [`SimDisk::restart`].
+    /// The simulated machine has crashed. All operations fail until [`SimDisk::restart`].
     Crashed,
-    /// Anything else, in the system's words.
+    /// Any other error, with the operating system's message.
     Other(String),
 }
 

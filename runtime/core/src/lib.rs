@@ -1,4 +1,4 @@
-//! What compiled Anabranch protocols run on: data, tables, wire and log formats, without I/O.
+//! The I/O-free core of the Anabranch runtime: data types, tables, wire and WAL formats, and the logic of a node.
 
 #[doc(hidden)]
 pub mod arith;
@@ -21,12 +21,12 @@ pub mod store;
 pub mod value;
 pub mod wire;
 
-/// A number with its noun, for messages: `1 row`, `2 rows`.
+/// Formats a count and its noun for messages: `1 row`, `2 rows`.
 pub fn count(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
-/// Types that every protocol has without `use`.
+/// Types that are in scope in every protocol.
 pub mod prelude {
     pub use crate::data::Bytes;
     pub use crate::id::{Id, Req};

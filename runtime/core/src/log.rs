@@ -1,51 +1,54 @@
-//! The write-ahead log of a node: its durable changes, tick by tick, and now and then a snapshot.
+//! A node's write-ahead log (WAL): the durable changes of each tick, and occasional snapshots.
 //!
-//! In the node's folder lie
-//! - `node`: whose folder it is (deployment, protocol, node), the incarnation, where earlier ones ended, and the segment that was
-//!   begun last, replaced atomically with every segment;
-//! - `FIRST.log`: a segment, a header and then records, numbered from FIRST without gaps;
-//! - `LAST.snap`: the durable state after record LAST. Segments without later records, and older snapshots, are then removed.
+//! The data directory contains:
+//! - `node`: the directory's owner (deployment, protocol, node), the incarnation, where earlier incarnations ended, and
+//!   the newest segment. It is replaced atomically for each new segment.
+//! - `FIRST.log`: a segment, which is a header followed by records numbered consecutively from FIRST.
+//! - `LAST.snap`: the durable state after record LAST. Older snapshots, and segments without later records, are then
+//!   removed.
 //!
-//! **What is stable.** A record is stable once a sync that covers it has returned. Only then may messages and
-//! replies leave that depend on it. Each record says how far behind the stable ones were when it was
-//! written: that is what tells a torn tail from corruption. A damaged record with a sound one
-//! behind it that calls it stable was on the disk and has rotted: recovery refuses, naming file and
-//! offset. A damaged record that nobody calls stable was never reported: it and all behind it are cut off.
+//! **Durability.** A record is durable (*stable* in identifiers) once an fsync that covers it has returned. Messages
+//! and replies that depend on it may leave only then. Each record stores how far the durable position lagged when it
+//! was written, which distinguishes a torn tail from corruption. If a later intact record says that a damaged record
+//! was durable, that is corruption: recovery fails, and names the file and offset. Any other damaged record was never
+//! acknowledged, and the WAL is truncated there.
 //!
-//! **What is read may not be there.** After a failed sync a system counts as written what it could not write. The next sync
-//! succeeds, and a process that starts again reads it from memory. So records that nothing calls stable are written
-//! anew when a folder is opened, to another file, before they count as stable. (Names of files are another matter: file systems
-//! journal their folders, and one that cannot write its journal takes nothing more.)
+//! **Readable does not mean durable.** After a failed fsync, the operating system marks the unwritten pages as clean.
+//! The next fsync succeeds, and a restarted process reads those pages from the cache. So on opening, records that are
+//! not known to be durable are rewritten to another file before they count as durable. File names do not have this
+//! problem: file systems journal their directories, and accept no more writes if the journal fails.
 //!
-//! **Marks.** Groups of records are followed by marks, which say that all before them is stable ([`Log::mark`]). A
-//! mark is written after the sync and is not synced itself, so it costs no time, and it is on the disk as soon as the
-//! system has written it back or the next group was synced. It survives the death of the process in any case.
+//! **Marks.** A group of records is followed by a mark, which says that everything before it is durable
+//! ([`Log::mark`]). A mark is written after the fsync and is not fsynced itself, so it adds no latency. It reaches the
+//! disk by writeback or with the next group's fsync, and always survives a process crash.
 //!
-//! **Nothing stored looks like a record.** Each start draws a number ([`Disk::nonce`](crate::disk::Disk::nonce)), which
-//! the headers of its segments say and its records are marked with. Who sends values to a node does not know it.
+//! **User data cannot imitate a record.** Each start generates a nonce ([`Disk::nonce`](crate::disk::Disk::nonce)),
+//! which its segment headers store and its records are tagged with. Clients and peers do not know the nonce.
 //!
-//! **Room ahead.** A segment is lengthened by zeros, up to 1 MB at a time, and records are written over them, since a
-//! sync that changes no length is several times cheaper ([`LogOptions::reserve_bytes`]). For the same reason a segment
-//! that a snapshot makes superfluous becomes the next one, with its old records still behind the new header. They are
-//! told from new ones by their numbers: all are below FIRST, since only segments of the same life are used again, and
-//! in a life numbers only grow. So the last segment may end in zeros or in records with numbers below its own, and neither
-//! is damage.
+//! **Preallocation and recycling.** A segment is extended with zeros, up to 1 MB at a time, and records overwrite them,
+//! because an fsync that does not change the file's length is several times cheaper ([`LogOptions::reserve_bytes`]).
+//! For the same reason, a segment that a snapshot makes obsolete is recycled as the next one, with its old records
+//! still after the new header. The old records are all numbered below FIRST, because only segments of the same
+//! incarnation are recycled, and numbers only increase within an incarnation. So the last segment may end in zeros or
+//! in lower-numbered records, and neither is damage.
 //!
-//! **Segments end where the next one begins.** Every start and every 16 MB begin a new one, under another name until it is
-//! durable with what it begins with; all before it is stable then. So one with a name is whole up to the next, and damage
-//! in any but the last is corruption. `node` says which was begun last, so that one which is gone is missed.
+//! **A segment ends where the next one begins.** A new segment begins at every start and after every 16 MB. It has a
+//! temporary name until its initial contents and all earlier records are durable. So a named segment is complete up to
+//! the next one, and damage in any segment but the last is corruption. `node` names the newest segment, so that its
+//! loss is detected.
 //!
-//! **Snapshots** are written beside the log ([`Snapshot`]), which goes on meanwhile. Each segment and each snapshot says by
-//! which [`Catalog`] it was written, so that a folder outlives a change of the program ([`Recovered::rebuild`]).
+//! **Snapshots** are written in the background ([`Snapshot`]) while the WAL continues. Each segment and snapshot stores
+//! the [`Catalog`] that it was written with, so that the data survives a change of the program
+//! ([`Recovered::rebuild`]).
 //!
-//! **What remains undetected**: damage to the very last group in front of a failure of power or system that came
-//! before its mark was written back (Linux takes up to 30 seconds). Then the folder is the same, byte by byte, as
-//! if the group had been torn before its sync, and no reader can tell. A second sync for each group would tell, at half
-//! the throughput. The same holds for a file that was cut exactly behind a record, the mark included, as a file system
-//! restored to an earlier moment would. An orderly [`Log::close`] syncs the last mark.
+//! **Undetected damage.** Damage to the last group goes undetected if a power failure or system crash prevented the
+//! writeback of its mark (Linux takes up to 30 seconds). The directory is then byte for byte the same as if the group
+//! had been torn before its fsync. A second fsync per group would detect this, at half the throughput. Truncation at a
+//! record boundary that also removes the mark is undetected too, as when a file system is restored to an earlier state.
+//! A graceful [`Log::close`] fsyncs the last mark.
 //!
-//! Deliberate omissions: no threads and no files (the crate `anabranch` has both); no compression. A WAL
-//! of another format version is refused; [`format2`] migrates format 2.
+//! This module has no threads or real files (the crate `anabranch` has both), and no compression. A WAL of another
+//! format version is refused; [`format2`] migrates format 2.
 
 mod catalog;
 mod error;

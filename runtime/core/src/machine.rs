@@ -1,4 +1,4 @@
-//! Machines: deterministic state machines fed with commands in slot order.
+//! Deterministic state machines, which rules feed with commands in slot order.
 
 mod image;
 
@@ -7,21 +7,21 @@ pub use image::Image;
 use crate::data::{Bytes, Data};
 use crate::value::Value;
 
-/// A deterministic state machine. Slots start at 0, come once each and in order: the runner sees to it.
+/// A deterministic state machine. The runtime applies each slot exactly once, in order, starting at 0.
 pub trait Machine: Clone + Default + Send + 'static {
     /// A command.
     type Command: Data;
-    /// What a command gives.
+    /// The result of a command.
     type Output: Data;
     /// Applies a command.
     fn apply(&mut self, slot: u64, command: &Self::Command) -> Self::Output;
-    /// What a command gives that changes nothing, carried out now: without a slot, and without a trace in the state. `None` for
-    /// commands that may change something, as all do unless the machine says otherwise.
+    /// Executes a read-only command immediately, without a slot. Returns `None` for a command that may change the
+    /// state, which by default is every command.
     fn ask(&self, _command: &Self::Command) -> Option<Self::Output> {
         None
     }
-    /// False for a command that only a later version of the machine can carry out. The node ends then, since whatever it did instead
-    /// would part it from replicas that know better.
+    /// Returns false for a command that only a later version of the state machine can execute. The node then exits,
+    /// because any other action would make it diverge from upgraded replicas.
     fn knows(_command: &Self::Command) -> bool {
         true
     }
@@ -32,29 +32,30 @@ pub trait Machine: Clone + Default + Send + 'static {
     fn key(_command: &Self::Command) -> Option<Bytes> {
         None
     }
-    /// The whole state.
+    /// Serializes the whole state as a snapshot.
     fn save(&self) -> Bytes;
-    /// The length of what `save` gives, and the same bytes in pieces. A machine with much state makes them one at a time, from a
-    /// copy that shares its memory, so that neither a snapshot nor an [`Image`] is ever there as a whole; its `save` is then [`whole`].
+    /// Returns the length of the snapshot that `save` gives, and its bytes in chunks. A large state machine should
+    /// produce the chunks lazily from a copy that shares its memory, so that no snapshot or [`Image`] is ever fully in
+    /// memory. It can then implement `save` with [`whole`].
     fn pieces(&self) -> (usize, impl Pieces + use<Self>) {
         let image = self.save();
         (image.len(), std::iter::once(image))
     }
-    /// The inverse of `save`; `None` if the bytes are not an image.
+    /// The inverse of `save`. Returns `None` if the bytes are not a valid snapshot.
     fn load(image: &[u8]) -> Option<Self>;
-    /// Loads the beginning of an image whose rest has yet to come (`kv.part`). The machine began as the default one, and has taken `at`
-    /// bytes. Gives how many of these it takes; the others come again, with more. From the first byte on, `save` must give just
-    /// the bytes that were taken.
+    /// Loads the next bytes of a snapshot that arrives incrementally (`kv.part`). The state machine started as the
+    /// default and has consumed `at` bytes. Returns how many of `bytes` it consumes; the rest are passed again, with
+    /// more appended. Once it has consumed any bytes, `save` must return exactly the consumed bytes.
     fn load_some(&mut self, _at: usize, _bytes: &[u8]) -> usize {
         0
     }
-    /// Ends what `load_some` has begun, if that has taken anything.
+    /// Completes an incremental load. Called only if `load_some` has consumed any bytes.
     fn load_rest(self, _at: usize, _rest: &[u8]) -> Option<Self> {
         None
     }
 }
 
-/// [`Machine::key`], for routings, which have no trait in scope.
+/// [`Machine::key`] as a free function, for routing expressions, which do not have the trait in scope.
 pub fn key<M: Machine>(command: &M::Command) -> Option<Bytes> {
     M::key(command)
 }
@@ -63,10 +64,10 @@ pub fn key<M: Machine>(command: &M::Command) -> Option<Bytes> {
 pub trait Pieces: Iterator<Item = Bytes> + Clone + Send + 'static {}
 impl<I: Iterator<Item = Bytes> + Clone + Send + 'static> Pieces for I {}
 
-/// A good length for a piece of an image: it stays in the processor's cache until it is written.
+/// A good length for a snapshot chunk: the chunk stays in the CPU cache until it is written.
 pub const PIECE: usize = 256 << 10;
 
-/// The image that [`Machine::pieces`] are.
+/// Concatenates the chunks from [`Machine::pieces`] into one snapshot.
 pub fn whole((length, pieces): (usize, impl Iterator<Item = Bytes>)) -> Bytes {
     let mut image = Vec::with_capacity(length);
     pieces.for_each(|piece| image.extend_from_slice(&piece));
@@ -77,21 +78,21 @@ pub fn whole((length, pieces): (usize, impl Iterator<Item = Bytes>)) -> Bytes {
 pub trait ErasedMachine: Send {
     /// Applies a command; `None` if the value has another type.
     fn apply(&mut self, slot: u64, command: &Value) -> Option<Value>;
-    /// What a command gives that changes nothing; `None` for others.
+    /// Executes a read-only command. Returns `None` for other commands.
     fn ask(&self, command: &Value) -> Option<Value>;
     /// A command's [key](Machine::key); `None` also if the value has another type.
     fn key(&self, _command: &Value) -> Option<Bytes> {
         None
     }
-    /// The whole state.
+    /// Serializes the whole state as a snapshot.
     fn save(&self) -> Bytes;
-    /// Replaces the state; false if the bytes are not an image.
+    /// Replaces the state. Returns false if the bytes are not a valid snapshot.
     fn load(&mut self, image: &[u8]) -> bool;
-    /// A copy.
+    /// Clones the state machine.
     fn fork(&self) -> Box<dyn ErasedMachine>;
 }
 
-/// Erases a machine.
+/// Adapts a [`Machine`] to [`ErasedMachine`].
 pub struct Erased<M>(pub M);
 
 impl<M: Machine> ErasedMachine for Erased<M> {

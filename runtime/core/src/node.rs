@@ -1,11 +1,10 @@
-//! What a compiled role is to its driver: the TCP runtime, the simulator, or a test.
+//! The interface between a compiled role and its driver: the TCP runtime, the simulator, or a test.
 //!
-//! A node does no I/O. The driver hands it messages, requests and due timer rows, asks it to run a tick,
-//! and carries out what the tick put into the [`Outbox`]. Obligations of the driver:
-//! - while [`Node::deferred`] holds, tick again before handing over anything that newly arrived
-//!   (a *macro-step*);
-//! - hold a tick's messages and replies until its log record and every earlier one are stable;
-//! - after a crash: `restore`, `replay` each record in order, then `begin`, all before the first tick.
+//! A node does no I/O. The driver passes it messages, requests and due timer rows, runs a tick, and carries out the
+//! effects that the tick put into the [`Outbox`]. The driver must:
+//! - tick again while [`Node::deferred`] holds, before it passes any new input (a *macro-step*);
+//! - hold a tick's messages and replies until its WAL record and all earlier ones are durable;
+//! - after a crash, call `restore`, `replay` for each record in order, and `begin`, all before the first tick.
 
 use crate::id::Req;
 use crate::log::Stored;
@@ -25,24 +24,24 @@ pub struct Layout {
 /// The size of one role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RoleLayout {
-    /// Instances: what `role.len()` says.
+    /// The number of instances: the value of `role.len()`.
     pub instances: u32,
     /// Partitions of each instance.
     pub partitions: u32,
 }
 
-/// Where a node stands in the layout.
+/// A node's position in the layout: its role, instance and partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Seat {
     /// The role, by index.
     pub role: u16,
-    /// The instance: what `me` is.
+    /// The instance: the value of `me`.
     pub instance: u32,
     /// The partition of that instance.
     pub partition: u32,
 }
 
-/// A node's dense number in a layout.
+/// A node's dense index in a layout.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeIndex(pub u32);
 
@@ -55,17 +54,17 @@ impl Layout {
     pub fn nodes(&self) -> u32 {
         self.roles.iter().map(|r| r.instances * r.partitions).sum()
     }
-    /// The number of the first node of a role.
+    /// The index of the first node of a role.
     #[inline]
     pub fn first(&self, role: u16) -> u32 {
         self.roles[..usize::from(role)].iter().map(|r| r.instances * r.partitions).sum()
     }
-    /// A seat's number.
+    /// The index of the node at `seat`.
     pub fn index(&self, seat: Seat) -> NodeIndex {
         let partitions = self.roles[usize::from(seat.role)].partitions;
         NodeIndex(self.first(seat.role) + seat.instance * partitions + seat.partition)
     }
-    /// The seat with a number; `None` beyond the last node.
+    /// The position of the node with `index`, or `None` if the index is out of range.
     pub fn seat(&self, index: NodeIndex) -> Option<Seat> {
         let mut rest = index.0;
         for (role, size) in self.roles.iter().enumerate() {
@@ -78,7 +77,7 @@ impl Layout {
         }
         None
     }
-    /// Whether there are all instances that a value names. If not, says which one is missing, by these names of roles.
+    /// Checks that every address in `value` names an existing instance. `roles` gives the role names for the error.
     pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), String> {
         match value {
             Value::Addr(role, instance) => match self.roles[usize::from(*role)].instances {
@@ -94,7 +93,7 @@ impl Layout {
             _ => Ok(()),
         }
     }
-    /// A seat's name, as in `participant.2`, in a role of this name; the partition is named only where there are several.
+    /// The name of the node at `seat`, such as `participant.2`. It includes the partition only if there are several.
     pub fn seat_name(&self, role: &str, seat: Seat) -> String {
         match self.roles[usize::from(seat.role)].partitions {
             1 => format!("{role}.{}", seat.instance),
@@ -103,23 +102,23 @@ impl Layout {
     }
 }
 
-/// The instance that a key belongs to, by its route ([`Data::route`](crate::data::Data::route)): what `role.of(key)`
-/// and `by key` mean.
+/// The instance that owns a key, given the key's [`Data::route`](crate::data::Data::route). This defines `role.of(key)`
+/// and `by key`.
 ///
-/// The route is hashed once more, lest the instance tell the partition: 4 instances of 4 partitions have 16 nodes for
-/// keys, and not 4.
+/// The route is hashed again, so that the instance is independent of the partition. Otherwise 4 instances of 4
+/// partitions would spread keys over 4 nodes instead of 16.
 #[inline]
 pub fn instance_of(route: u32, instances: u32) -> u32 {
     (crate::data::mix(route.into()) % u64::from(instances.max(1))) as u32
 }
 
-/// The partition of an instance that takes what is routed by a value: a route, or a partition's number, counted round.
+/// The partition that owns the routing value `by`, which is a route or a partition number, modulo `partitions`.
 #[inline]
 pub fn partition_of(by: u64, partitions: u32) -> u32 {
     (by % u64::from(partitions.max(1))) as u32
 }
 
-/// Everything a node needs to know when it is made.
+/// The arguments for creating a node.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// The whole deployment's layout.
@@ -128,16 +127,16 @@ pub struct Setup {
     pub seat: Seat,
     /// Deployment parameters by name; absent ones take their default. Integers given for a `Duration` are milliseconds.
     pub params: BTreeMap<String, Value>,
-    /// Grows with each restart, from 1; the argument of `start`.
+    /// Starts at 1 and increases with each restart. It is the argument of `start`.
     pub incarnation: u64,
-    /// The node had durable state, lost it, and was let begin without: its first tick has the fact `replaced()`.
+    /// The node lost its durable state and was allowed to start empty. Its first tick has the fact `replaced()`.
     pub replaced: bool,
-    /// How `unique()` draws.
+    /// How `unique()` generates ids.
     pub ids: Ids,
 }
 
 impl Setup {
-    /// For a node's first life, with parameters as they are declared.
+    /// The setup for a node's first incarnation, with default parameters.
     pub fn first(layout: Arc<Layout>, seat: Seat) -> Setup {
         Setup {
             layout,
@@ -150,89 +149,91 @@ impl Setup {
     }
 }
 
-/// How `unique()` draws ids.
+/// How `unique()` generates ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ids {
-    /// From a counter: fast; ids depend on the order of evaluation.
+    /// From a counter. This is fast, but ids depend on the order of evaluation.
     Counted {
-        /// A hash of the node's name. Its number may have been another node's, when the deployment had other roles or sizes.
+        /// A hash of the node's name. The node's index alone is not unique: it may have belonged to another node when
+        /// the deployment had other roles or sizes.
         name: u16,
     },
-    /// By a stable hash of node, incarnation, tick, place and binding: two evaluators of the same tick draw
-    /// the same ids. For simulation and for comparing engine with interpreter.
+    /// From a stable hash of node, incarnation, tick, call site and binding, so that two evaluators of a tick generate
+    /// the same ids. Used in simulation, and to compare the engine with the interpreter.
     Hashed,
-    /// By a stable hash of node, the tick's seed, place and binding: what happened before does not count, so that
-    /// explorers recognise a state that they reach in another order. No two ticks of a node may have one seed.
+    /// From a stable hash of node, tick seed, call site and binding. Ids do not depend on history, so a model checker
+    /// recognizes a state that it reaches in another order. No two ticks of a node may have the same seed.
     Seeded,
 }
 
 /// The arguments of a tick.
 #[derive(Clone, Copy, Debug)]
 pub struct TickArgs {
-    /// What `now_ms()` says, and what timers are started by.
+    /// The value of `now_ms()`, and the start time of new timers.
     pub now_ms: u64,
-    /// What `choose`, `index()`, `random()` and jitter depend on.
+    /// The seed for `choose`, `index()`, `random()` and timer jitter.
     pub seed: u64,
 }
 
-/// What a tick wants done. Reused from tick to tick; the driver clears what it has taken.
+/// The outputs of a tick. It is reused across ticks, and the driver clears what it has consumed.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
     /// Messages by receiving node ([`NodeIndex`]); empty batches are common.
     pub batches: Vec<Batch>,
-    /// Numbers of the non-empty batches, in order of first use.
+    /// The indices of the non-empty batches, in order of first use.
     pub dirty: Vec<NodeIndex>,
-    /// Answers to clients.
+    /// Responses to clients.
     pub replies: Vec<Reply>,
-    /// Sessions of clients to which answers were left out, since the tick had no room for them.
+    /// Client sessions whose responses were dropped, because the tick exceeded its limit on response bytes.
     pub flooded: Vec<u64>,
-    /// Durable changes: this tick's log record, empty if there were none.
+    /// The tick's WAL record. It is empty if the tick made no durable changes.
     pub log: Vec<u8>,
-    /// Rows of durable events, for the application: each the relation's tag (its number in the protocol), then its
-    /// columns. To be handed over once the log record is stable. They are in the record too, so that the first
-    /// tick after a recovery gives again those of replayed records.
+    /// Rows of durable events for the application, each encoded as the relation's tag (its index in the protocol) and
+    /// its columns. Deliver them once the WAL record is durable. They are also in the record, so the first tick after
+    /// recovery emits the events of replayed records again.
     pub events: Batch,
-    /// Calls of functions outside, written like messages: the relation's tag, then its columns. They leave once the log record
-    /// is stable, and are not in it: a crash forgets them.
+    /// Calls to external functions, encoded like messages: the relation's tag, then its columns. They start once the
+    /// WAL record is durable. They are not in the record, so a crash loses them.
     pub calls: Batch,
-    /// Matches of rules that were given up since their arithmetic had no value ([`crate::arith`]).
+    /// Rule matches that were discarded because of an arithmetic error ([`crate::arith`]).
     pub lost: crate::arith::Lost,
-    /// Whether nobody reads `events`, so that a node may leave it empty.
+    /// Whether the driver ignores `events`, so that the node may leave it empty.
     pub discards_events: bool,
-    /// Of compiled code, within a tick: what is still to be copied.
+    /// Multicast messages that compiled code has yet to copy in this tick.
     pub(crate) late: crate::code::Late,
-    /// Long runs of messages to several nodes, which stand in none of their batches. `None` unless a host takes them so.
+    /// Long runs of multicast messages, which are in none of the receivers' batches. `None` unless the host supports
+    /// them.
     pub(crate) shared: Option<Vec<(crate::code::Nodes, Batch)>>,
 }
 
 /// Encoded messages to one node. Each message is its relation's tag, then its columns.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// The messages, one behind the other.
+    /// The messages, concatenated.
     pub bytes: Vec<u8>,
-    /// Where each ends in `bytes`.
+    /// The end offset of each message in `bytes`.
     pub ends: Vec<u32>,
 }
 
-/// An answer to a request.
+/// A response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
-    /// Which request.
+    /// The request's id.
     pub req: Req,
     /// The request's tag.
     pub request: u16,
-    /// What to say.
+    /// The content of the response.
     pub answer: Answer,
 }
 
-/// What a node says to a request. The first answer counts.
+/// The content of a response. Only the first response to a request counts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// The encoded reply columns.
     Reply(crate::data::Bytes),
-    /// The encoded error: it was not done, and will not be.
+    /// The encoded error. The request was not executed, and will not be.
     Refuse(crate::data::Bytes),
-    /// Ask this instance of the request's role.
+    /// The client should retry at this instance of the request's role.
     Redirect(u32),
 }
 
@@ -247,10 +248,10 @@ pub struct TimerRow {
     pub row: Value,
 }
 
-/// A broken invariant of the program: the node must stop.
+/// A violated invariant of the program. The node must stop.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Broken {
-    /// What happened, in the protocol's words, naming the rules by file and line.
+    /// Describes the violation in the protocol's terms, and names the rules by file and line.
     pub message: String,
 }
 
@@ -261,14 +262,13 @@ impl std::fmt::Display for Broken {
 }
 impl std::error::Error for Broken {}
 
-/// One instance (later: one partition of an instance) of a role.
+/// One instance of a role, or one partition of an instance.
 pub trait Node: Send {
-    /// Decodes messages into the next tick's inbox and says how many they were. If any is malformed, none
-    /// takes effect.
+    /// Decodes messages into the next tick's inbox, and returns their number. If any is malformed, none takes effect.
     fn deliver(&mut self, messages: &mut Reader<'_>) -> Result<u32, WireError>;
     /// Puts a client's request into the next tick's inbox.
     fn request(&mut self, tag: u16, req: Req, args: &mut Reader<'_>) -> Result<(), WireError>;
-    /// Runs one tick on what is in the inbox.
+    /// Runs one tick on the contents of the inbox.
     fn tick(&mut self, args: &TickArgs, out: &mut Outbox) -> Result<(), Broken>;
     /// Whether the last tick must be followed at once by another.
     fn deferred(&self) -> bool;
@@ -277,50 +277,52 @@ pub trait Node: Send {
 
     /// When the next timer row is due.
     fn next_due_ms(&mut self) -> Option<u64>;
-    /// Puts at most `limit` due rows into the inbox and says how many.
+    /// Moves at most `limit` due timer rows into the inbox, and returns their number.
     fn fire_due(&mut self, now_ms: u64, limit: usize) -> usize;
-    /// All rows that wait, due or not, in a fixed order: for simulators.
+    /// All pending timer rows, due or not, in a fixed order. For simulators.
     fn waiting(&self) -> Vec<TimerRow>;
-    /// Puts one waiting row into the inbox, due or not; false if it does not wait.
+    /// Moves one pending timer row into the inbox, due or not. Returns false if the row is not pending.
     fn fire(&mut self, timer: u16, row: &Value) -> bool;
 
-    /// Gives the durable state, piece by piece: a log record that makes it from nothing.
+    /// Passes the durable state to `put` in chunks. Together they form a WAL record that rebuilds the state from empty.
     fn snapshot(&self, put: &mut dyn FnMut(&[u8]));
-    /// About how many durable rows lie in memory one by one, which those of ranges and machines do not: what a fork has to copy.
+    /// The approximate number of durable rows that a fork must copy. It excludes ranges and state machines, whose rows
+    /// are not stored individually.
     fn durable_rows(&self) -> usize {
         0
     }
-    /// The length of the images that its durable machines are getting part by part.
+    /// The size of the snapshots that the node's durable state machines are receiving incrementally.
     fn coming_bytes(&self) -> u64 {
         0
     }
-    /// The durable state, whole.
+    /// The whole durable state as one snapshot.
     fn image(&self) -> Vec<u8> {
         let mut image = Vec::new();
         self.snapshot(&mut |piece| image.extend_from_slice(piece));
         image
     }
-    /// Takes over a snapshot.
+    /// Restores the state from a snapshot.
     fn restore(&mut self, snapshot: Stored) -> Result<(), WireError> {
         self.replay(&mut Reader::new(&snapshot.whole()))
     }
-    /// For [`Stored::replay`]: takes over a part of the image that a snapshot has under a tag. False if it is none.
+    /// For [`Stored::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is not such
+    /// a part.
     fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {
         false
     }
-    /// Takes over a log record.
+    /// Applies a WAL record.
     fn replay(&mut self, record: &mut Reader<'_>) -> Result<(), WireError>;
-    /// Ends recovery: what was restored counts as carried over, and `start` is in the inbox.
+    /// Ends recovery: restored rows count as carried over from an earlier tick, and `start` is in the inbox.
     fn begin(&mut self);
 
-    /// Stops writing log records, for nodes whose durable tables need not survive.
+    /// Stops writing WAL records, for nodes whose durable tables need not survive a crash.
     fn without_log(&mut self) {}
 
-    /// How far `unique()` has counted.
+    /// The high-water mark of the counter behind `unique()`.
     fn ids_drawn(&self) -> u64 {
         0
     }
-    /// Draws no ids up to this count: a copy of the node, which went on from here and is given up, has drawn them.
+    /// Skips the ids up to this count, which a discarded copy of the node has already generated.
     fn skip_ids(&mut self, _upto: u64) {}
 
     /// The number of [shards](Protocol::is_sharded) in its deployment.
@@ -328,7 +330,7 @@ pub trait Node: Send {
         1
     }
 
-    /// A copy that goes its own way: for explorers.
+    /// An independent copy of the node, for model checking.
     fn fork(&self) -> Box<dyn Node>;
     /// The rows of a state relation of this role, sorted, each a tuple; `None` for an unknown name.
     fn rows(&self, relation: &str) -> Option<Vec<Value>> {
@@ -337,8 +339,8 @@ pub trait Node: Send {
         rows.dedup();
         Some(rows)
     }
-    /// At most `most` of them after the first `skip`, in an order that means nothing and lasts until the next tick. The
-    /// work is for those rows, and next to none for the ones before.
+    /// At most `most` rows of a relation, after the first `skip`. The order is arbitrary, but fixed until the next
+    /// tick. Skipped rows cost almost nothing.
     fn some_rows(&self, relation: &str, skip: usize, most: usize) -> Option<Vec<Value>>;
     /// Facts of the last tick, for comparison with an interpreter: every event and state relation that has rows, by name,
     /// as it was at the tick's fixpoint. Only kept when [`Node::trace`] was called.
@@ -348,10 +350,10 @@ pub trait Node: Send {
     /// Starts or stops keeping ghost tables, which only invariants read; [`Node::trace`] keeps them too. From the
     /// first tick on, or not at all.
     fn ghosts(&mut self, _on: bool) {}
-    /// Whether `forget` rules let some of their events pass by for ever, as the language permits: which ones follows
-    /// from the tick's seed. For simulators.
+    /// Sets whether `forget` rules permanently skip some of their events, as the language permits. The tick's seed
+    /// determines which ones. For simulators.
     fn lazy(&mut self, _on: bool) {}
-    /// Which rules have given something since the last call, by number: see [`Protocol::rule_place`].
+    /// The indices of the rules that have derived a fact since the last call. See [`Protocol::rule_place`].
     fn fired(&mut self) -> Vec<u32> {
         Vec::new()
     }
@@ -361,21 +363,21 @@ pub trait Node: Send {
 pub trait Protocol: Send + Sync {
     /// Its name.
     fn name(&self) -> &'static str;
-    /// The Rust path of its module, from the name of its crate on.
+    /// The Rust path of its module, starting with the crate name.
     fn module(&self) -> &'static str {
         std::any::type_name::<Self>().rsplit_once("::").map_or("", |(module, _)| module)
     }
     /// Its canonical text.
     fn text(&self) -> &'static str;
-    /// Where a rule stands in the user's source (`file:line`), by its number in the canonical text.
+    /// The source location (`file:line`) of a rule, by its index in the canonical text.
     fn rule_place(&self, _rule: u32) -> Option<&'static str> {
         None
     }
-    /// Hash over canonical text and the schemas of all types in it: nodes with different ones never talk.
+    /// A hash of the canonical text and the schemas of all its types. Nodes compare fingerprints when they connect.
     fn fingerprint(&self) -> u64;
     /// Roles, in order.
     fn roles(&self) -> &'static [&'static str];
-    /// The same roles' descriptions. By default none is a part, none is partitioned.
+    /// The descriptions of the roles, in order. By default, no role is a part or partitioned.
     fn role_infos(&self) -> Vec<RoleInfo> {
         let plain = RoleInfo { whole: None, partitioned: false, shares_fate: false };
         vec![plain; self.roles().len()]
@@ -404,25 +406,25 @@ pub trait Protocol: Send + Sync {
     fn timers(&self) -> Vec<TimerInfo> {
         Vec::new()
     }
-    /// Durable events: what nodes tell the application. Tags are those in [`Outbox::events`].
+    /// Durable events, which nodes emit to the application. Their tags are those in [`Outbox::events`].
     fn events(&self) -> Vec<MessageInfo> {
         Vec::new()
     }
-    /// Functions outside that nodes call. Tags are those in [`Outbox::calls`].
+    /// The external functions that nodes call. Their tags are those in [`Outbox::calls`].
     fn calls(&self) -> Vec<CallInfo> {
         Vec::new()
     }
-    /// What carries out those calls, if the program has registered it.
+    /// The implementations of the external functions, if the program has registered them.
     fn functions(&self) -> Option<&dyn Functions> {
         None
     }
-    /// What log records are about: durable tables, events and machines.
+    /// The relations that appear in WAL records: durable tables, events and state machines.
     fn logged(&self) -> Vec<LoggedInfo> {
         Vec::new()
     }
     /// Checks layout and parameters (`require`, types, missing ones); one message per problem.
     fn check(&self, layout: &Layout, params: &BTreeMap<String, Value>) -> Vec<String>;
-    /// Makes a node. Call `check` first.
+    /// Creates a node. Call `check` first.
     fn node(&self, setup: Setup) -> Box<dyn Node>;
     /// The program's Rust expressions, for interpreters.
     fn leaves(&self) -> &dyn Leaves;
@@ -431,7 +433,7 @@ pub trait Protocol: Send + Sync {
 /// A role's description.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RoleInfo {
-    /// The role that it is a part of: it has the same instances, and its addresses are that role's.
+    /// The role that this part was split from. The part has the same instances and addresses as that role.
     pub whole: Option<u16>,
     /// Whether an instance may consist of several nodes.
     pub partitioned: bool,
@@ -450,7 +452,7 @@ pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
     if shards > 1 { node.0 % shards } else { 0 }
 }
 
-/// Whether the protocol asks for a majority of a role's instances, or of the role's that it is a part of.
+/// Whether the protocol uses `majority()` of `role`, or of the role that it is a part of.
 pub fn asks_majority(protocol: &dyn Protocol, role: u16) -> bool {
     let (text, whole) = (protocol.text(), protocol.role_infos()[usize::from(role)].whole);
     let whole_word = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
@@ -460,18 +462,20 @@ pub fn asks_majority(protocol: &dyn Protocol, role: u16) -> bool {
     })
 }
 
-/// Whether votes of a role are counted, or of the one that it is a part of: those of all instances, or of members, of which the
-/// protocol has lists.
+/// Whether the protocol counts votes of `role`, or of the role that it is a part of: it uses the role's `majority()`,
+/// or has a list of its members.
 pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
     let whole = protocol.role_infos()[usize::from(role)].whole.unwrap_or(role);
     let members = format!("Vec<{}>", protocol.roles()[usize::from(whole)]);
     asks_majority(protocol, role) || protocol.text().contains(&members)
 }
 
-/// Nodes that share fate: the parts and partitions of one instance whose roles say so. They have one life, which each counts for itself:
-/// when one of them restarts, all do, and none ticks before all have restarted (a *barrier*), since what a
-/// half that has not noticed says to a client cannot be taken back. Nodes in none of the groups restart by
-/// themselves. Groups are in order of their first node, and have at least two.
+/// The groups of nodes that share fate: the parts and partitions of one instance whose roles declare it.
+///
+/// A group has one incarnation, which each member numbers separately. When one member restarts, all do. None ticks
+/// before all have restarted (a *barrier*), because a member that has not noticed the restart could send a client a
+/// response that cannot be retracted. Nodes outside all groups restart independently. Groups have at least two nodes,
+/// and are sorted by their first node.
 pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
     let mut groups: BTreeMap<(u16, u32), Vec<NodeIndex>> = BTreeMap::new();
     for node in (0..layout.nodes()).map(NodeIndex) {
@@ -484,7 +488,7 @@ pub fn fate_groups(roles: &[RoleInfo], layout: &Layout) -> Vec<Vec<NodeIndex>> {
     groups
 }
 
-/// The group of a node among [`fate_groups`]; if it is in none, the node alone.
+/// The group in [`fate_groups`] that contains `node`, or the node alone if there is none.
 pub fn fate_of(roles: &[RoleInfo], layout: &Layout, node: NodeIndex) -> Vec<NodeIndex> {
     let groups = fate_groups(roles, layout);
     groups.into_iter().find(|group| group.contains(&node)).unwrap_or_else(|| vec![node])
@@ -509,11 +513,11 @@ mod fate {
     }
 }
 
-/// What a request is routed by ([`partition_of`]), from its identity and its encoded arguments. `None` if the arguments
-/// are malformed, or if a request to a sharded protocol has no key.
+/// Computes a request's routing value ([`partition_of`]) from its id and encoded arguments. Returns `None` if the
+/// arguments are malformed, or if a request to a sharded protocol has no key.
 pub type RequestRoute = fn(Req, &mut Reader<'_>) -> Option<u64>;
 
-/// What a row (a tuple) is routed by ([`partition_of`]). `None` if the row does not fit the table.
+/// Computes the routing value ([`partition_of`]) of a row, given as a tuple. `None` if the row does not fit the table.
 pub type RowRoute = fn(&Value) -> Option<u64>;
 
 /// A request's description.
@@ -523,29 +527,29 @@ pub struct RequestInfo {
     pub name: &'static str,
     /// Its tag on the wire.
     pub tag: u16,
-    /// The role that takes it.
+    /// The role that receives it.
     pub role: u16,
-    /// May be repeated at any instance.
+    /// Whether a client may retry it at any instance.
     pub resend: bool,
-    /// Replies and refusals do not wait for the disk of the node that gives them.
+    /// Whether replies and refusals leave without waiting for the responding node's WAL.
     pub early: bool,
     /// The argument whose stable hash chooses the instance.
     pub by: Option<usize>,
-    /// What chooses the partition, if the role is partitioned.
+    /// Selects the partition, if the role is partitioned.
     pub route: Option<RequestRoute>,
     /// Arguments, without the `Req`.
     pub args: Vec<(&'static str, crate::data::Schema)>,
-    /// Columns of the answer.
+    /// The columns of the reply.
     pub reply: Vec<(&'static str, crate::data::Schema)>,
     /// Type of a refusal.
     pub error: Option<crate::data::Schema>,
-    /// Roles with a rule that answers it: a client connects to all of them.
+    /// The roles with a rule that responds to it. A client connects to all of them.
     pub answered_by: Vec<u16>,
-    /// The tag of the message that says that its client has gone, if a rule reads that.
+    /// The tag of the message that reports that the client has gone, if a rule reads that message.
     pub gone: Option<u16>,
 }
 
-/// The message with this tag ([`RequestInfo::gone`]) for one request.
+/// Encodes the message which reports that the client of `req` has gone. `tag` is [`RequestInfo::gone`].
 pub fn gone(tag: u16, req: Req, args: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     crate::wire::put_varint(tag.into(), &mut out);
@@ -567,7 +571,7 @@ pub struct MessageInfo {
     pub columns: Vec<(&'static str, crate::data::Schema)>,
 }
 
-/// The description of a function outside that nodes call. Its answers are messages to the node that called.
+/// Describes an external function that nodes call. Its results arrive as messages at the calling node.
 #[derive(Clone, Debug)]
 pub struct CallInfo {
     /// Its name.
@@ -576,20 +580,20 @@ pub struct CallInfo {
     pub tag: u16,
     /// The role that calls it.
     pub role: u16,
-    /// How many of the arguments are the key, which answers repeat.
+    /// How many leading arguments form the key, which the result messages include.
     pub key: usize,
     /// Arguments, the key included.
     pub args: Vec<(&'static str, crate::data::Schema)>,
     /// Columns of the result.
     pub reply: Vec<(&'static str, crate::data::Schema)>,
-    /// The tag of the message that brings key and result.
+    /// The tag of the success message, which carries the key and the result.
     pub done: u16,
-    /// The tag of the message that brings the key, and why there is no result.
+    /// The tag of the failure message, which carries the key and the error.
     pub failed: u16,
 }
 
 impl CallInfo {
-    /// The call that a row of [`Outbox::calls`] makes, with its encoded key and all its encoded arguments.
+    /// Parses a row of [`Outbox::calls`]. Returns the call, its encoded key, and all its encoded arguments.
     pub fn of<'c, 'r>(
         calls: &'c [CallInfo],
         row: &'r [u8],
@@ -605,8 +609,8 @@ impl CallInfo {
         Ok((call, &args[..args.len() - input.rest().len()], args))
     }
 
-    /// What is equal for calls of one name and key in one deployment, whichever node makes them, and for no others. It
-    /// depends on values alone, so that it outlives changes of types and of the wire format.
+    /// An id that is equal exactly for calls with the same deployment, name and key, on any node. It depends only on
+    /// values, so it survives changes of types and of the wire format.
     pub fn id(&self, deployment: u64, mut key: &[u8]) -> Result<u128, WireError> {
         let mut halves = [5, 6].map(crate::data::StableHasher::new);
         for half in &mut halves {
@@ -622,14 +626,14 @@ impl CallInfo {
         Ok(u128::from(halves[0].finish()) << 64 | u128::from(halves[1].finish()))
     }
 
-    /// The message that answers a call: with the encoded columns of the result, or why there is none.
+    /// Encodes the message that completes a call, from the encoded result columns or an error.
     pub fn answer(&self, key: &[u8], result: Result<&[u8], &str>) -> Vec<u8> {
         let mut out = Vec::with_capacity(8 + key.len() + result.map_or(0, <[u8]>::len));
         let tag = if result.is_ok() { self.done } else { self.failed };
         crate::wire::put_varint(tag.into(), &mut out);
         out.extend_from_slice(key);
         match result {
-            // A function that gives `()` does not know whether that is a column.
+            // A function that returns `()` does not know whether the protocol declares that as a column.
             Ok([]) if self.reply.len() == 1 => crate::data::Data::encode(&(), &mut out),
             Ok(result) => out.extend_from_slice(result),
             Err(why) => crate::data::Data::encode(&why.to_string(), &mut out),
@@ -640,30 +644,30 @@ impl CallInfo {
 
 /// The functions that a program registers for the calls of its nodes.
 pub trait Functions: Send + Sync {
-    /// What does not suit the calls of a protocol: missing functions, other types, names that it does not have.
+    /// Lists mismatches with a protocol's calls: missing functions, wrong types, and unknown names.
     fn check(&self, calls: &[CallInfo]) -> Vec<String>;
-    /// Begins a call. `id` is equal for calls of one name and key. Dropping the future gives up.
+    /// Starts a call. `id` is equal for calls with the same name and key. Dropping the future cancels the call.
     fn call(&self, name: &str, id: u128, args: &[u8]) -> Called;
-    /// What bounds the calls of this name.
+    /// The limits for calls of the function `name`.
     fn bounds(&self, name: &str) -> CallBounds;
-    /// For simulators: the result that a pure model gives for some arguments, encoded, or why it gives none. `None`: there
-    /// is no model, and any result may come.
+    /// For simulators: the encoded result or the error that a pure model of the function gives for `args`. `None` means
+    /// that there is no model, and any result is possible.
     fn model(&self, name: &str, args: &[u8]) -> Option<Result<Vec<u8>, String>>;
-    /// What values of this name look like that calls carry as `Bytes`, if the program says so: for tools.
+    /// For tools: the schema of the values called `name` that calls carry as `Bytes`, if the program declares it.
     fn inside(&self, name: &str) -> Option<crate::data::Schema>;
 }
 
-/// A call under way: it gives the encoded columns of its result, or why there is none.
+/// A call in flight. It resolves to the encoded result columns, or to an error.
 pub type Called = std::pin::Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
-/// How long a call may take, how many of its name a node makes at a time, and when they begin.
+/// The limits for calls of one function: timeout, concurrency, and when they may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallBounds {
-    /// After so long it is given up, and has failed.
+    /// The timeout, after which a call is cancelled and fails.
     pub within: std::time::Duration,
-    /// The others wait.
+    /// The maximum number of concurrent calls on a node. Further calls wait.
     pub at_once: usize,
-    /// They do nothing outside the node's process, and need not wait until what they rest on is on its disk.
+    /// Whether calls have no effect outside the process, and so may start before the state they depend on is durable.
     pub early: bool,
 }
 
@@ -685,7 +689,7 @@ pub struct ParamInfo {
 pub struct TableInfo {
     /// Its name.
     pub name: &'static str,
-    /// Its tag in log records.
+    /// Its tag in WAL records.
     pub tag: u16,
     /// Its role.
     pub role: u16,
@@ -714,12 +718,12 @@ pub struct CopyInfo {
     pub rules: &'static [&'static str],
 }
 
-/// A relation whose changes are in log records.
+/// A relation whose changes are written to the WAL.
 #[derive(Clone, Debug)]
 pub struct LoggedInfo {
     /// Its name.
     pub name: &'static str,
-    /// Its tag in log records.
+    /// Its tag in WAL records.
     pub tag: u16,
     /// Its role.
     pub role: u16,
@@ -727,16 +731,16 @@ pub struct LoggedInfo {
     pub key: usize,
     /// Columns.
     pub columns: Vec<(&'static str, crate::data::Schema)>,
-    /// By column, what was declared for rows that an earlier version wrote without it.
+    /// For each column, the declared default for stored rows that lack the column.
     pub firsts: Vec<Option<Value>>,
 }
 
 /// Which partitions keep the rows of a table.
 #[derive(Clone, Copy, Debug)]
 pub enum TableRouting {
-    /// Not said: rows cannot be moved when the number of partitions changes.
+    /// Not declared. Rows cannot be moved when the number of partitions changes.
     Unsaid,
-    /// Each row lies in one partition.
+    /// Each row is stored in one partition.
     By(RowRoute),
     /// Every partition has the same rows.
     All,
@@ -747,7 +751,7 @@ pub enum TableRouting {
 pub struct TimerInfo {
     /// Its name.
     pub name: &'static str,
-    /// What [`TimerRow::timer`] says.
+    /// Its tag in [`TimerRow::timer`].
     pub tag: u16,
     /// Its role.
     pub role: u16,
@@ -760,7 +764,7 @@ pub struct TimerInfo {
 pub struct Env {
     /// The layout.
     pub layout: Arc<Layout>,
-    /// What `me` is.
+    /// The node's position, which gives the value of `me`.
     pub seat: Seat,
     /// All parameters, defaults filled in.
     pub params: BTreeMap<String, Value>,
@@ -769,17 +773,17 @@ pub struct Env {
 /// The Rust expressions of a program as functions over erased values, by their number in the IR
 /// (`anabranch_dsl::ir::LeafId`).
 pub trait Leaves: Send + Sync {
-    /// Evaluates an expression: values of its variables in the order of `ir::Expr::vars`, then those of its
-    /// holes. A `for` expression gives a list. `None` if it has no value on these, as when a sum is beyond its type.
+    /// Evaluates an expression. `values` holds its variables in the order of `ir::Expr::vars`, then its holes. A `for`
+    /// expression gives a list. Returns `None` on an arithmetic error, such as an overflow.
     fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value>;
-    /// Matches a nested pattern: values of its variables in order, or `None` within if it does not match.
+    /// Matches a nested pattern. Returns the values of its variables in order, or `Some(None)` if it does not match.
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>>;
-    /// A fresh machine, by index in the IR.
+    /// Creates a state machine, given its index in the IR.
     fn machine(&self, machine: u32) -> Option<Box<dyn crate::machine::ErasedMachine>>;
 }
 
-/// All that another protocol says, except its functions.
-macro_rules! as_said_by {
+/// Delegates all methods of `Protocol` except `functions` to another protocol.
+macro_rules! delegate_to {
     ($this:ident, $to:expr) => {
         fn name(&$this) -> &'static str {
             $to.name()
@@ -847,9 +851,9 @@ macro_rules! as_said_by {
     };
 }
 
-/// A protocol by reference: what `protocol!` offers is static, what runtimes keep is shared.
+/// Lets a reference act as a protocol: `protocol!` provides a static value, but runtimes hold shared pointers.
 impl<P: Protocol + ?Sized> Protocol for &P {
-    as_said_by!(self, (**self));
+    delegate_to!(self, (**self));
     fn functions(&self) -> Option<&dyn Functions> {
         (**self).functions()
     }
@@ -859,12 +863,12 @@ impl<P: Protocol + ?Sized> Protocol for &P {
 pub struct Equipped {
     /// The protocol.
     pub protocol: &'static dyn Protocol,
-    /// What carries out its calls.
+    /// The implementations of its external functions.
     pub functions: Box<dyn Functions>,
 }
 
 impl Protocol for Equipped {
-    as_said_by!(self, self.protocol);
+    delegate_to!(self, self.protocol);
     fn functions(&self) -> Option<&dyn Functions> {
         Some(&*self.functions)
     }

@@ -1,4 +1,4 @@
-//! Text as editors save it: perhaps with a byte order mark, and perhaps with CRLF line ends.
+//! Handles the byte order marks and CRLF line ends that editors may save in text files.
 
 /// The byte order mark.
 pub const BOM: &str = "\u{feff}";
@@ -8,7 +8,8 @@ pub fn normalize(text: &str) -> String {
     text.strip_prefix(BOM).unwrap_or(text).replace("\r\n", "\n")
 }
 
-/// Gives normalized text the byte order mark and the first line end of the file that it replaces.
+/// Gives normalized `text` the byte order mark and the line-end style (that of the first line) of `file`, which it
+/// replaces.
 pub fn like(file: &str, text: &str) -> String {
     let mark = if file.starts_with(BOM) { BOM } else { "" };
     let crlf = file.split_once('\n').is_some_and(|(line, _)| line.ends_with('\r'));

@@ -1,42 +1,43 @@
-//! Sessions: reliable exchange between two incarnations over connections that break. No sockets, no clock.
+//! Sessions: reliable delivery between two incarnations over connections that may break. No sockets, no clock.
 //!
-//! - [`frame`]: what travels over a connection;
-//! - [`hello`]: who is there, whether both run the same program, and how far each stream is;
-//! - [`directory`]: which nodes there are, and where;
-//! - [`version`]: which versions of a program may serve together;
-//! - [`stream`]: one side of a two-way stream: numbers, acknowledgements, resending, duplicates;
-//! - [`points`]: which log records a frame rests on that may still be lost;
-//! - [`attach`]: connects a stream with the incarnation that the other side turns out to be;
-//! - [`Fate`]: whether a receiver was given up.
+//! - [`frame`]: the frames sent over a connection;
+//! - [`hello`]: the handshake, with identity, program version and stream positions;
+//! - [`directory`]: cluster membership and node addresses;
+//! - [`version`]: which versions of a program may run together;
+//! - [`stream`]: one end of a two-way stream, with sequence numbers, acknowledgements, resending and deduplication;
+//! - [`points`]: the unsynced WAL records that a frame depends on;
+//! - [`attach`]: binds a stream to the incarnation that the handshake reveals;
+//! - [`Fate`]: whether a receiver was evicted.
 //!
-//! **What it guarantees.** Between two live incarnations each frame arrives exactly once and in order, over
-//! however many connections. If either side crashes, any part of what was in flight between the two is
-//! lost, and nothing arrives twice: frames that the dead incarnation may have seen are dropped, the others
-//! go to its successor. An acknowledgement says that a live incarnation has taken a frame, not that it is
-//! durable: a crash may still lose it, as the model allows.
+//! **Guarantees.** Between two live incarnations, each frame arrives exactly once and in order, across any number of
+//! connections. If either side crashes, any of the frames in flight may be lost, but none arrives twice: frames that
+//! the dead incarnation may have seen are dropped, and the others go to its successor. An acknowledgement means that a
+//! live incarnation has received a frame, not that the frame is durable. A crash may still lose it, as the model
+//! allows.
 //!
-//! **Why nothing blocks.** Messages may go in cycles (A to B to A), so whoever stopped taking messages until
-//! its own were taken could wait for itself. The rules for drivers are:
-//! 1. A node always takes the frames of other nodes. It may pause for its own tick and its own disk, which wait
-//!    for no other node, but never because a queue to another node is long.
-//! 2. What it has to send goes into that receiver's stream, which never refuses.
-//! 3. While the stream to any *connected* receiver is longer than a limit, or the disk is behind, the node takes
-//!    no new requests, and tells the others (`pressed`), who take none either: for as long as the receiver or the disk makes
-//!    progress, and as the node is heard.
+//! **Freedom from deadlock.** Messages may flow in cycles (A to B to A), so a node that stopped receiving until its own
+//! messages were received could wait for itself. Drivers must follow these rules:
+//! 1. A node always accepts frames from other nodes. It may pause for its own tick or disk, which wait for no other
+//!    node, but never because a queue to another node is long.
+//! 2. Outgoing frames go into the receiver's stream, which never rejects them.
+//! 3. While the stream to any *connected* receiver exceeds a limit, or the disk is behind, the node accepts no new
+//!    requests. It signals this backpressure (`pressed`) to the other nodes, which accept none either, for as long as
+//!    the receiver or the disk makes progress and they hear from the node.
 //!
-//! By 1 every frame that was written is taken after a finite time, so streams to connected receivers drain,
-//! so pressure ends: no deadlock, whatever cycles the messages form. Memory: with sources stopped, what is
-//! still sent are the consequences of what was taken before, which is bounded by the limit for every program
-//! whose requests have finitely many consequences.
+//! By rule 1, every written frame is accepted in finite time. So streams to connected receivers drain and backpressure
+//! ends, whatever cycles the messages form. Once requests stop, nodes send only the consequences of earlier inputs. The
+//! limit therefore bounds memory for every program whose requests have finitely many consequences.
 //!
-//! **What remains** are receivers that are not connected (holding up everyone for them would let a minority
-//! stop a quorum), timers that send to them, and programs whose messages multiply for ever. For these a
-//! second, larger limit ends in *giving up*: the sender drops what waits and refuses the receiver's
-//! incarnation, which must end. To the protocol that is a crash of the receiver: it loses what was in flight
-//! to it. Dropping silently would not be: the receiver would live on without the messages. Hence
-//! [`Fate`]: after a drop, the incarnation that was known is refused; what is sent after the refusal
-//! goes to its successor. One that was never met is told how long ago the drop was, and ends unless it is younger: else a node that is down for long under load would never get back.
-//! If most nodes of a role would have to end, the sender does instead: its crash loses the same messages.
+//! **Eviction.** Backpressure does not cover disconnected receivers (waiting for them would let a minority stall a
+//! quorum), timers that send to them, or programs whose messages multiply without end. At a second, larger limit the
+//! sender *evicts* the receiver: it drops the queued frames and rejects the receiver's incarnation, which must exit.
+//! The protocol sees this as a crash of the receiver, which loses the messages in flight to it. Dropping silently would
+//! violate the model, because the receiver would continue without the messages.
+//!
+//! [`Fate`] tracks this. After a drop, the known incarnation is rejected, and frames sent after the rejection go to its
+//! successor. An incarnation that the sender has never met is told how long ago the drop was, and exits unless it
+//! started later. Otherwise a node that was down for long under load could never rejoin. If most nodes of a role would
+//! have to exit, the sender exits instead, since its own crash loses the same messages.
 
 mod attach;
 pub mod directory;

@@ -1,4 +1,5 @@
-//! `Sessions<M>`: a machine that executes a request once, however often it is chosen.
+//! `Sessions<M>`: deduplicates client requests, so that a state machine executes each once even if it is chosen for
+//! several slots.
 
 use crate::data::{Bytes, Data};
 use crate::id::Req;
@@ -9,57 +10,56 @@ use std::collections::{BTreeMap, VecDeque};
 use std::iter::once;
 use std::time::Duration;
 
-/// How many outcomes of a session are remembered: more than a client ever has outstanding. A request that far
-/// behind its session's newest is taken for a repeat and gets no answer.
+/// How many outcomes are remembered per session: more than a client ever has in flight. A request further behind its
+/// session's newest is treated as a duplicate, and gets no response.
 pub const REMEMBERED: u64 = 4096;
 
-/// How long a session is remembered after its last request, by the time that requests carry in their numbers. Clients repeat
-/// a request for half of that at most: clocks may differ by the rest.
+/// How long a session is remembered after its last request, measured by the timestamps in request numbers. Clients
+/// retry a request for at most half of this time; the other half allows for clock skew.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
-/// Outcomes that are longer than this are [`LONG_BYTES`] together at most: beyond that the oldest are dropped, and a repeat of their
-/// requests is recognised and gets no answer. Each is in every image, so one client that reads a long value could make these huge.
+/// The length in bytes above which an outcome counts as long. Long outcomes are limited to [`LONG_BYTES`] in total,
+/// because every snapshot contains them. Beyond that limit the oldest are dropped, and retries of their requests are
+/// recognised but get no response.
 pub const LONG: u64 = 4 << 10;
-/// See [`LONG`].
+/// The limit on the total size of remembered [`LONG`] outcomes.
 pub const LONG_BYTES: u64 = 64 << 20;
 
-/// Wraps a machine so that a repeated [`Req`] is answered from the record of the first execution. Its image
-/// carries the record, so that a replica that jumped forward answers repeats too. `None` fills a slot with
-/// nothing.
+/// Wraps a state machine so that a duplicate [`Req`] gets the recorded outcome of its first execution. Snapshots
+/// include the outcomes, so a replica that installs one also recognises duplicates. The command `None` is a no-op.
 ///
-/// The record is kept as a set of numbers with outcomes, not as the highest number: requests of one session
+/// Each session keeps a set of request numbers with their outcomes, not only the highest number, because its requests
 /// may be chosen out of order.
 ///
-/// Clients come and go, and their records go too. What time it is says the greatest number of any request, since clients
-/// number by time: all replicas agree on it, whatever their clocks say. A session whose last request is
-/// [`REMEMBERED_FOR`] behind is forgotten, and a request of an unknown session with so old a number may be a repeat: it
-/// is not executed, and gets no answer.
+/// Sessions expire. Clients derive request numbers from the time, so the greatest number seen is a clock on which all
+/// replicas agree. A session is forgotten when its last request is [`REMEMBERED_FOR`] behind that clock. A request of
+/// that age from an unknown session may be a duplicate, so it is not executed and gets no response.
 #[derive(Clone, Debug)]
 pub struct Sessions<M: Machine> {
     machine: M,
-    /// The greatest number of a request so far.
+    /// The greatest request number so far.
     latest: u64,
     sessions: BTreeMap<u64, Session<M::Output>>,
-    /// The sessions by what `latest` was when they were looked at last: at the front, those to be looked at next.
+    /// The expiry queue: the value of `latest` at each session's last check, and the session. Oldest first.
     queue: VecDeque<(u64, u64)>,
-    /// The last long outcomes, oldest first: whose, and how long; and how long together.
+    /// The remembered long outcomes, oldest first, with their lengths. `long_bytes` is the sum of the lengths.
     long: VecDeque<(Req, u64)>,
     long_bytes: u64,
-    /// For measuring them.
+    /// A buffer for measuring the encoded length of outcomes.
     scratch: Vec<u8>,
-    /// While it is loaded part by part: the length of the machine's image, which comes first.
+    /// During an incremental load, the length of the inner state machine's snapshot, which comes first.
     loading: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
 struct Session<O> {
-    /// What `latest` was at its last request.
+    /// The value of `latest` at the session's last request.
     used: u64,
-    /// In the order of their numbers: nearly all come in that order. `None`: it was long, and is dropped.
+    /// Sorted by request number, which is nearly always the arrival order. `None` is a long outcome that was dropped.
     outcomes: VecDeque<(u64, Option<O>)>,
 }
 
-// Derived, it would ask for `M::Output: Default`.
+// A derived impl would require `M::Output: Default`.
 impl<M: Machine> Default for Sessions<M> {
     fn default() -> Sessions<M> {
         Sessions {
@@ -80,11 +80,11 @@ impl<M: Machine> Sessions<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
-    /// Sessions that were used last before this number are forgotten.
+    /// Sessions last used before this request number have expired.
     fn horizon(&self) -> u64 {
         self.latest.saturating_sub(REMEMBERED_FOR.as_micros() as u64)
     }
-    /// If a request is taken for a repeat: its outcome, unless that was dropped.
+    /// `Some` if the request counts as a duplicate, with its outcome unless that was dropped.
     fn recorded(&self, req: &Req) -> Option<Option<M::Output>> {
         let session = self.sessions.get(&req.session).filter(|session| session.used >= self.horizon())?;
         match session.outcomes.binary_search_by_key(&req.number, |(n, _)| *n) {
@@ -92,7 +92,7 @@ impl<M: Machine> Sessions<M> {
             Err(_) => (req.number < session.outcomes.back()?.0.saturating_sub(REMEMBERED)).then_some(None),
         }
     }
-    /// Counts a new outcome if it is long, and drops older ones that it leaves no room for.
+    /// Accounts for a new outcome if it is long, and drops the oldest long outcomes to stay within `LONG_BYTES`.
     fn weigh(&mut self, req: Req, outcome: &M::Output) {
         outcome.encode(&mut self.scratch);
         let bytes = self.scratch.len() as u64;
@@ -113,8 +113,7 @@ impl<M: Machine> Sessions<M> {
         }
         self.long.push_back((req, bytes));
     }
-    /// Frees sessions that are forgotten, sooner or later. Those that were used since they were looked at have their turn
-    /// again.
+    /// Frees expired sessions lazily. A session that was used since its last check is queued again.
     fn clean(&mut self) {
         let horizon = self.horizon();
         while let Some(&(then, session)) = self.queue.front()
@@ -129,7 +128,7 @@ impl<M: Machine> Sessions<M> {
     }
 }
 
-/// A session as an image has it: with its last use, and the outcomes by number.
+/// A session as stored in a snapshot: its id, its last use, and its outcomes by request number.
 type Record<O> = (u64, u64, Vec<(u64, O)>);
 
 impl<M: Machine> Machine for Sessions<M> {
@@ -152,7 +151,7 @@ impl<M: Machine> Machine for Sessions<M> {
             }
         };
         if session.used < horizon {
-            // Forgotten, and not freed yet.
+            // The session has expired, but is not freed yet.
             if req.number < horizon {
                 return None;
             }
@@ -188,8 +187,8 @@ impl<M: Machine> Machine for Sessions<M> {
         Some((*req, outcome))
     }
 
-    /// A request that was executed has its recorded outcome. A question leaves no record: whoever repeats it asks anew. `Some(None)` says
-    /// that the command may change something.
+    /// Returns the recorded outcome if the request was executed. A read-only command is not recorded, so a retry
+    /// executes it again. `Some(None)` means that the command may change the state.
     fn ask(&self, command: &Self::Command) -> Option<Self::Output> {
         let (req, command) = command.as_ref()?;
         let outcome = match self.recorded(req) {
@@ -243,7 +242,7 @@ impl<M: Machine> Machine for Sessions<M> {
 }
 
 impl<M: Machine> Sessions<M> {
-    /// What an image has behind that of the machine.
+    /// Encodes the session table, which follows the inner state machine in a snapshot.
     fn record(&self) -> Vec<u8> {
         let mut rest = Vec::new();
         self.latest.encode(&mut rest);
@@ -257,7 +256,7 @@ impl<M: Machine> Sessions<M> {
             dropped.extend(gone.map(|&(number, _)| Req { session, number }));
         }
         record.encode(&mut rest);
-        // Images of earlier versions end here.
+        // The rest is optional, and snapshots without it are valid.
         if !self.long.is_empty() {
             (Vec::from(self.long.clone()), dropped).encode(&mut rest);
         }
@@ -327,7 +326,7 @@ mod tests {
         }
     }
 
-    /// Counts its commands, and gives as many bytes as each says.
+    /// Counts its commands. The output of command `n` is `n` bytes long.
     #[derive(Clone, Debug, Default)]
     struct Talker(Adder);
     impl Machine for Talker {
@@ -346,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn long_outcomes_are_bounded_and_their_repeats_still_recognised() {
+    fn long_outcomes_are_bounded_and_duplicates_still_recognised() {
         let mut sessions = Sessions::<Talker>::default();
         let command = |number| Some((req(number), if number == 1 { 100 } else { LONG_BYTES / 3 }));
         (1..10).for_each(|number| assert!(sessions.apply(number, &command(number)).is_some()));
@@ -364,20 +363,20 @@ mod tests {
     }
 
     #[test]
-    fn questions_leave_no_record() {
+    fn reads_are_not_recorded() {
         let mut m = Sessions::<Adder>::default();
         let req = |number| Req { session: 7, number };
         m.apply(0, &Some((req(1), 5)));
         let before = m.save();
         assert_eq!(m.ask(&Some((req(2), 0))), Some(Some((req(2), 5))));
-        // What may change something is no question, and one is no command: its number is still free.
+        // `ask` does not execute a write, and does not use up the request number.
         assert_eq!(m.ask(&Some((req(2), 3))), Some(None));
         assert_eq!(m.save(), before);
         assert_eq!(m.apply(1, &Some((req(2), 3))), Some((req(2), 8)));
     }
 
     #[test]
-    fn a_repeat_is_answered_and_not_executed_also_after_an_image() {
+    fn a_duplicate_gets_the_recorded_outcome_even_after_a_snapshot() {
         let mut m = Sessions::<Adder>::default();
         assert_eq!(m.apply(0, &Some((req(2), 5))), Some((req(2), 5)));
         assert_eq!(m.apply(1, &Some((req(1), 1))), Some((req(1), 6)), "out of order is no repeat");
@@ -390,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn recorded_outcomes_are_bounded() {
         let mut m = Sessions::<Adder>::default();
         for n in 1..=3 * REMEMBERED {
             m.apply(n, &Some((req(n), 1)));
@@ -403,7 +402,7 @@ mod tests {
     const LONG: u64 = REMEMBERED_FOR.as_micros() as u64;
 
     #[test]
-    fn a_repeat_that_comes_when_its_session_is_forgotten_is_not_executed() {
+    fn a_duplicate_from_an_expired_session_is_not_executed() {
         let mut m = Sessions::<Adder>::default();
         let (old, other) = (req(1 << 50), |number| Req { session: 8, number });
         assert_eq!(m.apply(0, &Some((old, 5))), Some((old, 5)));
@@ -414,36 +413,37 @@ mod tests {
         assert_eq!(m.apply(3, &Some((later, 1))), Some((later, 7)));
         assert_eq!(m.apply(4, &Some((old, 5))), None);
         assert_eq!(m.machine().0, 7);
-        // Whoever was away for long and comes with something new is served.
+        // An expired session that sends a new request is served.
         let new = req((1 << 50) + 2 * LONG);
         assert_eq!(m.apply(5, &Some((new, 1))), Some((new, 8)));
         assert_eq!(m.apply(6, &Some((old, 5))), None, "known again, and as little as before");
     }
 
     #[test]
-    fn clients_that_went_leave_nothing() {
+    fn expired_sessions_are_freed() {
         let mut m = Sessions::<Adder>::default();
         for client in 0..10_000 {
             let req = Req { session: client, number: client * LONG / 100 };
             m.apply(client, &Some((req, 1)));
-            // One stays.
+            // This session stays active.
             let stays = Req { session: u64::MAX, number: client + 1 };
             assert!(m.apply(client, &Some((stays, 1))).is_some());
         }
         assert!(m.sessions.len() < 110 && m.queue.len() == m.sessions.len(), "{}", m.sessions.len());
     }
 
-    /// What is remembered does not depend on when memory was freed: replicas with and without an image agree.
+    /// Deduplication must not depend on when memory was freed: a replica restored from a snapshot agrees with the
+    /// original.
     #[test]
-    fn an_image_remembers_the_same() {
-        let mut dice = crate::store::tests::Dice::new(5);
+    fn a_restored_snapshot_deduplicates_identically() {
+        let mut rng = crate::store::tests::Dice::new(5);
         let (mut m, mut now) = (Sessions::<Adder>::default(), 1 << 50);
         let (mut done, mut refused) = (Vec::new(), 0);
         for slot in 0..3000 {
-            now += dice.below(LONG / 20);
-            let repeat = dice.below(3) == 0 && !done.is_empty();
-            let fresh = Req { session: dice.below(40), number: now - dice.below(LONG / 2) };
-            let req = if repeat { done[dice.below(done.len() as u64) as usize] } else { fresh };
+            now += rng.below(LONG / 20);
+            let repeat = rng.below(3) == 0 && !done.is_empty();
+            let fresh = Req { session: rng.below(40), number: now - rng.below(LONG / 2) };
+            let req = if repeat { done[rng.below(done.len() as u64) as usize] } else { fresh };
             let mut twin = Sessions::<Adder>::load(&m.save()).expect("an image that was saved");
             let outcome = m.apply(slot, &Some((req, 1)));
             assert_eq!(twin.apply(slot, &Some((req, 1))), outcome);

@@ -1,4 +1,4 @@
-//! Erased values: what interpreter, plan executor, `inspect` and `call` work on.
+//! Type-erased values, as used by the interpreter, the plan executor, `inspect` and `call`.
 
 use crate::data::Bytes;
 use std::fmt;
@@ -44,7 +44,8 @@ impl Value {
     pub fn str(s: &str) -> Value {
         Value::Str(s.into())
     }
-    /// The arguments of a request, or the columns of an answer: several are a tuple, one is the value itself, and none is `()`.
+    /// Views the arguments of a request or the columns of a response as a slice. A tuple holds several, `()` holds
+    /// none, and any other value is a single column.
     pub fn columns(&self) -> &[Value] {
         match self {
             Value::Unit => &[],

@@ -1,8 +1,8 @@
 //! The wire format's primitives: a checked reader and variable-length integers.
 //!
-//! An integer takes one to nine bytes; the number of ones at the low end of the first byte says how many
-//! bytes follow. So a length is known after one byte and the whole is read by one load, which a chain of
-//! continuation bits does not allow. There is exactly one encoding of each number: a longer one is refused.
+//! An integer takes one to nine bytes. The number of trailing one bits in the first byte gives the number of bytes that
+//! follow. Unlike with continuation bits, the length is thus known after one byte, and one load reads the whole
+//! integer. Each number has exactly one encoding; overlong encodings are rejected.
 
 use crate::data::Bytes;
 use std::fmt;
@@ -11,7 +11,8 @@ use std::fmt;
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What `rest` is a part of, if payloads may share its memory: those that are longer than this.
+    /// The buffer that contains `rest`, and the length above which a payload shares that buffer instead of being
+    /// copied.
     shared: Option<(&'a Bytes, usize)>,
 }
 
@@ -20,18 +21,19 @@ impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes, shared: None }
     }
-    /// Reads from the beginning of `bytes`; payloads share its memory. A payload that is kept then keeps all
-    /// of `bytes`: whoever reads from large buffers into long-lived state should use [`Reader::new`].
+    /// Reads from the beginning of `bytes`; payloads share its memory. A retained payload keeps all of `bytes` alive,
+    /// so use [`Reader::new`] to read from large buffers into long-lived state.
     pub fn shared(bytes: &'a Bytes) -> Reader<'a> {
         Reader { rest: bytes, shared: Some((bytes, 0)) }
     }
-    /// Reads bytes that may lie within `whole`. A payload that is most of that shares its memory; others are copied out.
+    /// Reads `bytes`, which may be a slice of `whole`. A payload that covers most of `whole` shares its memory; others
+    /// are copied.
     #[inline]
     pub(crate) fn within(bytes: &'a [u8], whole: Option<&'a Bytes>) -> Reader<'a> {
         let whole = whole.filter(|whole| whole.as_ptr_range().contains(&bytes.as_ptr()));
         Reader { rest: bytes, shared: whole.map(|whole| (whole, whole.len() / 8 * 7)) }
     }
-    /// What has not been read.
+    /// The unread input.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -65,13 +67,13 @@ impl<'a> Reader<'a> {
             _ => Bytes::copy_from_slice(part),
         })
     }
-    /// Takes a byte string with its length, without a copy.
+    /// Takes a length-prefixed byte string, without copying.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], WireError> {
         let len = self.length()?;
         self.take(len)
     }
-    /// A reader of the next n bytes alone.
+    /// Takes the next `n` bytes as a separate reader.
     pub fn part(&mut self, n: usize) -> Result<Reader<'a>, WireError> {
         Ok(Reader { rest: self.take(n)?, shared: self.shared })
     }
@@ -120,7 +122,7 @@ impl<'a> Reader<'a> {
         self.rest = &self.rest[more + 1..];
         if n >> (7 * more) == 0 { Err(WireError::Invalid("integer: too long")) } else { Ok(n) }
     }
-    /// Takes a length that at least that many bytes must follow.
+    /// Takes a length, and checks that at least that many bytes remain.
     #[inline]
     pub fn length(&mut self) -> Result<usize, WireError> {
         let n = self.varint()?;
@@ -138,12 +140,12 @@ pub fn put_varint(n: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// The same for what needs more than one byte.
+/// The multi-byte case of [`put_varint`].
 fn put_long(n: u64, out: &mut Vec<u8>) {
     if n < 1 << 56 {
         let more = (63 - n.leading_zeros() as usize) / 7;
         let word = n << (more + 1) | ((1 << more) - 1);
-        // A whole word is one store; what is too much is dropped again.
+        // Writing a whole word is a single store. The excess bytes are then truncated.
         let end = out.len() + more + 1;
         out.extend_from_slice(&word.to_le_bytes());
         out.truncate(end);
@@ -153,10 +155,10 @@ fn put_long(n: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// A record that is longer has an image in it, or as good as.
+/// Only a record that contains a snapshot, or something of similar size, exceeds this length.
 const LONG: usize = 32 << 20;
 
-/// Empties a buffer that is used again and again. The room for one long record is not kept for ever.
+/// Clears a reusable buffer. Frees it if a long record has made it large.
 #[inline]
 pub(crate) fn empty(buffer: &mut Vec<u8>) {
     match buffer.capacity() > LONG {
@@ -165,7 +167,8 @@ pub(crate) fn empty(buffer: &mut Vec<u8>) {
     }
 }
 
-/// Moves bytes to the end of a buffer. Long ones stay in their own memory, if that has room for what comes before them.
+/// Moves the bytes of `from` to the end of `to`. If `from` is long and has spare capacity for the contents of `to`, its
+/// allocation is reused.
 #[inline]
 pub fn hand_over(from: &mut Vec<u8>, to: &mut Vec<u8>) {
     if from.len() > LONG && from.capacity() - from.len() >= to.len() {
@@ -199,11 +202,11 @@ pub fn unzigzag(n: u64) -> i64 {
 pub enum WireError {
     /// The input ends within a value.
     Truncated,
-    /// A value that the type does not have; says which type.
+    /// The bytes are not a valid value of the named type.
     Invalid(&'static str),
     /// No message or request has this tag here.
     UnknownTag(u16),
-    /// The value is complete, but more follows.
+    /// More input follows the end of the value.
     Trailing,
 }
 
@@ -224,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_return_at_every_width_with_any_tail() {
+    fn integers_round_trip_at_every_width_with_any_tail() {
         for bits in 0..64 {
             for n in [(1u64 << bits) - 1, 1 << bits, (1 << bits) + 1, u64::MAX >> bits] {
                 for tail in 0..10 {
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn zigzag_returns() {
+    fn zigzag_round_trips() {
         for n in [0, 1, -1, 63, -64, i64::MAX, i64::MIN] {
             assert_eq!(unzigzag(zigzag(n)), n);
         }

@@ -1,11 +1,11 @@
-//! From the type's definition to its `impl Data`.
+//! Generates `impl Data` from a type's definition.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Data, DeriveInput, Error, Fields, Index, Path, Result, Type};
 
-/// The whole impl. All mistakes are reported together.
+/// Generates the impl, or reports all errors together.
 pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
     let krate = runtime(input)?;
     refuse(input)?;
@@ -18,7 +18,7 @@ pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
     };
     let Parts { encode, decode, schema, to_value, from_value, stable_hash } = parts;
     let within = fields(input).map(|field| call(&field.ty, "NOT_RECURSIVE"));
-    // A generic type is judged as a part of those that name it.
+    // A generic type is checked for recursion through the concrete types that contain it.
     let judge = input.generics.params.is_empty().then(|| quote!(<#name as __Data>::NOT_RECURSIVE));
     let mut generics = input.generics.clone();
     for param in generics.type_params_mut() {
@@ -50,7 +50,7 @@ pub fn expand(input: &DeriveInput) -> Result<TokenStream> {
     })
 }
 
-/// Those of a struct, or of all variants.
+/// The fields of a struct, or of all variants of an enum.
 fn fields(input: &DeriveInput) -> impl Iterator<Item = &syn::Field> {
     let all: Vec<&Fields> = match &input.data {
         Data::Struct(data) => vec![&data.fields],
@@ -70,7 +70,7 @@ struct Parts {
     stable_hash: TokenStream,
 }
 
-/// `#[data(crate = path)]`, or the façade.
+/// The path of the runtime: the one in `#[data(crate = path)]`, or else `::anabranch::core`.
 fn runtime(input: &DeriveInput) -> Result<Path> {
     let mut path = syn::parse_quote!(::anabranch::core);
     for attribute in input.attrs.iter().filter(|a| a.path().is_ident("data")) {
@@ -85,7 +85,7 @@ fn runtime(input: &DeriveInput) -> Result<Path> {
     Ok(path)
 }
 
-/// Types that cannot be `Data`, each with what to do instead.
+/// Rejects types that cannot be `Data`, and suggests an alternative for each.
 fn refuse(input: &DeriveInput) -> Result<()> {
     let mut errors: Option<Error> = None;
     let mut error = |span: Span, message: String| {
@@ -165,7 +165,7 @@ fn literal(expr: &syn::Expr) -> Option<i128> {
     }
 }
 
-/// Calls back for every path within a type, also within type arguments.
+/// Calls `found` for every path within a type, including its type arguments.
 fn visit(ty: &Type, found: &mut impl FnMut(&Path)) {
     match ty {
         Type::Path(path) => {
@@ -188,7 +188,7 @@ fn visit(ty: &Type, found: &mut impl FnMut(&Path)) {
     }
 }
 
-/// Fields with their place in the type, a variable each, and how to build the whole from those.
+/// The fields of a struct or variant, a variable for each, and the tokens that build a value from the variables.
 struct Shape<'a> {
     types: Vec<&'a Type>,
     vars: Vec<Ident>,
@@ -219,7 +219,7 @@ fn shape<'a>(path: TokenStream, fields: &'a Fields) -> Shape<'a> {
     Shape { types, vars, names, build }
 }
 
-/// A call of a method of the field's type, with the field's span, so that `T: Data` is missed there.
+/// The path of a `Data` item of `ty`. It has the field's span, so that a missing `T: Data` is reported at the field.
 fn call(ty: &Type, method: &str) -> TokenStream {
     let method = Ident::new(method, Span::call_site());
     quote_spanned!(ty.span()=> <#ty as __Data>::#method)
@@ -238,7 +238,7 @@ fn structure(label: &str, fields: &Fields) -> Parts {
     let stable_hash = calls(&shape, "stable_hash");
     let len = vars.len();
     let places = 0..len;
-    // One without fields takes a byte: lists are bounded by the length of their input.
+    // A struct without fields takes one byte, so that the input's length bounds the length of a decoded list.
     let (empty_encode, empty_decode) = if len == 0 {
         (quote!(<() as __Data>::encode(&(), __out);), quote!(<() as __Data>::decode(__input)?;))
     } else {
@@ -315,7 +315,7 @@ fn enumeration(label: &str, data: &syn::DataEnum) -> Parts {
 mod tests {
     use super::expand;
 
-    /// The messages of the errors, one per line.
+    /// Asserts that deriving for `item` gives errors that contain the `expected` strings, in order.
     #[track_caller]
     fn errors(item: &str, expected: &[&str]) {
         let input = syn::parse_str(item).expect("the test's type parses");
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_data_says_why() {
+    fn unsupported_types_are_rejected_with_a_reason() {
         errors("union U { a: u32, b: f32 }", &["a union cannot be `Data`"]);
         errors("enum Never {}", &["an enum without variants"]);
         errors("struct A { x: f64 }", &["`f64` cannot be `Data`: it has no total order"]);
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn several_mistakes_are_reported_together() {
+    fn several_errors_are_reported_together() {
         errors("struct A { x: f32, y: Vec<Option<f64>>, z: (usize, u8) }", &["`f32`", "`f64`", "`usize`"]);
     }
 }

@@ -1,8 +1,8 @@
-//! `derive(Data)` for Anabranch: structs, tuple structs, enums, also generic ones.
+//! `derive(Data)` for Anabranch. It supports structs, tuple structs and enums, including generic ones.
 //!
-//! `Data` also wants `Clone`, `PartialEq`, `Eq`, `PartialOrd`, `Ord`, `Hash` and `Debug`, all derived, so that erased
-//! values compare as typed ones do. Generated code names the runtime as `::anabranch`; within the
-//! workspace, `#[data(crate = anabranch_core)]` names it otherwise.
+//! `Data` also requires `Clone`, `PartialEq`, `Eq`, `PartialOrd`, `Ord`, `Hash` and `Debug`. Derive them all, so that
+//! erased values compare as typed ones do. Generated code refers to the runtime as `::anabranch`. Within the workspace,
+//! `#[data(crate = anabranch_core)]` overrides that path.
 
 mod expand;
 

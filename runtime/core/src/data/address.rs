@@ -1,13 +1,14 @@
-//! Typed addresses: what generated code has for each role.
+//! Typed addresses. Generated code defines one address type for each role.
 
 use super::{Data, Schema, StableHasher};
 use crate::value::Value;
 use crate::wire::{Reader, WireError, put_varint};
 
-/// The address of an instance of a role. Generated code has one type per role; it is [`Data`] by this.
+/// The address of an instance of a role. Generated code has one such type per role, and a blanket impl makes it
+/// [`Data`].
 ///
-/// Decoding accepts every instance number: only the node knows how many there are, so whoever sends must
-/// check it.
+/// Decoding accepts any instance number, because only the node knows how many instances exist. Code that sends to an
+/// address must check it.
 pub trait Address: Copy + Eq + Ord + std::hash::Hash + std::fmt::Debug + Send + 'static {
     /// The role's index in the protocol.
     const ROLE: u16;
@@ -15,7 +16,7 @@ pub trait Address: Copy + Eq + Ord + std::hash::Hash + std::fmt::Debug + Send + 
     const NAME: &'static str;
     /// The address of an instance.
     fn from_index(index: u32) -> Self;
-    /// The instance.
+    /// The instance number.
     fn to_index(self) -> u32;
 }
 

@@ -1,9 +1,9 @@
-//! `Bytes`: an immutable byte string, short ones in place.
+//! `Bytes`: an immutable byte string that stores short strings inline.
 //!
-//! Protocols move small keys and values around: a fact that is decoded, joined, stored and answered copies its
-//! columns several times. Behind a pointer each of them costs two allocations (the bytes, and their count of
-//! owners at the first copy) and atomic increments; in place it is a copy of 32 bytes. Longer strings are those
-//! of the `bytes` crate, which copies share.
+//! Protocols move many small keys and values, and a fact's columns are copied several times as it is decoded, joined,
+//! stored and sent. On the heap, each value costs two allocations (the bytes, and a reference count at the first clone)
+//! and atomic increments. Inline, a clone copies 32 bytes. Longer strings use the `bytes` crate, whose clones share
+//! memory.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -11,7 +11,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
-/// An immutable byte string. Copies of long ones share memory; those of up to 23 bytes own none.
+/// An immutable byte string. Up to 23 bytes are stored inline; clones of longer strings share memory.
 pub struct Bytes(Repr);
 
 enum Repr {
@@ -19,13 +19,14 @@ enum Repr {
     Long(::bytes::Bytes),
 }
 
-/// Whole words, the length in the last byte. A processor stalls when it reads in words what it has just written in other pieces.
+/// Three words, with the length in the last byte. It is written in whole words, because a CPU stalls when it loads a
+/// word that it has just stored in smaller pieces.
 #[derive(Clone, Copy)]
 #[repr(align(8))]
 struct Short([u8; Bytes::IN_PLACE + 1]);
 
 impl Short {
-    /// Numbers in the order of the strings: zeros fill the room, and the length comes last.
+    /// Words that compare like the strings: the padding is zeros, and the length comes last.
     #[inline]
     fn words(&self) -> (u64, u64, u64) {
         let word = |at: usize| u64::from_be_bytes(self.0.as_chunks::<8>().0[at]);
@@ -44,7 +45,7 @@ impl Clone for Bytes {
 }
 
 impl Bytes {
-    /// The longest byte string that is kept in place.
+    /// The maximum length of an inline string.
     pub const IN_PLACE: usize = 23;
 
     /// The empty string.
@@ -53,7 +54,7 @@ impl Bytes {
         Bytes(Repr::Short(Short([0; Bytes::IN_PLACE + 1])))
     }
 
-    /// Bytes that live as long as the program, without a copy.
+    /// Wraps a static slice without copying it.
     pub const fn from_static(bytes: &'static [u8]) -> Bytes {
         Bytes(Repr::Long(::bytes::Bytes::from_static(bytes)))
     }
@@ -67,7 +68,8 @@ impl Bytes {
         }
     }
 
-    /// The first `n` bytes of these, which must not be all. Masks in the place of branches: lengths are hard to predict.
+    /// The first `n` of `bytes`, for `n` up to `IN_PLACE`. Uses masks instead of branches, because lengths are hard to
+    /// predict.
     #[inline]
     pub(crate) fn beginning_of(bytes: &[u8; Bytes::IN_PLACE + 1], n: usize) -> Bytes {
         const MASKS: [[u64; 3]; 24] = {
@@ -83,15 +85,15 @@ impl Bytes {
         Bytes::of_words([word(0), word(1), word(2)], n)
     }
 
-    /// A short string of `n` bytes, behind which the words have zeros.
+    /// An inline string of `n` bytes. The rest of the words must be zero.
     #[inline]
     fn of_words([a, b, c]: [u64; 3], n: usize) -> Bytes {
         let words = [a.to_le_bytes(), b.to_le_bytes(), (c | (n as u64) << 56).to_le_bytes()];
         Bytes(Repr::Short(Short(words.as_flattened().try_into().expect("three words"))))
     }
 
-    /// A part of this string, given as a slice of it: it shares memory if it is long. Panics if `part` is not
-    /// within it.
+    /// Converts `part`, a subslice of this string, to `Bytes`. A long part shares memory. Panics if `part` is not
+    /// within this string.
     #[inline]
     pub fn slice_ref(&self, part: &[u8]) -> Bytes {
         match (Bytes::short(part), &self.0) {
@@ -101,7 +103,8 @@ impl Bytes {
         }
     }
 
-    /// All of its place, if it is kept in place: the string, zeros, and the length. It is hashed faster than the string.
+    /// The whole inline buffer, if the string is inline: the bytes, zero padding, and the length. It is faster to hash
+    /// than the slice.
     #[inline]
     pub fn in_place(&self) -> Option<&[u8; Bytes::IN_PLACE + 1]> {
         if let Repr::Short(Short(place)) = &self.0 { Some(place) } else { None }
@@ -111,7 +114,7 @@ impl Bytes {
     #[inline(always)]
     pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
         match &self.0 {
-            // A copy of a constant length needs no call.
+            // A copy of constant length needs no call to `memcpy`.
             Repr::Short(Short(place)) => {
                 let end = out.len() + usize::from(place[Bytes::IN_PLACE]);
                 out.extend_from_slice(place);
@@ -121,7 +124,8 @@ impl Bytes {
         }
     }
 
-    /// Whether one is a copy of the other. Rows are compared whenever they are written over, and a column may hold a gigabyte.
+    /// Whether both point to the same memory. This shortcut matters: rows are compared on every overwrite, and a column
+    /// may hold a gigabyte.
     #[inline]
     fn shares(&self, other: &Bytes) -> bool {
         matches!((&self.0, &other.0), (Repr::Long(a), Repr::Long(b)) if std::ptr::eq::<[u8]>(&**a, &**b))
@@ -207,7 +211,7 @@ impl Ord for Bytes {
     }
 }
 impl Hash for Bytes {
-    // As a slice's, which `Borrow` asks for.
+    // Must equal the slice's hash, as `Borrow` requires.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
         (**self).hash(state);
@@ -293,7 +297,7 @@ mod tests {
     use std::collections::HashMap;
 
     #[test]
-    fn no_larger_than_what_it_spares() {
+    fn inline_storage_does_not_increase_the_size() {
         assert_eq!(size_of::<Bytes>(), size_of::<::bytes::Bytes>());
     }
 

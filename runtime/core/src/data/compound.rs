@@ -53,7 +53,7 @@ tuples! {
     12: A 0, B 1, C 2, D 3, E 4, F 5, G 6, H 7, I 8, J 9, K 10, L 11;
 }
 
-/// Arrays are tuples of equal items; an empty one takes a byte like `()`.
+/// An array is encoded as a tuple. An empty array takes one byte, like `()`.
 impl<T: Data, const N: usize> Data for [T; N] {
     const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     fn encode(&self, out: &mut Vec<u8>) {
@@ -131,7 +131,7 @@ impl<T: Data> Data for Option<T> {
     }
 }
 
-/// As an enum with the variants `Ok` and `Err`, as it is one.
+/// Encoded as an enum with the variants `Ok` and `Err`.
 impl<T: Data, E: Data> Data for Result<T, E> {
     const NOT_RECURSIVE: () = <(T, E)>::NOT_RECURSIVE;
     #[inline]
@@ -186,7 +186,7 @@ impl<T: Data, E: Data> Data for Result<T, E> {
     }
 }
 
-/// As its content: for what is large and rare among the variants of an enum.
+/// Encoded as its content. Useful for large, rare variants of an enum.
 impl<T: Data + Sync> Data for Arc<T> {
     const NOT_RECURSIVE: () = T::NOT_RECURSIVE;
     #[inline]
@@ -221,8 +221,8 @@ impl<T: Data> Data for Vec<T> {
         self.iter().for_each(|item| item.encode(out));
     }
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
-        // Every item takes a byte at least. A large type could still ask for many times the input's length
-        // at once, so that the room is given gradually.
+        // Every item takes at least one byte. With a large item type, reserving `len` items could still take many times
+        // the input's length, so the vector grows gradually.
         let len = input.length()?;
         let room = input.rest().len() / size_of::<T>().max(1);
         let mut items = Vec::with_capacity(len.min(room.max(4)));
@@ -246,7 +246,7 @@ impl<T: Data> Data for Vec<T> {
     }
 }
 
-/// Sorted collections travel as lists that must be strictly ascending.
+/// Sorted collections are encoded as lists, which must be strictly ascending.
 macro_rules! sorted {
     ($ty:ty, $item:ty, [$($params:tt)*], |$set:ident| $items:expr, |$vec:ident| $key:expr) => {
         impl<$($params)*> Data for $ty {

@@ -1,4 +1,4 @@
-//! The wire form of erased values: the same bytes as the typed value's.
+//! Encodes and decodes erased values. The bytes are the same as for the typed value.
 
 use super::{Data, Schema};
 use crate::data::Bytes;
@@ -8,12 +8,12 @@ use crate::wire::{Reader, WireError, put_varint};
 use std::fmt;
 use std::time::Duration;
 
-/// A value that has another shape than its schema says.
+/// The error for a value that does not match its schema.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mismatch {
-    /// What was expected.
+    /// The expected type.
     pub expected: String,
-    /// What was found.
+    /// The actual value.
     pub found: Value,
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Mismatch {
 impl std::error::Error for Mismatch {}
 
 impl Schema {
-    /// Appends the wire form of a value of this shape. After an error `out` holds a part of it.
+    /// Appends the wire form of a value of this schema. After an error, `out` holds a partial encoding.
     pub fn encode(&self, value: &Value, out: &mut Vec<u8>) -> Result<(), Mismatch> {
         fn typed<T: Data>(value: &Value, out: &mut Vec<u8>) -> Option<()> {
             T::from_value(value).map(|typed| typed.encode(out))
@@ -154,7 +154,7 @@ impl Schema {
     }
 }
 
-/// Tuples and structs; one without parts takes a byte, like `()`.
+/// Encodes a tuple or struct. One without fields takes one byte, like `()`.
 fn encode_all<'a>(
     schemas: impl ExactSizeIterator<Item = &'a Schema>,
     items: &[Value],

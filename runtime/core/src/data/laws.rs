@@ -1,4 +1,4 @@
-//! The obligations of [`Data`], for tests of own types.
+//! Checks the laws of [`Data`], for tests of user-defined types.
 
 use super::{Data, StableHasher};
 use crate::wire::Reader;

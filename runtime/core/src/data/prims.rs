@@ -1,4 +1,4 @@
-//! `Data` for what has no parts.
+//! `Data` for primitive types.
 
 use super::{Data, Schema, StableHasher};
 use crate::data::Bytes;
@@ -56,7 +56,7 @@ impl Data for bool {
     }
 }
 
-/// Integers that differ in how they are encoded, and in nothing else.
+/// Implements `Data` for integer types, which differ only in their encoding.
 macro_rules! ints {
     ($($ty:ident, signed $signed:literal,
        |$n:ident, $out:ident| $encode:expr, |$input:ident| $decode:expr, |$h:ident, $hasher:ident| $hash:expr;)*) => {$(
@@ -104,7 +104,7 @@ ints! {
     i128, signed true, |n, out| out.extend_from_slice(&n.to_le_bytes()), |input| Ok(i128::from_le_bytes(input.array()?)), |n, h| h.int(n);
 }
 
-/// Above `i128::MAX` the erased form is the big-endian bytes: they sort behind all integers.
+/// Above `i128::MAX`, the erased form is the big-endian bytes, which sort after all integers.
 impl Data for u128 {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
@@ -189,7 +189,7 @@ impl Data for Bytes {
     }
 }
 
-/// To the nanosecond. An integer is read as so many milliseconds, since params may be given like that.
+/// Has nanosecond precision. An erased integer converts as milliseconds, since parameters may be given in that form.
 impl Data for Duration {
     fn encode(&self, out: &mut Vec<u8>) {
         self.as_secs().encode(out);
@@ -218,7 +218,7 @@ impl Data for Duration {
     }
     fn stable_hash(&self, hasher: &mut StableHasher) {
         hasher.int(self.as_millis() as i128);
-        // Whole milliseconds hash as they always have.
+        // Whole milliseconds hash like the integer. This hash must never change.
         match self.subsec_nanos() % 1_000_000 {
             0 => {}
             rest => hasher.word(rest.into()),
@@ -226,7 +226,7 @@ impl Data for Duration {
     }
 }
 
-/// Fixed width: the parts are spread over their whole range.
+/// Encoded with a fixed width, because the fields use their whole range.
 impl Data for Id {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {

@@ -1,4 +1,4 @@
-//! The shape of a type.
+//! `Schema`: a run-time description of a type.
 
 use super::StableHasher;
 
@@ -41,8 +41,8 @@ pub enum Schema {
 }
 
 impl Schema {
-    /// Feeds the shape, names included, to a hasher: part of a protocol's fingerprint, so that two nodes
-    /// whose enums differ never talk.
+    /// Feeds the schema, including its names, to a hasher. This is part of a protocol's fingerprint, so that nodes with
+    /// different enums do not connect.
     pub fn stable_hash(&self, hasher: &mut StableHasher) {
         let fields = |hasher: &mut StableHasher, fields: &[(String, Schema)]| {
             hasher.word(fields.len() as u64);

@@ -59,9 +59,8 @@ pub(crate) fn mix(mut x: u64) -> u64 {
 }
 
 impl Value {
-    /// The stable hash of the typed value that this one came from. Tuples feed their items one after the
-    /// other, so that a one-column tuple hashes like its column; of an address only the instance counts, so
-    /// that a role's parts agree with the role.
+    /// Feeds the same data as the typed value's `stable_hash`. A tuple feeds its items in order, so a one-column tuple
+    /// hashes like its column. An address feeds only its instance, so a role and its parts agree.
     pub fn stable_hash(&self, hasher: &mut StableHasher) {
         match self {
             Value::Unit => hasher.word(0),
@@ -96,7 +95,7 @@ impl Value {
         }
     }
 
-    /// What [`Data::route`] says of the typed value.
+    /// The [`Data::route`] of the typed value.
     pub fn route(&self) -> u32 {
         if let Value::Id(id) = self {
             return id.route;

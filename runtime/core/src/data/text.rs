@@ -2,8 +2,8 @@
 //!
 //! `42`, `true`, `1.5ms`, `"text"`, `b"\x00raw"` or `0x00ff`, `(1, 2)`, `[1, 2]`, `None`, `Some(3)`, `Point { x: 1, y: 2 }`,
 //! `Shape::Circle(4)` or just `Circle(4)`, `replica.2` or `@2` for addresses, `#route.node.serial` for ids, `session.number`
-//! for requests. A `String` or `Bytes` argument that is not quoted is taken as it stands, if it is the
-//! whole text.
+//! for requests. A `String` or `Bytes` argument that makes up the whole text may be unquoted, and is then taken
+//! literally.
 
 mod parser;
 
@@ -13,12 +13,12 @@ use crate::value::Value;
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-/// A text that is not a value of the shape.
+/// The error for text that does not parse as a value of the schema.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TextError {
-    /// Where in the text, in bytes.
+    /// The byte offset of the error.
     pub at: usize,
-    /// What should stand there.
+    /// What was expected at that offset.
     pub expected: String,
 }
 
@@ -69,8 +69,8 @@ impl Schema {
         parser::parse(self, text, roles)
     }
 
-    /// Writes a value such that [`Schema::parse`] reads it again. A value of another shape is written as
-    /// `Debug` does.
+    /// Formats a value so that [`Schema::parse`] can read it back. A value that does not match the schema is formatted
+    /// with `Debug`.
     pub fn print(&self, value: &Value, roles: &[&str]) -> String {
         let mut out = String::new();
         self.write(value, roles, &mut out);
@@ -150,7 +150,7 @@ impl Schema {
     }
 }
 
-/// As Rust would write the type.
+/// Formats the type in Rust syntax.
 impl fmt::Display for Schema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_type(f, &[])
@@ -158,7 +158,7 @@ impl fmt::Display for Schema {
 }
 
 impl Schema {
-    /// As the program writes the type, with the names of its roles.
+    /// Formats the type as the program writes it, with role names for addresses.
     pub fn named(&self, roles: &[&str]) -> String {
         fmt::from_fn(|f| self.write_type(f, roles)).to_string()
     }

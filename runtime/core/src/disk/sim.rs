@@ -1,10 +1,10 @@
-//! A disk that crashes, tears, reorders, fills up and rots, all from a seed.
+//! A simulated disk with deterministic faults: crashes, torn and reordered writes, lack of space, and bit rot.
 //!
-//! At a crash every sector of every write that was not synced is kept, lost (what was there before, or zeros), or
-//! replaced by garbage, independently; a file may also end at any of its unsynced lengths; creations, renames and
-//! removals since the last `sync_dir` are kept or lost one by one. A sync that fails does the same to the medium, while the
-//! running system goes on to read what it was given, and counts it as written. Handles share the disk, so that a test
-//! can keep one while the log owns another.
+//! At a crash, each sector of each unsynced write is independently kept, lost (the old contents or zeros remain), or
+//! replaced by garbage. A file may also end at any of its unsynced lengths. Each creation, rename and removal since the
+//! last `sync_dir` is independently kept or lost. A failed sync damages the medium in the same way, while reads still
+//! return the written data and the pages count as clean. Handles share the disk, so a test can keep one while the WAL
+//! owns another.
 
 use super::{Disk, DiskError, DiskErrorKind};
 use crate::data::StableHasher;
@@ -20,10 +20,10 @@ pub struct SimDisk {
     state: Arc<Mutex<State>>,
 }
 
-/// What a crash does to what was not synced.
+/// How a crash affects unsynced data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Crash {
-    /// Keeps it all, as `kill -9` does: the page cache survives.
+    /// Keeps all of it, as with `kill -9`: the page cache survives.
     Process,
     /// Keeps an arbitrary part of it, chosen by the seed.
     Power(u64),
@@ -32,16 +32,16 @@ pub enum Crash {
 #[derive(Debug, Default)]
 struct State {
     files: Vec<File>,
-    /// The folder as the running system sees it.
+    /// The directory as the running system sees it.
     names: BTreeMap<String, usize>,
-    /// The folder as the medium has it.
+    /// The directory as stored on the medium.
     durable: BTreeMap<String, usize>,
-    /// What was done to the folder since.
+    /// Directory operations since the last `sync_dir`.
     pending: Vec<DirOp>,
     capacity: Option<usize>,
-    /// Operations that still succeed; `None`: all.
+    /// How many more operations succeed. `None` means all.
     left: Option<u64>,
-    /// File syncs until one fails, and what then decides about the medium.
+    /// How many file syncs succeed before one fails, and the seed for the resulting damage.
     fails: Option<(u64, u64)>,
     crashed: bool,
     ops: u64,
@@ -60,7 +60,7 @@ enum DirOp {
 struct File {
     data: Vec<u8>,
     synced: Vec<u8>,
-    /// What was written or cut off since the last sync lies between these.
+    /// All changes since the last sync are within `stable_len..dirty_end`.
     stable_len: usize,
     dirty_end: usize,
     /// Lengths since the last sync, the synced one first.
@@ -75,15 +75,15 @@ impl SimDisk {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no test panics while it holds the simulated disk")
     }
-    /// Makes it fail once all files together exceed this many bytes.
+    /// Makes writes fail once the total size of all files would exceed `bytes`.
     pub fn limit(&self, bytes: Option<usize>) {
         self.lock().capacity = bytes;
     }
-    /// Lets this many more operations succeed: the next one is cut short and everything after it fails.
+    /// Lets `ops` more operations succeed. The next one is interrupted by a crash, and all later ones fail.
     pub fn crash_after(&self, ops: u64) {
         self.lock().left = Some(ops);
     }
-    /// Lets one file sync fail, after this many that succeed.
+    /// Makes one file sync fail, after `after` successful ones.
     pub fn fail_sync(&self, after: u64, seed: u64) {
         self.lock().fails = Some((after, seed));
     }
@@ -91,7 +91,7 @@ impl SimDisk {
     pub fn ops(&self) -> u64 {
         self.lock().ops
     }
-    /// File and folder syncs so far.
+    /// File and directory syncs so far.
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
     }
@@ -99,13 +99,13 @@ impl SimDisk {
     pub fn written(&self) -> u64 {
         self.lock().written
     }
-    /// Crashes process or machine and starts it again. Whether something was lost.
+    /// Crashes and restarts the process or the machine. Returns whether any data was lost.
     pub fn restart(&self, crash: Crash) -> bool {
         let mut state = self.lock();
         let state = &mut *state;
         let mut lost = false;
         if let Crash::Power(seed) = crash {
-            lost = state.lose(&mut Dice(StableHasher::new(seed)));
+            lost = state.lose(&mut Rng(StableHasher::new(seed)));
             for file in &mut state.files {
                 file.settle();
             }
@@ -114,7 +114,7 @@ impl SimDisk {
         (state.left, state.fails, state.crashed) = (None, None, false);
         lost
     }
-    /// Flips one bit of what is on the disk; false if the file is shorter.
+    /// Flips one bit of a file on the medium. Returns false if there is no byte at `offset`.
     pub fn flip(&self, name: &str, offset: usize, bit: u8) -> bool {
         let mut state = self.lock();
         let Some(&file) = state.names.get(name) else { return false };
@@ -125,7 +125,7 @@ impl SimDisk {
         file.settle();
         true
     }
-    /// Puts a file there, durable, whatever was there before.
+    /// Creates or replaces a file, and makes it durable.
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut state = self.lock();
         let index = state.files.len();
@@ -143,7 +143,7 @@ impl SimDisk {
 
 impl File {
     fn settle(&mut self) {
-        // A sync costs what was written since the last one.
+        // Copy only the dirty range, so that a sync's cost is proportional to the writes since the last one.
         self.synced.resize(self.data.len(), 0);
         let end = self.dirty_end.min(self.data.len());
         let written = self.stable_len.min(end)..end;
@@ -152,16 +152,16 @@ impl File {
         self.lengths.clear();
     }
 
-    /// What the medium may have if nothing more is written.
-    fn left(&self, dice: &mut Dice) -> Vec<u8> {
+    /// Generates contents that the medium may hold if nothing more is flushed.
+    fn left(&self, rng: &mut Rng) -> Vec<u8> {
         let mut lengths = self.lengths.clone();
         lengths.push(self.data.len());
         lengths.push(self.synced.len());
-        let len = lengths[dice.below(lengths.len())];
+        let len = lengths[rng.below(lengths.len())];
         let mut kept = vec![0; len];
         // The medium has the old contents, and sectors of the new where something was written.
-        let style = dice.below(4);
-        let torn = dice.below(len / SECTOR + 1) * SECTOR;
+        let style = rng.below(4);
+        let torn = rng.below(len / SECTOR + 1) * SECTOR;
         for (at, sector) in kept.chunks_mut(SECTOR).enumerate() {
             let at = at * SECTOR;
             for (i, byte) in sector.iter_mut().enumerate() {
@@ -170,7 +170,7 @@ impl File {
             let fate = match style {
                 0 => 0,
                 1 => usize::from(at >= torn) * 2,
-                _ => dice.below(4),
+                _ => rng.below(4),
             };
             let unsynced = self.stable_len.saturating_sub(at);
             let written = self.dirty_end.saturating_sub(at);
@@ -178,34 +178,34 @@ impl File {
                 match fate {
                     0 | 1 => *byte = self.data.get(at + i).copied().unwrap_or(0),
                     2 => {}
-                    _ => *byte = dice.below(256) as u8,
+                    _ => *byte = rng.below(256) as u8,
                 }
             }
         }
         kept
     }
 
-    /// A power failure; whether less is there than was.
-    fn lose(&mut self, dice: &mut Dice) -> bool {
-        let kept = self.left(dice);
+    /// Simulates a power failure. Returns whether the contents changed.
+    fn lose(&mut self, rng: &mut Rng) -> bool {
+        let kept = self.left(rng);
         let lost = kept != self.data;
         self.data = kept;
         lost
     }
 
-    /// A failed sync: what did not reach the medium counts as written all the same.
-    fn fail(&mut self, dice: &mut Dice) {
-        self.synced = self.left(dice);
+    /// Simulates a failed sync: data that did not reach the medium is still marked as clean.
+    fn fail(&mut self, rng: &mut Rng) {
+        self.synced = self.left(rng);
         (self.stable_len, self.dirty_end) = (self.data.len(), 0);
         self.lengths.clear();
     }
 }
 
 impl State {
-    fn lose(&mut self, dice: &mut Dice) -> bool {
+    fn lose(&mut self, rng: &mut Rng) -> bool {
         let mut names = self.durable.clone();
         for op in self.pending.drain(..) {
-            if dice.below(2) == 0 {
+            if rng.below(2) == 0 {
                 continue;
             }
             match op {
@@ -224,7 +224,7 @@ impl State {
         let mut lost = names != self.names;
         self.names = names;
         for file in &mut self.files {
-            lost |= file.lose(dice);
+            lost |= file.lose(rng);
             (file.stable_len, file.dirty_end) = (0, file.data.len());
         }
         lost
@@ -234,7 +234,8 @@ impl State {
         self.names.values().map(|&file| self.files[file].data.len()).sum()
     }
 
-    /// Counts an operation. True if the crash comes right after it: it is done, but nobody learns it.
+    /// Counts an operation. Returns true if the crash comes right after it, so that it takes effect but reports an
+    /// error.
     fn op(&mut self, op: &'static str, name: &str) -> Result<bool, DiskError> {
         if self.crashed {
             return Err(error(op, name, DiskErrorKind::Crashed));
@@ -257,7 +258,7 @@ fn error(op: &'static str, name: &str, kind: DiskErrorKind) -> DiskError {
     DiskError { op, name: name.to_owned(), kind }
 }
 
-/// The answer of an operation after which the machine may have crashed.
+/// The result of an operation: `value`, or an error if it was the `last` before a crash.
 fn answer<T>(last: bool, op: &'static str, name: &str, value: T) -> Result<T, DiskError> {
     if last { Err(error(op, name, DiskErrorKind::Crashed)) } else { Ok(value) }
 }
@@ -274,7 +275,7 @@ impl Disk for SimDisk {
         let data = state.file("read", name)?.data.clone();
         answer(last, "read", name, data)
     }
-    /// Short ones, so that rows and images end up in several.
+    /// Returns short chunks, so that rows and snapshots span several.
     fn read_pieces(&mut self, name: &str) -> Result<Vec<Vec<u8>>, DiskError> {
         let data = self.read(name)?;
         Ok(data.chunks(1 + data.len() % 61 + data.len() / 1000).map(<[u8]>::to_vec).collect())
@@ -295,7 +296,7 @@ impl Disk for SimDisk {
         let file = state.file("write", name)?;
         let (at, len) = (at as usize, file.data.len());
         assert!(at <= len, "a write begins within the file or at its end");
-        // Over what is there, and as far beyond as there is room.
+        // Overwrite existing bytes, and extend the file as far as the capacity allows.
         let done = &bytes[..bytes.len().min((len - at).saturating_add(room))];
         let end = at + done.len();
         if end > len {
@@ -312,14 +313,14 @@ impl Disk for SimDisk {
     }
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let mut state = self.lock();
-        // One that the crash interrupts has done nothing for certain.
+        // A sync that the crash interrupts guarantees nothing.
         answer(state.op("sync", name)?, "sync", name, ())?;
         state.syncs += 1;
         match &mut state.fails {
             Some((0, seed)) => {
-                let mut dice = Dice(StableHasher::new(*seed));
+                let mut rng = Rng(StableHasher::new(*seed));
                 state.fails = None;
-                state.file("sync", name)?.fail(&mut dice);
+                state.file("sync", name)?.fail(&mut rng);
                 Err(error("sync", name, DiskErrorKind::Other("input/output error".into())))
             }
             Some((after, _)) => {
@@ -355,7 +356,7 @@ impl Disk for SimDisk {
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         Ok(Box::new(self.clone()))
     }
-    /// Follows from what was done before, so that a run can be repeated.
+    /// Derived from the operation count, so that runs are reproducible.
     fn nonce(&mut self) -> u64 {
         let mut hasher = StableHasher::new(self.lock().ops);
         hasher.word(0x006e_6f6e_6365);
@@ -363,10 +364,10 @@ impl Disk for SimDisk {
     }
 }
 
-/// A stream of numbers from a seed.
-struct Dice(StableHasher);
+/// A seeded random number generator.
+struct Rng(StableHasher);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, n: usize) -> usize {
         self.0.word(n as u64);
         (self.0.finish() % n as u64) as usize

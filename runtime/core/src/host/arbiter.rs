@@ -1,19 +1,19 @@
-//! Nodes that fall silent are cut off, so that the others can go on without what only they know.
+//! Fencing under speculative durability: lets the other nodes continue without the WAL tail of a silent node.
 //!
-//! One node is the *arbiter*. The others report to it how far their logs are on their disks, and nothing is certain before the arbiter has
-//! vouched for it. So it can say of a silent node at any time where its log ends for everybody, and nobody was told anything that comes of
-//! what is behind that. The decision is in the arbiter's own log before anybody hears of it. To the others the node has died then, and has
-//! lost what was not on its disk. When it comes back and learns of this, it gives that up, and starts again.
+//! One node is the fencing coordinator, or *arbiter*. The others report their durable WAL positions to it, and no
+//! record is committed until the arbiter has acknowledged it. The arbiter can therefore end a silent node's WAL at its
+//! last report at any time, without contradicting a response. The decision (a *cut*) is durable in the arbiter's own
+//! WAL before it is announced. To the other nodes, the fenced node has crashed and lost its later records. When the
+//! fenced node returns and learns of the cut, it discards those records and restarts.
 //!
-//! A node whose disk hangs holds others up as one that is silent does. It asks to be cut off, by an empty report.
-//!
-//! An arbiter that has started again cuts off only who has reported to it since: what was vouched for before, only the node itself
-//! still knows. Nor does it know whether those whom it had cut off have come back, since a return is in no log.
-//!
-//! An arbiter that was replaced while it was out of reach has cut off everybody, and may tell a node that knows no better. So no node gives up
-//! records that were vouched for, whoever says so.
-//!
-//! Who leaves for good says itself where its log ends, in the [directory](crate::session::directory).
+//! - A node with a hung disk blocks others as a silent node does. It asks to be fenced by sending an empty report.
+//! - A restarted arbiter fences only nodes that have reported to it since, because only those nodes know what its
+//!   previous incarnation acknowledged. It also does not know whether fenced nodes have returned, because returns are
+//!   not logged.
+//! - An arbiter that was replaced while it was partitioned has fenced all other nodes, and may announce that to a node
+//!   that is unaware of the replacement. So no node ever discards acknowledged records, whichever node announces the
+//!   cut.
+//! - A node that leaves permanently records the end of its own WAL in the [directory](crate::session::directory).
 
 use super::speculate::{Speculation, about};
 use super::{Exit, Host, Outside};
@@ -24,61 +24,62 @@ use crate::wire::{Reader, WireError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// For so long a warning says that a node was cut off once more.
+/// How long the warning about a repeatedly fenced node lasts.
 const LATELY: Duration = Duration::from_secs(600);
 
 const MISLED: &str = "ignores this node, because a fencing coordinator that has since been replaced fenced this node: \
      stop the old coordinator if it is still running, restart this node, and then restart the node that \
      ignores it";
 
-/// A rule that a node breaks on purpose: for tests of the verifier.
+/// A bug that can be injected into speculation, to test the verifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Breach {
-    /// It forgets what its state rests on.
+    /// The node forgets the dependencies of its state.
     Forgets,
-    /// What it sends says what its state rested on before it took the last messages.
+    /// Outgoing frames carry the dependencies that the state had before the latest messages.
     Order,
-    /// It takes messages that rest on something lost.
+    /// The node accepts messages that depend on lost records.
     Void,
-    /// It takes answers to calls that it made in a void state.
+    /// The node accepts results of calls that it made in a state that was rolled back.
     Answers,
-    /// It does not believe that it was cut off, and as the arbiter it vouches for reports of such lives.
+    /// The node ignores that it was fenced. As the arbiter, it acknowledges reports from fenced incarnations.
     Stale,
-    /// It takes what is said of a node's new life for news of the old one.
+    /// The node treats the WAL position of a peer's new incarnation as that of the old one.
     Mixed,
 }
 
-/// What a node has to do with the arbiter, or as such.
+/// A node's fencing state, both as a reporting node and as the arbiter.
 pub(super) struct Arbiter {
-    /// Who it is, if there is one, and whether this node is.
+    /// The arbiter, if there is one. `decides` is true if it is this node.
     node: Option<u32>,
     pub decides: bool,
-    /// A node is cut off that is silent for so long.
+    /// The fencing timeout: a node that is silent for this long is fenced.
     after: Duration,
-    /// How far the arbiter has vouched for this log in this life.
+    /// The last record of this WAL that the arbiter has acknowledged in this incarnation.
     vouched: Option<u64>,
-    /// The same in any life, as far as is known.
+    /// The last record known to be acknowledged in any incarnation.
     pub kept: u64,
-    /// Nodes that take this one for cut off before that, each with the process that has said so.
+    /// Peers that believe this node was fenced before `kept`, each with the boot id of the process that said so.
     misled: BTreeMap<u32, Option<u64>>,
-    /// This node was cut off there.
+    /// The record after which this node was fenced.
     pub ends_at: Option<u64>,
-    /// It may be taken to be cut off, and has nothing to give up: the arbiter has to hear where its earlier lives ended.
+    /// Others may consider this node fenced, but it has nothing to discard. It must tell the arbiter where its earlier
+    /// incarnations ended.
     explains: bool,
-    /// The arbiter believes in a cut that is refuted, and has to take these ends instead.
+    /// The arbiter believes in a refuted cut, and must adopt this node's incarnation ends instead.
     corrects: bool,
-    /// Since when this disk has been at work, and how far it had come then.
+    /// Since when this node's disk has had pending writes, and the durable position at that time.
     busy: Option<(Duration, u64)>,
-    /// Nodes that have asked to be cut off.
+    /// Nodes that have asked to be fenced.
     stuck: BTreeSet<u32>,
-    /// Nodes that have reported to this one in this life of both, and when that life was last heard.
+    /// Nodes whose current incarnation has reported to this incarnation of the arbiter, and when each was last heard.
     heard: BTreeMap<u32, Duration>,
-    /// Nodes that were cut off and do not know it yet; of the last ones the decision is not on the disk.
+    /// Fenced nodes that do not know it yet. For those in `pending`, the decision is not yet durable.
     cuts: BTreeMap<u32, Known>,
     pending: Vec<u32>,
-    /// Those of them that it knows of from its log alone: they may have come back, and have written more.
+    /// The cuts known only from the arbiter's WAL. Those nodes may have returned and written more.
     recalled: BTreeSet<u32>,
-    /// By node: how often this life has cut it off, and when last.
+    /// By node: how often this incarnation has fenced it, and when it last did.
     times: BTreeMap<u32, (u64, Duration)>,
 }
 
@@ -106,48 +107,50 @@ impl Arbiter {
         }
     }
 
-    /// Who has to vouch for this node's log, if anybody.
+    /// The arbiter that must acknowledge this node's WAL, if there is one and it is another node.
     pub fn other(&self) -> Option<u32> {
         self.node.filter(|_| !self.decides)
     }
 
-    /// Whether this node has cut off another one, which has not come back since.
+    /// Whether this node has fenced `node`, and `node` has not returned since.
     pub fn has_cut_off(&self, node: u32) -> bool {
         self.cuts.contains_key(&node) && !self.pending.contains(&node) && !self.recalled.contains(&node)
     }
 
-    /// A node stops in good order: that it is cut off next is no sign of a fault.
+    /// Notes that `node` stops gracefully, so that fencing it next does not indicate a fault.
     pub fn stops(&mut self, node: u32) {
         self.times.remove(&node);
     }
 
-    /// A life of a node is over. The next one is not cut off before it has reported: nobody knows how far its log goes.
+    /// Notes that an incarnation of `node` has ended. The next one is not fenced before it reports, because its WAL
+    /// position is unknown.
     pub fn has_ended(&mut self, node: u32) {
         self.heard.remove(&node);
     }
 
-    /// Whether the last that a node has reported is that its disk hangs.
+    /// Whether the last report of `node` said that its disk hangs.
     pub fn is_stuck(&self, node: u32) -> bool {
         self.stuck.contains(&node)
     }
 
-    /// Whether nobody may hear of this node's log yet.
+    /// Whether the arbiter has yet to acknowledge this incarnation. Until then, no peer may learn of this WAL.
     pub fn is_unheard(&self) -> bool {
         self.other().is_some() && self.vouched.is_none()
     }
 
-    /// Whether a record of this log is on its disk, and only the arbiter's word is missing.
+    /// Returns the arbiter if `record` is durable and lacks only the arbiter's acknowledgement.
     pub fn awaited(&self, record: u64, on_disk: u64) -> Option<u32> {
         self.other().filter(|_| record <= on_disk && self.vouched.is_none_or(|upto| record > upto))
     }
 
-    /// Something is said of this node's own log, which stands like this. Whether that is the arbiter's first word for it in this life.
+    /// Handles a statement about this node's own WAL, whose actual state is `own`. Returns whether it is the arbiter's
+    /// first acknowledgement in this incarnation.
     pub fn own(&mut self, mut own: Known, said: &Known) -> bool {
         if self.other().is_none() {
             return false;
         }
         own.stable = u64::MAX;
-        // Anybody passes ends on. Only the arbiter speaks without them.
+        // Any peer may forward incarnation ends. Only the arbiter sends a statement without them.
         if !said.ends.is_empty() {
             self.ends_at = said.cuts(&own).into_iter().chain(self.ends_at).min();
             self.explains = true;
@@ -161,12 +164,12 @@ impl Arbiter {
         before.is_none() && self.vouched.is_some()
     }
 
-    /// Where a node is to be cut off, if that is decided and not on the disk.
+    /// The cut of `node`, if it is decided but not yet durable.
     pub fn pending(&self, node: u32) -> Option<&Known> {
         self.cuts.get(&node).filter(|_| self.pending.contains(&node))
     }
 
-    /// Its log has ends of a node, of which the last may be a cut.
+    /// Restores the incarnation ends of `node` from this node's WAL. The last of them may be a cut.
     pub fn recall(&mut self, node: u32, ends: Known) {
         if self.decides {
             self.cuts.insert(node, ends);
@@ -176,25 +179,25 @@ impl Arbiter {
 }
 
 impl Speculation {
-    /// Whether what is said of this node's log would take records from it that clients may have been told of.
+    /// Whether `said` would cut this node's WAL before acknowledged records, which clients may have observed.
     pub fn is_refuted(&self, said: &Known) -> bool {
         said.cuts(&self.known[self.me as usize]).is_some_and(|record| record < self.arbiter.kept)
     }
 
-    /// Whether its arbiter was ever replaced.
+    /// Whether this node's arbiter was ever replaced.
     pub fn had_other_arbiter(&self) -> bool {
         let ends = self.arbiter.other().map_or(&[][..], |arbiter| &self.known[arbiter as usize].ends);
         ends.iter().any(|(_, record)| *record == WHOLE)
     }
 
-    /// What this node reports to the arbiter.
+    /// Encodes this node's report to the arbiter.
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
         let ends = if ends { own.ends.clone() } else { Vec::new() };
         about(self.me, &Known { incarnation: own.incarnation, stable: self.on_disk, ends })
     }
 
-    /// Another node reports. Gives what there is to say to it.
+    /// Handles a report from `peer`. Returns the response, if there is one.
     pub fn reported(
         &mut self,
         peer: u32,
@@ -210,10 +213,11 @@ impl Speculation {
             return Err(WireError::Invalid("the report of another node"));
         }
         if self.arbiter.pending.contains(&peer) {
-            return Ok(None); // it hears of that when it is certain
+            return Ok(None); // the peer learns of the cut once it is durable
         }
         let vouches = |said: &Known| about(peer, &Known { ends: Vec::new(), ..said.clone() });
-        // How far a log has grown does not say whether its node knows of the cut: it may be on its way there.
+        // A WAL position does not show whether the node knows of the cut, since its WAL may not have reached the cut
+        // yet.
         let unaware = said.ends.is_empty() && self.arbiter.cuts.contains_key(&peer);
         if unaware || self.known[peer as usize].cuts(&said).is_some() {
             let known = &self.known[peer as usize];
@@ -226,7 +230,7 @@ impl Speculation {
         Ok(Some(vouches(&self.known[peer as usize])))
     }
 
-    /// A node is to be cut off.
+    /// Decides to fence `node`. The decision is pending until it is durable.
     fn cut_off(&mut self, node: u32) {
         let Known { incarnation, stable, ends } = &self.known[node as usize];
         let (mut ends, next, stable) = (ends.clone(), incarnation + 1, *stable);
@@ -238,11 +242,11 @@ impl Speculation {
         self.ends.writes = true;
     }
 
-    /// Takes over where the logs of nodes ended that have left for good.
+    /// Learns from the directory where the WALs of permanently removed nodes ended.
     pub fn follow(&mut self, directory: &Directory) {
         for node in 0..self.known.len() as u32 {
             let ends = directory.entry(node).map_or(Vec::new(), |entry| entry.ends);
-            // They say nothing of later lives, though a move may have ended some.
+            // These ends say nothing about later incarnations, although a move may have ended some.
             if let Some(&(last, _)) = ends.last().filter(|_| node != self.me) {
                 self.left[node as usize] = ends.clone();
                 self.learn(node, Known { incarnation: last.saturating_add(1), stable: 0, ends });
@@ -252,12 +256,13 @@ impl Speculation {
 }
 
 impl<O: Outside> Host<O> {
-    /// The name of the arbiter, if this node has one or is it.
+    /// The name of the arbiter (the fencing coordinator), which may be this node. `None` if there is none.
     pub fn arbiter(&self) -> Option<&str> {
         Some(&self.config.names[self.speculation.as_ref()?.arbiter.node? as usize])
     }
 
-    /// How far this log counts whose disk is so far: reports that, where somebody has to vouch for it.
+    /// Reports the durable position `on_disk` to the arbiter, if there is one. Returns the last record that is both
+    /// durable and acknowledged.
     pub(super) fn counts(&mut self, on_disk: u64) -> u64 {
         let Some(speculation) = &mut self.speculation else { return on_disk };
         let grew = std::mem::replace(&mut speculation.on_disk, on_disk) < on_disk;
@@ -275,7 +280,7 @@ impl<O: Outside> Host<O> {
         vouched.unwrap_or(0).min(on_disk)
     }
 
-    /// Asks to be cut off if this disk has got nowhere for as long as a node may be silent.
+    /// Asks to be fenced if this node's disk has made no progress for the fencing timeout.
     fn report_stuck(&mut self, now: Duration) {
         let Some(speculation) = &mut self.speculation else { return };
         let arbiter = &mut speculation.arbiter;
@@ -291,7 +296,8 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Cuts off who has been silent for too long, or whose disk has. It counts when it is on the disk.
+    /// Fences the peers that have been silent for too long or whose disks hang. A decision takes effect once it is
+    /// durable.
     pub(super) fn cut_off_silent(&mut self, now: Duration) {
         self.report_stuck(now);
         for peer in 0..self.peers.len() as u32 {
@@ -303,7 +309,8 @@ impl<O: Outside> Host<O> {
                 return;
             }
             let Some(last) = arbiter.heard.get_mut(&peer) else { continue };
-            // A later life ends nobody's wait before it has reported, and may end before that, again and again.
+            // Only the known incarnation counts as heard. A later one unblocks no peer until it reports, and may crash
+            // repeatedly before that.
             if state.life.incarnation == speculation.known[peer as usize].incarnation {
                 *last = heard_at;
             }
@@ -314,7 +321,7 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Acts on decisions that are on the disk.
+    /// Applies the fencing decisions that have become durable.
     pub(super) fn settle_cuts(&mut self, now: Duration) {
         while let Some(speculation) = &mut self.speculation
             && speculation.ends.are_stable(self.stable)
@@ -327,7 +334,7 @@ impl<O: Outside> Host<O> {
             let why = if arbiter.is_stuck(node) { "its disk hangs" } else { "it is silent" };
             let record = cut.end(cut.incarnation - 1);
             speculation.learn(node, cut);
-            // The log has this end.
+            // The WAL already contains this end.
             speculation.ends.writes = false;
             tracing::warn!(
                 node = %self.name(), peer = %self.peer_name(node),
@@ -338,8 +345,8 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Another node believes in a cut that is refuted. Only a later life of this one can say where that life has ended instead: to the arbiter
-    /// first, and to all once that has vouched for it.
+    /// Handles a peer that believes in a refuted cut. Only a later incarnation of this node can say where the
+    /// incarnation really ended: first to the arbiter, and to all peers once the arbiter has acknowledged it.
     pub(super) fn refute(&mut self, peer: u32, said: &Known) {
         let boot = self.peers[peer as usize].boot;
         let Some(speculation) = &mut self.speculation else { return };
@@ -350,7 +357,7 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// What there is to say of such nodes, and of repeated cuts.
+    /// Warnings about peers that wrongly consider this node fenced, and about repeatedly fenced nodes.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         let misled = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.misled);
         misled
@@ -361,7 +368,7 @@ impl<O: Outside> Host<O> {
             .chain(self.repeated_cuts())
     }
 
-    /// What there is to say if this node is the arbiter, and keeps cutting off the same ones.
+    /// On the arbiter: warnings about nodes that it has fenced more than once.
     fn repeated_cuts(&self) -> impl Iterator<Item = String> {
         let times = self.speculation.iter().flat_map(|speculation| &speculation.arbiter.times);
         let times = times.filter(|(node, _)| !self.peers[**node as usize].absent);
@@ -375,7 +382,7 @@ impl<O: Outside> Host<O> {
         })
     }
 
-    /// Whether this node was cut off: it ends.
+    /// Returns an error if this node was fenced and must exit.
     pub(super) fn was_cut_off(&self) -> Result<(), Exit<O::Error>> {
         match self.speculation.as_ref().and_then(|speculation| speculation.arbiter.ends_at) {
             Some(record) => Err(Exit::CutOff { record }),
@@ -383,7 +390,8 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// A node is to leave for good on whose log others may rest. It has to say where that ends, unless it was cut off.
+    /// Permanently removes `node`, whose WAL others may depend on. The node itself must say where its WAL ends, unless
+    /// it was fenced.
     pub(super) fn retire(&mut self, node: u32) -> Result<(), String> {
         let name = self.peer_name(node).to_string();
         let Some(speculation) = &mut self.speculation else { return Ok(()) };
@@ -410,7 +418,7 @@ impl<O: Outside> Host<O> {
         ))
     }
 
-    /// Nobody will have this seat whose node's log ended there.
+    /// Empties the member slot of `node`, and records `ends` as the ends of its incarnations.
     fn vacate(&mut self, node: u32, ends: Vec<(u64, u64)>) {
         let incarnation = ends.last().map_or(0, |(last, _)| *last);
         let mut directory = self.next_directory();
@@ -418,7 +426,7 @@ impl<O: Outside> Host<O> {
         self.news.merge(&directory.changes());
     }
 
-    /// This node leaves as soon as all that it has written counts.
+    /// Leaves the cluster as soon as all records of this node are committed.
     #[cold]
     pub(super) fn leave(&mut self) {
         if self.config.directory.is_absent(self.config.me) {
@@ -435,7 +443,7 @@ impl<O: Outside> Host<O> {
     }
 }
 
-/// Reads what is said of a log.
+/// Decodes a statement about a WAL: the node, and what is known of its WAL.
 pub(super) fn read(said: &[u8]) -> Result<(u32, Known), WireError> {
     let mut input = Reader::new(said);
     let node = u32::try_from(input.varint()?).map_err(|_| WireError::Invalid("a node that there is not"))?;

@@ -1,8 +1,8 @@
-//! The client without its event loop: requests to streams, frames to completions.
+//! The client's logic without its event loop: it turns requests into frames, and frames into completions.
 //!
-//! The loop around it (tokio or mio) dials what [`Client::dials`] asks for, says which sockets are ready, and
-//! calls [`Client::flush`] before it waits. Requests are numbered one after the other while any is open, and kept in a window
-//! indexed by number, so that a completion is found without hashing.
+//! The event loop (tokio or mio) dials the nodes that [`Client::dials`] returns, reports ready sockets, and calls
+//! [`Client::flush`] before it waits. While any request is open, requests are numbered consecutively. They are kept in
+//! a window indexed by number, so that a response finds its request without hashing.
 //!
 //! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a stalled shard
 //! delays only its own keys, and no two shards see the same `Req`.
@@ -34,22 +34,25 @@ use std::{fmt, io};
 use window::{Ticket, Window};
 
 const SILENT: Duration = Duration::from_secs(5);
-/// A request that may be repeated goes to another instance after this time without an answer, or after four times what
-/// answers take; and again after twice as long.
+/// A `resend` request is retried at another instance after this time without a response, or after four times the usual
+/// response time if that is longer. The timeout doubles with each retry.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
-/// Nor sooner than so long for each of its bytes, within half of the time that it has left.
+/// The retry timeout is at least this much per byte of the request, up to half of the request's remaining time.
 const PER_BYTE: Duration = Duration::from_micros(2);
-/// Redirects followed at once; later ones wait a little, since nobody seems to know.
+/// How many redirects are followed immediately. Later ones are delayed, since no node seems to know the leader.
 const QUICK_REDIRECTS: u32 = 3;
-/// How long they wait, and those to the node that was just asked.
+/// The delay for later redirects, and for a redirect back to the same node.
 const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
-/// With more than this on its way to a node, further requests for it wait, as if it were out of reach.
+/// If more bytes than this are queued for a node, further requests for it wait as if it were unreachable.
 const QUEUE_BYTES: usize = 4 << 20;
-/// While requests are open, numbers go up by one. Replicas would forget a session that is never idle, and take none of its requests any more.
+/// How far request numbers may lag behind the clock. While requests are open, numbers increase only by one, so replicas
+/// would expire a session that is never idle, and reject its requests.
 const MOST_LAG_US: u64 = REMEMBERED_FOR.as_micros() as u64 / 5;
-/// So often a client that reaches nobody tries the seats that its deployment file calls spare: all others may have left.
+/// How often a client that reaches no node tries the spare member slots of its deployment file. All other nodes may
+/// have left.
 const SPARE_PAUSE: Duration = Duration::from_millis(500);
-/// A frame of several requests has so many bytes at most: a node takes it whole, and can begin on the first while the next is on its way.
+/// The size limit for a frame with several requests. A node processes whole frames, so it can start on the first while
+/// the next is in flight.
 const FRAME: usize = 16 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +60,7 @@ enum Phase {
     Down,
     Dialled,
     Greeted,
-    /// It has agreed to talk, and has yet to say whether it speculates.
+    /// The handshake is complete, but the node has not yet said whether it speculates.
     Met,
     Up,
 }
@@ -75,13 +78,13 @@ struct Remote<S> {
     dirty: bool,
     problem: Option<String>,
     refusal: Option<Refusal>,
-    /// Its seat is empty.
+    /// The node's member slot is empty.
     absent: bool,
-    /// Which start of the node it is, or was when it was last reached.
+    /// The node's incarnation when it was last reached.
     incarnation: u64,
-    /// The boot of that one. It stays when the node is gone.
+    /// The boot id of that incarnation. It is kept after the node is gone.
     last_boot: Option<u64>,
-    /// What it says is certain, and it takes only what is.
+    /// The node does not speculate: its responses are committed, and it accepts only requests without dependencies.
     certain: bool,
 }
 
@@ -106,7 +109,7 @@ impl<S> Remote<S> {
         }
     }
 
-    /// Whether it has missed a sign of life.
+    /// Whether the node has missed a heartbeat.
     fn is_overdue(&self, pace: Pace, now: Duration) -> bool {
         self.conn.as_ref().is_some_and(|conn| now.saturating_sub(conn.last_heard) > pace.beat + 2 * pace.look)
     }
@@ -122,7 +125,7 @@ struct RequestKind {
     role: u16,
     answered_by: Vec<u16>,
     resend: bool,
-    /// Nodes want to hear what became of it.
+    /// Whether nodes must be told if the client received the response or abandoned the request.
     watched: bool,
     by: bool,
     route: Option<RequestRoute>,
@@ -133,28 +136,28 @@ struct RequestKind {
 struct Pending {
     token: u64,
     tag: u16,
-    /// Where it is, or waits to go.
+    /// The node that the request was sent to, or is waiting for.
     node: u32,
-    /// The instance that its caller has named.
+    /// The instance that the caller specified.
     named: Option<u32>,
     sent: bool,
     resend: bool,
     watched: bool,
-    /// Kept, since it may have to be sent again, or elsewhere.
+    /// Kept for retries and redirects.
     args: Bytes,
-    /// How often it was repeated or redirected.
+    /// How often the request was retried or redirected.
     tries: u32,
-    /// How often it got no answer in time.
+    /// How often the request got no response in time.
     repeats: u32,
-    /// If it is traced: the number that it had first.
+    /// The request's original number, if it is traced.
     traced: Option<NonZeroU64>,
     since: Duration,
     deadline: Duration,
-    /// When it is repeated, if it is.
+    /// When the next retry is due, if any.
     retry_at: Option<Duration>,
 }
 
-/// A client of a deployment: a session with each node that takes or answers requests.
+/// A client of a deployment. It has a session with each node that accepts or responds to requests.
 pub struct Client<S> {
     deployment: u64,
     version: Version,
@@ -163,32 +166,33 @@ pub struct Client<S> {
     directory: Directory,
     frame_bytes: usize,
     is_sharded: bool,
-    /// How often it has greeted.
-    greetings: u64,
-    /// One request in so many is traced; 0: none.
+    /// The number of handshakes started.
+    handshakes: u64,
+    /// One in every `traced` requests is traced. 0 disables tracing.
     traced: u64,
     /// By tag.
     kinds: Vec<Option<RequestKind>>,
-    /// By node number; only those that a client talks to.
+    /// By node index. `None` for nodes that clients do not talk to.
     remotes: Vec<Option<Remote<S>>>,
     /// By shard.
     windows: Vec<Window>,
-    /// How long after 1970 time began, if numbers follow the time.
+    /// The Unix time at which `now` was zero, if request numbers follow the clock.
     epoch: Option<Duration>,
     numbers_tell_time: bool,
     open: usize,
-    /// Requests that have ended since this was emptied.
+    /// Completed requests. The caller drains this.
     pub done: Vec<Completion>,
-    /// If it speculates.
+    /// Present if the client speculates.
     thread: Option<speculate::Thread>,
-    /// Barriers that have ended since this was emptied ([`Client::barrier`]): whether what was answered before is certain, or lost.
+    /// Finished barriers ([`Client::barrier`]): the number of each, and whether the earlier responses are committed
+    /// (true) or rolled back. The caller drains this.
     pub passed: Vec<(u64, bool)>,
     house_at: Duration,
-    /// How often it looks after its connections.
+    /// The intervals for heartbeats and connection checks.
     pub pace: Pace,
 }
 
-/// Longer than anybody waits, and short enough to be added to any clock.
+/// An effectively infinite timeout, which can still be added to any clock without overflow.
 const FOR_EVER: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// The session of a client's requests to a shard. That of shard 0 is the client's own.
@@ -196,21 +200,22 @@ pub fn shard_session(session: u64, shard: u32) -> u64 {
     session ^ u64::from(shard) << 32
 }
 
-/// Enough for [`FOR_EVER`].
+/// Converts to nanoseconds. A `u64` is large enough for [`FOR_EVER`].
 fn nanos(time: Duration) -> u64 {
     time.as_nanos() as u64
 }
 
-/// Which instance is asked first. It may redirect.
+/// The instance that a request is sent to first. That instance may redirect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To {
     /// The client chooses.
     Any,
-    /// The one that the last redirect has named; the next one if that is not heard, or has left a request unanswered.
+    /// The instance that the last redirect named, or the next one if that instance is silent or has left a request
+    /// without a response.
     Leader,
-    /// The one that a key belongs to, by the route of the `by` argument.
+    /// The instance that owns a key, given the route of the `by` argument.
     Key(u64),
-    /// This one. If it is down, the request waits for it.
+    /// The given instance. If it is down, the request waits for it.
     Instance(u32),
 }
 
@@ -220,23 +225,23 @@ impl From<Option<u64>> for To {
     }
 }
 
-/// The end of a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// What was given to [`Client::submit`].
+    /// The token that was passed to [`Client::submit`].
     pub token: u64,
     /// The encoded reply columns, or the encoded error.
     pub outcome: Result<Bytes, CallError<Bytes>>,
 }
 
-/// How a call ended, if not with an answer.
+/// Why a request ended without a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError<E> {
-    /// The protocol refused: it was not done and will not be.
+    /// The protocol refused the request. It was not executed, and will not be.
     Refused(E),
-    /// It was not done: it never left this client, or whoever it was sent to redirected it until time ran out.
+    /// The request was not executed: it never left this client, or it was redirected until its deadline.
     NotSent(String),
-    /// It was sent, and then no answer came: it may have been done, or may yet be.
+    /// The request was sent, but no response arrived. It may have been executed, or may be executed later.
     Unknown(String),
 }
 
@@ -263,8 +268,8 @@ impl<E: fmt::Debug> fmt::Display for CallError<E> {
 impl<E: fmt::Debug> std::error::Error for CallError<E> {}
 
 impl<S: Sock> Client<S> {
-    /// A client of the nodes of a layout. `names` are those of the nodes, `deployment` is the id that they know; no other client may
-    /// ever have the same `session`.
+    /// Creates a client for the nodes of `layout`. `names` are the nodes' names, and `deployment` is their deployment
+    /// id. No other client may ever use the same `session`.
     pub fn new(
         protocol: &dyn Protocol,
         layout: Arc<Layout>,
@@ -296,7 +301,7 @@ impl<S: Sock> Client<S> {
                 is_per_shard: protocol.per_shard_requests().contains(&r.tag),
             });
         }
-        // The turn is such that instance 0 is next.
+        // Start the round robin so that instance 0 is next.
         let window =
             |shard| Window::new(shard_session(session, shard), vec![0; layout.roles.len()], u32::MAX);
         Client {
@@ -308,7 +313,7 @@ impl<S: Sock> Client<S> {
             directory: Directory::default(),
             frame_bytes,
             is_sharded: protocol.is_sharded(),
-            greetings: 0,
+            handshakes: 0,
             traced: 0,
             kinds,
             remotes,
@@ -324,7 +329,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// A new client of the same deployment, with a session of its own, for which time begins now.
+    /// Creates another client of the same deployment, with its own session. Its clock starts at zero.
     pub fn another(&self, session: u64) -> Client<S> {
         let remote = |known: &Remote<S>| {
             let absent = known.absent;
@@ -340,7 +345,7 @@ impl<S: Sock> Client<S> {
             layout_hash: self.layout_hash,
             frame_bytes: self.frame_bytes,
             is_sharded: self.is_sharded,
-            greetings: 0,
+            handshakes: 0,
             traced: self.traced,
             directory: self.directory.clone(),
             kinds: self.kinds.clone(),
@@ -357,7 +362,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Begins with these instances, by role, and not with the first ones.
+    /// Sets the instance of each role to try first, instead of instance 0.
     pub fn begin_with(&mut self, instances: Vec<u32>) {
         for window in &mut self.windows {
             (window.turn, window.preferred) = (instances.iter().sum(), instances.clone());
@@ -371,12 +376,13 @@ impl<S: Sock> Client<S> {
         self.windows.truncate(1);
     }
 
-    /// Lets nodes be of other versions, by fingerprint, as far as they know the requests of this one.
+    /// Accepts nodes with these other fingerprints, provided that they know this client's requests.
     pub fn get_on_with(&mut self, versions: &[u64]) {
         self.version.compatible = versions.to_vec();
     }
 
-    /// Takes over which seats are empty, and where nodes are that have moved. Those that it talks to tell it, too.
+    /// Merges `directory`, which lists empty member slots and the addresses of moved nodes. Connected nodes send such
+    /// updates too.
     pub fn learn(&mut self, directory: &Directory, now: Duration) {
         for seat in self.directory.merge(directory) {
             let absent = self.directory.is_absent(seat);
@@ -388,23 +394,23 @@ impl<S: Sock> Client<S> {
             if absent {
                 self.lost(seat as usize, now);
             }
-            // They go to another instance, or wait again.
+            // These requests go to another instance, or wait again.
             waiting.into_iter().for_each(|number| self.retry_at(self.ticket(seat, number), now));
         }
     }
 
-    /// Which seats are empty, and where nodes are that have moved.
+    /// The known membership: empty member slots, and the addresses of moved nodes.
     pub fn directory(&self) -> &Directory {
         &self.directory
     }
 
-    /// Has one request in so many traced; 0: none.
+    /// Traces one in every `one_in` requests. 0 disables tracing.
     pub fn trace(&mut self, one_in: u64) {
         self.traced = one_in;
     }
 
-    /// Lets the numbers of requests follow the time, of which 0 was so long after 1970: by them, machines tell for how long a
-    /// session was silent, and when to forget it. Otherwise they count from 1.
+    /// Derives request numbers from the clock, where `epoch` is the Unix time at which `now` was zero. State machines
+    /// use these numbers to expire idle sessions. Without this call, numbers count from 1.
     pub fn number_by_time(&mut self, epoch: Duration) {
         self.epoch = Some(epoch);
     }
@@ -414,18 +420,19 @@ impl<S: Sock> Client<S> {
         self.windows[0].session
     }
 
-    /// Stands for how the nodes are numbered.
+    /// A hash of the layout, which determines how nodes are numbered.
     pub fn layout_hash(&self) -> u64 {
         self.layout_hash
     }
 
-    /// Requests without a completion.
+    /// The number of requests that have not completed.
     pub fn open(&self) -> usize {
         self.open
     }
 
-    /// Whether no more may be submitted: an old request that is repeated would be so far behind that replicas take it for forgotten. Or
-    /// numbers have to catch up with the time, which would put all open requests that far behind.
+    /// Whether the caller must stop submitting for now. Either an open `resend` request is so far behind that replicas
+    /// would not recognise its retry, or request numbers must catch up with the clock, which would put all open
+    /// requests that far behind.
     pub fn is_far_ahead(&self) -> bool {
         self.windows.iter().any(Window::is_far_ahead)
     }
@@ -445,15 +452,16 @@ impl<S: Sock> Client<S> {
         self.windows[window].is_far_ahead()
     }
 
-    /// Whether it [is far ahead](Client::is_far_ahead), or requests for some node would only pile up here.
+    /// Whether the client [is far ahead](Client::is_far_ahead), or the queue to some node is full.
     pub fn clogged(&self) -> bool {
         self.is_far_ahead() || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
     }
 
-    /// Whether some request can be made, since each role that takes or answers it has a node that agreed to talk; and whether all nodes have.
+    /// Returns whether some request can be made, because each role that accepts or responds to it has a connected node,
+    /// and whether all nodes are connected.
     ///
-    /// Fails if none can since all nodes of a role refuse to talk to this client, with one of them and its reason. To a client, one that refuses beside others
-    /// is down.
+    /// Fails if no request can be made because all nodes of a role reject this client. The error gives one such node
+    /// and its reason. If only some nodes of a role reject the client, they count as down.
     pub fn connected(&self) -> Result<(bool, bool), (NodeIndex, Refusal)> {
         let nodes =
             self.remotes.iter().zip(0..).filter_map(|(remote, i)| Some((NodeIndex(i), remote.as_ref()?)));
@@ -486,7 +494,7 @@ impl<S: Sock> Client<S> {
         Ok((enough, nodes.iter().all(up)))
     }
 
-    /// Whether each node is connected, or is known not to be there.
+    /// Whether every node is connected, absent, or has failed to connect.
     pub fn has_tried_all(&self) -> bool {
         let open =
             |remote: &Remote<S>| remote.phase != Phase::Up && !remote.absent && remote.problem.is_none();
@@ -501,11 +509,11 @@ impl<S: Sock> Client<S> {
         Some((NodeIndex(i as u32), problem.unwrap_or_else(|| "no response".into())))
     }
 
-    /// Nodes to dial now. Answer each with [`Client::dialled`].
+    /// The nodes to dial now. Report each attempt with [`Client::dialled`].
     pub fn dials(&mut self, now: Duration) -> Vec<usize> {
         let mut dials = Vec::new();
         let is_due = |remote: &Remote<S>| remote.dial_at.is_some_and(|at| at <= now);
-        // Whoever is connected says who has joined.
+        // A connected node announces new members, so empty slots need no dialling.
         let tells = |remote: &Remote<S>| remote.phase == Phase::Up && !remote.absent;
         for i in 0..self.remotes.len() {
             if !self.remotes[i].as_ref().is_some_and(is_due) {
@@ -521,7 +529,7 @@ impl<S: Sock> Client<S> {
         dials
     }
 
-    /// A connect was begun, or could not be.
+    /// Reports that a connection attempt has started, or has failed to start.
     pub fn dialled(&mut self, node: usize, socket: io::Result<S>, now: Duration) {
         let Some(remote) = &mut self.remotes[node] else { return };
         match socket {
@@ -541,13 +549,13 @@ impl<S: Sock> Client<S> {
         self.remotes[node].as_mut()?.conn.as_mut().map(|conn| &mut conn.sock)
     }
 
-    /// Whether a node's connection waits for its socket to take more, or to be connected.
+    /// Whether a node's connection waits for its socket to become writable or to finish connecting.
     pub fn wants_write(&self, node: usize) -> bool {
         let Some(Some(remote)) = self.remotes.get(node) else { return false };
         remote.phase == Phase::Dialled || remote.conn.as_ref().is_some_and(|conn| conn.blocked)
     }
 
-    /// The number of nodes, those included that this client does not talk to.
+    /// The number of nodes, including those that this client does not talk to.
     pub fn nodes(&self) -> usize {
         self.remotes.len()
     }
@@ -565,7 +573,7 @@ impl<S: Sock> Client<S> {
         self.submit_shared(tag, Bytes::copy_from_slice(args), to, token, timeout, now);
     }
 
-    /// The same without a copy of the arguments.
+    /// Like [`Client::submit`], but does not copy the arguments.
     #[inline]
     pub fn submit_shared(
         &mut self,
@@ -595,7 +603,7 @@ impl<S: Sock> Client<S> {
             Ok(shard) => shard,
             Err(why) => return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) }),
         };
-        // The nodes of the first instance have the numbers of their shards.
+        // The node indices of the first instance equal their shard numbers.
         let index = shard.map_or(0, |shard| self.window_of(shard));
         let window = &mut self.windows[index];
         if let (Some(epoch), true) = (self.epoch, window.pending.is_empty()) {
@@ -625,11 +633,11 @@ impl<S: Sock> Client<S> {
             _ => self.next_up(role, partition, now),
         };
         self.open += 1;
-        // Later repeats might not be recognised.
+        // Replicas might not recognise a later retry as a duplicate.
         let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });
         let deadline = now + patience;
         let traced = self.traced > 0 && number.is_multiple_of(self.traced);
-        // The usual case of `send`, before the request is stored.
+        // The fast path of `send`, inlined before the request is stored.
         let remote = self.remote(node);
         let sent = remote.takes() && remote.waiting.is_empty() && !traced && self.thread.is_none();
         if sent {
@@ -654,15 +662,16 @@ impl<S: Sock> Client<S> {
         };
         self.windows[index].queue(fresh);
         if resend {
-            self.repeat_later(ticket, now);
+            self.schedule_retry(ticket, now);
         }
         if !sent {
             self.send(ticket);
         }
     }
 
-    /// Has a request repeated if its answer is late. A long one may take longer, and costs more to repeat.
-    fn repeat_later(&mut self, ticket: Ticket, now: Duration) {
+    /// Schedules a retry in case the response is late. A long request gets more time, since it is slower and costs more
+    /// to resend.
+    fn schedule_retry(&mut self, ticket: Ticket, now: Duration) {
         let usual_ns = self.windows[ticket.window].usual_ns;
         let Some(pending) = self.pending_mut(ticket) else { return };
         // Multiplying a `Duration` costs a division.
@@ -678,7 +687,7 @@ impl<S: Sock> Client<S> {
         shard_of(NodeIndex(node), self.windows.len() as u32) as usize
     }
 
-    /// The request that a node knows by this number.
+    /// The ticket of the request that `node` knows by `number`.
     #[inline]
     fn ticket(&self, node: u32, number: u64) -> Ticket {
         Ticket { window: self.window_of(node), number }
@@ -690,7 +699,7 @@ impl<S: Sock> Client<S> {
         numbers.map(move |number| Ticket { window, number })
     }
 
-    /// The same for all windows.
+    /// The requests of all windows, completed ones included.
     fn all_tickets(&self) -> impl Iterator<Item = Ticket> + use<S> {
         Vec::from_iter((0..self.windows.len()).map(|window| self.tickets(window))).into_iter().flatten()
     }
@@ -713,7 +722,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// The partition that takes a request, at whichever instance; `None` if the arguments are malformed.
+    /// The partition that accepts a request, at any instance. `None` if the arguments are malformed.
     fn partition(&self, tag: u16, Ticket { window, number }: Ticket, args: &[u8]) -> Option<u32> {
         let kind = self.kinds[usize::from(tag)].as_ref().expect("a known request");
         let Some(by) = kind.route else { return Some(0) };
@@ -726,7 +735,7 @@ impl<S: Sock> Client<S> {
         self.layout.first(role) + instance * self.layout.roles[usize::from(role)].partitions + partition
     }
 
-    /// The instances in turn, as far as they are there.
+    /// Picks the next available instance, round robin.
     fn next_up(&mut self, role: u16, partition: u32, now: Duration) -> u32 {
         let window = self.window_of(partition);
         let turn = self.windows[window].turn.wrapping_add(1);
@@ -734,7 +743,7 @@ impl<S: Sock> Client<S> {
         self.first_up(role, partition, turn, now)
     }
 
-    /// From an instance on, the first that is heard; or else connected; or else has a seat.
+    /// Starting at instance `from`, finds the first that is responsive, or else connected, or else a member.
     fn first_up(&self, role: u16, partition: u32, from: u32, now: Duration) -> u32 {
         let instances = self.layout.roles[usize::from(role)].instances;
         if instances == 1 {
@@ -760,7 +769,7 @@ impl<S: Sock> Client<S> {
         self.windows[ticket.window].slot(ticket.number)?.as_mut()
     }
 
-    /// Sends a request that keeps its arguments, or lets it wait for its node.
+    /// Sends a stored request, or queues it until its node can accept it.
     fn send(&mut self, ticket @ Ticket { window, number }: Ticket) {
         let session = self.windows[window].session;
         let Some(pending) = self.pending_mut(ticket) else { return };
@@ -781,7 +790,7 @@ impl<S: Sock> Client<S> {
             return self.complete(ticket, Err(outcome));
         };
         if let Some(thread) = &mut self.thread {
-            // It was redirected from there, and is to be watched on.
+            // The request returns to a node that redirected it, and that node must keep watching it.
             thread.unsure.remove(&(number, node));
         }
         self.remote(node).stream.headed(&head, false);
@@ -789,7 +798,7 @@ impl<S: Sock> Client<S> {
         self.pending_mut(ticket).expect("seen above").sent = true;
     }
 
-    /// Sends what waits for a node, as far as it takes that.
+    /// Sends the requests that wait for `node`, as far as its queue has room.
     fn send_waiting(&mut self, node: u32) {
         for number in std::mem::take(&mut self.remote(node).waiting) {
             let ticket = self.ticket(node, number);
@@ -839,7 +848,8 @@ impl<S: Sock> Client<S> {
         self.done.push(Completion { token, outcome });
     }
 
-    /// Tells the node that watches a request what became of it. The word follows the request, also over another connection.
+    /// Tells the node that watches a request about its outcome (`HEARD` or `LEFT`). The notice is ordered after the
+    /// request, even across reconnects.
     fn tell(&mut self, ticket @ Ticket { number, .. }: Ticket, word: u16) {
         let Some(node) = self.pending_mut(ticket).filter(|p| p.watched && p.sent).map(|p| p.node) else {
             return;
@@ -854,17 +864,17 @@ impl<S: Sock> Client<S> {
 
     fn tell_node(&mut self, node: u32, number: u64, word: u16) {
         if self.remote(node).boot.is_some() {
-            // It rests on nothing, and is not traced.
+            // The notice has no dependencies, and is not traced.
             self.remote(node).stream.headed(&[], false);
             self.write(self.ticket(node, number), word, node, &Bytes::new());
-            // A node takes a frame whole, and is to hear this before what follows.
+            // A node processes a frame as a whole, and must see this notice before later requests.
             if word == LEFT {
                 self.remote(node).stream.close(false);
             }
         }
     }
 
-    /// Gives up the watched requests for whose tokens nobody waits any more.
+    /// Abandons the watched requests whose tokens match `unwanted`.
     pub fn abandon(&mut self, unwanted: impl Fn(u64) -> bool) {
         for ticket in self.all_tickets() {
             if self.pending_mut(ticket).is_some_and(|p| p.watched && unwanted(p.token)) {
@@ -873,7 +883,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Closes frames and writes.
+    /// Closes open frames, and writes them to the sockets.
     pub fn flush(&mut self, now: Duration) {
         for node in 0..self.remotes.len() {
             if self.remotes[node].as_ref().is_some_and(|remote| !remote.waiting.is_empty() && remote.takes())
@@ -896,13 +906,13 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Says good-bye, so that nodes need not keep answers.
+    /// Tells the nodes that this client is closing, so that they can drop its buffered responses.
     pub fn bye(&mut self, now: Duration) {
         self.flush(now);
         for remote in self.remotes.iter_mut().flatten() {
             if let (Some(conn), Phase::Up) = (&mut remote.conn, remote.phase) {
                 conn.push(Header::side(Kind::Bye), &[]);
-                // Nothing depends on it.
+                // Best effort: nothing depends on this frame.
                 let _ = conn.flush(Some(&mut remote.stream), now);
             }
         }

@@ -1,4 +1,4 @@
-//! What a host counts.
+//! The counters that a host keeps for metrics and status.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,79 +6,79 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counters {
-    /// Turns of the event loop: each is one wait for the network.
+    /// Iterations of the event loop. Each waits once for the network.
     pub rounds: u64,
     /// Ticks.
     pub ticks: u64,
     /// Ticks that took inputs: macro-steps.
     pub steps: u64,
-    /// Messages taken from other nodes.
+    /// Messages received from other nodes.
     pub messages_in: u64,
     /// Messages to other nodes.
     pub messages_out: u64,
     /// Messages to itself.
     pub messages_self: u64,
-    /// Requests taken.
+    /// Requests accepted.
     pub requests_in: u64,
-    /// Answers given.
+    /// Responses sent.
     pub replies_out: u64,
     /// Timer rows fired.
     pub timers_fired: u64,
-    /// Matches of rules that were given up since their arithmetic had no value: an overflow, a division by zero.
+    /// Rule matches discarded because of an arithmetic error, such as an overflow or a division by zero.
     pub no_value: u64,
-    /// Where the rule of the last of them stands.
+    /// The source location of the rule with the last arithmetic error.
     pub no_value_rule: String,
-    /// Frames taken from other nodes and clients.
+    /// Frames received from other nodes and clients.
     pub frames_in: u64,
-    /// Frames written for other nodes and clients, beats aside.
+    /// Frames written to other nodes and clients, excluding heartbeats.
     pub frames_out: u64,
-    /// Bytes read from connections that are closed, and from open ones.
+    /// Bytes read, from both open and closed connections.
     pub bytes_in: u64,
     /// Bytes written.
     pub bytes_out: u64,
-    /// Reads and writes of sockets.
+    /// Socket reads.
     pub reads: u64,
-    /// Writes of sockets.
+    /// Socket writes.
     pub writes: u64,
-    /// Log records.
+    /// WAL records.
     pub log_records: u64,
-    /// Bytes of log records.
+    /// Bytes of WAL records.
     pub log_bytes: u64,
-    /// Writes to the log file: records share them.
+    /// Writes to the WAL file. One write may contain several records.
     pub log_writes: u64,
-    /// Syncs of the log file: writes share them.
+    /// Fsyncs of the WAL file. One fsync may cover several writes.
     pub syncs: u64,
     /// Snapshots taken.
     pub snapshots: u64,
     /// Connections closed because of malformed frames or messages.
     pub malformed: u64,
-    /// Why the last of them was.
+    /// The reason for the last such close.
     pub malformed_reason: String,
     /// Handshakes refused.
     pub refused: u64,
-    /// Why the last of them was.
+    /// The reason for the last refused handshake.
     pub refused_reason: String,
     /// Connections to other nodes that broke.
     pub broken_links: u64,
-    /// Receivers given up because they fell too far behind.
+    /// Receivers evicted because they fell too far behind.
     pub given_up: u64,
-    /// Silent nodes that it cut off, as the arbiter.
+    /// Nodes that this node has fenced as the arbiter.
     pub cut_off: u64,
-    /// Times that it went back to an earlier state, since another node had lost what a later one rested on.
+    /// Rollbacks, each because another node lost records that this node's state depended on.
     pub undone: u64,
-    /// Log records that it gave up then.
+    /// WAL records discarded by rollbacks.
     pub undone_records: u64,
-    /// By how many milliseconds it went back, all times together.
+    /// The total span of time that was rolled back, in milliseconds.
     pub undone_ms: u64,
-    /// How many microseconds that took.
+    /// The total time spent on rollbacks, in microseconds.
     pub undoing_us: u64,
-    /// Payloads that were not taken, since their senders had lost what they rested on.
+    /// Payloads dropped because they depended on lost records.
     pub void: u64,
-    /// Rounds in which no requests were taken because a receiver was slow.
+    /// Rounds in which backpressure from a slow receiver blocked new requests.
     pub pressed_rounds: u64,
-    /// The most bytes that ever waited for one other node.
+    /// The peak number of bytes queued for one peer.
     pub queued_peak: u64,
-    /// Macro-steps by number of inputs: bucket i counts those with fewer than 2^i, and not fewer than half.
+    /// A histogram of inputs per macro-step. Bucket i counts the steps with at least 2^(i-1) and fewer than 2^i inputs.
     pub batches: Vec<u64>,
 }
 

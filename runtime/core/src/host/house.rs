@@ -1,4 +1,5 @@
-//! Housekeeping a few times a second: signs of life, silence, give-ups, dialling, snapshots, and the end.
+//! Periodic housekeeping, a few times a second: heartbeats, timeouts, eviction, dialling, snapshots and graceful
+//! shutdown.
 
 use super::links::LAST_BACKOFF;
 use super::{Exit, Host, Limits, Outside, PATIENCE, Peer, With, waiting_helps};
@@ -7,13 +8,13 @@ use crate::session::hello::Refusal;
 use crate::session::stream::Stream;
 use std::time::Duration;
 
-/// A connection that was silent for so long is broken.
+/// A connection that is silent for this long counts as broken.
 pub(super) const SILENT: Duration = Duration::from_secs(5);
-/// Answers for a client that does not come back are kept for so long.
+/// How long responses are kept for a disconnected client.
 const CLIENT_GRACE: Duration = Duration::from_secs(60);
-/// So often at least it is written down how far the logs of others have come, and whenever one is met or lost.
+/// The longest interval between saves of the peers' WAL positions. They are also saved when a peer connects or is lost.
 const MET_EVERY: Duration = Duration::from_secs(60);
-/// An orderly end waits for silence of this length, and for its outputs for no longer than that.
+/// A graceful shutdown waits until the node has been idle for `QUIET`, and for its outputs for at most `LAST_WAIT`.
 const QUIET: Duration = Duration::from_millis(60);
 const LAST_WAIT: Duration = Duration::from_secs(3);
 /// See [`Host::has_finished`].
@@ -23,7 +24,8 @@ impl<O: Outside> Host<O> {
     #[cold]
     pub(super) fn house(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.house_at = now + self.config.pace.look;
-        // Nobody dials a process that its node has moved away from. So it asks those who should.
+        // No peer dials the old process of a node that has moved. To find out, the process dials the peers that should
+        // dial it.
         let asks = self.config.address.is_some() && now >= self.ask_at;
         if asks {
             self.ask_at = now + SILENT;
@@ -49,15 +51,16 @@ impl<O: Outside> Host<O> {
             speculation.note_kept(self.changed);
         }
         if self.speculation.is_none() && self.appended > self.stable {
-            // Nothing may wait for it.
+            // No output may be waiting for these records, so nothing else would request the fsync.
             self.outside.sync();
         }
         self.snapshot_if_due();
         Ok(())
     }
 
-    /// It goes on after it was stopped, or after a long tick. Nobody could take anything from it meanwhile. Each pause still
-    /// counts a little against others, so that a node whose every round is long does not keep messages for ever.
+    /// Resumes after the process was suspended, or after a long tick. Peers could not receive during the pause, so
+    /// their eviction timers are moved. Each pause still counts a little against them, so that a node whose rounds are
+    /// all long does not keep messages forever.
     #[cold]
     pub(super) fn awake(&mut self, now: Duration, paused: Duration) {
         self.awake_at = now;
@@ -67,7 +70,7 @@ impl<O: Outside> Host<O> {
     }
 
     fn keep_met(&mut self, now: Duration) {
-        // A young log is told from an empty one by its first records alone.
+        // Save more often at first: only its first records distinguish a young WAL from an empty one.
         self.met_at = now + now.saturating_sub(self.awake_at).clamp(PATIENCE, MET_EVERY);
         let lives = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
         let lives = lives.filter(|(_, life)| life.incarnation > 0).collect();
@@ -77,10 +80,11 @@ impl<O: Outside> Host<O> {
         }
     }
 
-    /// Clients that are gone, or do not read what they are told.
+    /// Drops clients that are gone or do not read their responses.
     fn forget_clients(&mut self, now: Duration) {
         let mut gone = Vec::new();
-        // One that does not read has a quarter of what may wait for a node; together they have as much as one.
+        // A client that does not read may queue a quarter of a peer's limit. All such clients together may queue the
+        // whole limit.
         let most = self.config.limits.queue_bytes;
         let waits = self.clients.iter().flatten().map(|client| client.stream.overdue()).filter(|n| *n > 0);
         let (all, count) = waits.fold((0, 1), |(all, count), n| (all + n, count + 1));
@@ -92,7 +96,7 @@ impl<O: Outside> Host<O> {
                 client.read = (acked, now);
             }
             let reads = link.is_some() && now.saturating_sub(client.read.1) < SILENT;
-            // One that reads may have asked for much, on behalf of others.
+            // A client that reads gets more room, since it may be a proxy for many others.
             let room = if reads { 4 * most } else { share.min(most / 4) };
             let flooded = waiting > room;
             if flooded && let Some(link) = link {
@@ -111,7 +115,7 @@ impl<O: Outside> Host<O> {
         if gone.is_empty() {
             return;
         }
-        // Their numbers may be given to other clients, whose outputs wait for other records.
+        // The slots may be reused by other clients, whose outputs wait for other records.
         let stays = |slot: usize| gone.binary_search(&slot).is_err();
         for held in &mut self.held {
             held.clients.retain(|&(slot, _)| stays(slot));
@@ -127,7 +131,7 @@ impl<O: Outside> Host<O> {
         let Some(link) = &mut self.links[number] else { return };
         let silent = now.saturating_sub(link.conn.last_heard.max(self.awake_at));
         let greeting = matches!(link.with, With::Stranger | With::Dialled(_) | With::Greeted(_));
-        // A client that is held back, or a tool, may be silent.
+        // A client under backpressure, or a tool, may be silent.
         let held_back = link.readable && matches!(link.with, With::Client(_));
         let dead = silent > SILENT && !held_back && link.with != With::Tool;
         if dead || (greeting && now.saturating_sub(link.opened) > SILENT) {
@@ -144,22 +148,24 @@ impl<O: Outside> Host<O> {
             _ => return,
         };
         if !link.conn.blocked && (idle || stream.untold() > 0) {
-            // What only clients were told should be missed, too.
+            // Include the durable position, so that peers also detect the loss of records that only clients were told
+            // about.
             let beat = Header { stable: self.stable, ..stream.beat(self.pressed) };
             link.conn.push(beat, &[]);
             self.flush(number, now);
         }
     }
 
-    /// Drops what waits for a node that fell too far behind, and that incarnation of it. What waits for a log is not its fault.
+    /// Evicts a peer that fell too far behind: drops its queued frames and rejects its incarnation. Frames that wait
+    /// for a WAL do not count against it.
     fn give_up(&mut self, peer: u32, now: Duration) -> Result<(), Exit<O::Error>> {
         self.drop_for_absent(peer, now);
         let Peer { stream, boot, moved_at, little_at, .. } = &self.peers[peer as usize];
         let Limits { queue_bytes, pressure_bytes, .. } = self.config.limits;
         let connected = self.connection(peer).and(*boot);
-        // Others have no connection with a node that has stood still, or has just begun, until they next dial it.
+        // After this node has stalled or started, peers have no connection to it until they next dial.
         let moved_at = if connected.is_some() { *moved_at } else { self.awake_at + LAST_BACKOFF };
-        // A burst may be of any length: no requests are taken while it lasts.
+        // A burst may be of any size, because backpressure blocks new requests while it drains.
         let catches_up = pressure_bytes < queue_bytes && waiting_helps(now, moved_at, *little_at);
         if catches_up || stream.overdue() <= queue_bytes {
             return Ok(());
@@ -187,8 +193,9 @@ impl<O: Outside> Host<O> {
         Ok(())
     }
 
-    /// Whether most nodes of a peer's role, and more than one, are far behind. A crash of the sender accounts for dropped messages as well as one of each
-    /// receiver, and a node whose own link is bad must not end a majority.
+    /// Whether a majority of the nodes of `peer`'s role, and at least two, are far behind. The sender then exits
+    /// instead of evicting them: its crash accounts for the dropped messages equally well, and a node with a bad link
+    /// must not force a majority to exit.
     pub(super) fn is_outnumbered(&self, peer: u32) -> bool {
         let roles = &self.config.roles;
         let all = self
@@ -203,21 +210,21 @@ impl<O: Outside> Host<O> {
         behind > 1 && 2 * behind > all.count()
     }
 
-    /// Asks for an orderly end: see [`Host::drained`].
+    /// Starts a graceful shutdown. See [`Host::drained`].
     pub fn stop(&mut self, now: Duration) {
         if self.stopping.is_none() {
             (self.stopping, self.quiet_since) = (Some(now), now);
         }
     }
 
-    /// Whether a node that speculates, and is to end, takes no more messages and works on nothing. Others that never fall silent would keep
-    /// it from being certain, and then wait for its last records until it is back.
+    /// Whether a speculating node that is shutting down has stopped taking messages and doing work. Otherwise busy
+    /// peers would keep its state from committing, and would then wait for its last records until it returns.
     pub(super) fn has_finished(&self) -> bool {
         self.speculation.is_some()
             && self.stopping.is_some_and(|since| self.now.saturating_sub(since) >= LAST_WORK)
     }
 
-    /// In an orderly end: whether everything has been handed out. Then connections are closed in good order.
+    /// During a graceful shutdown: whether all outputs have been sent. If so, it closes the connections gracefully.
     #[inline]
     pub fn drained(&mut self, now: Duration) -> bool {
         self.stopping.is_some_and(|since| self.has_drained(since, now))
@@ -235,7 +242,7 @@ impl<O: Outside> Host<O> {
             && !self.node.has_input()
             && now.saturating_sub(self.quiet_since) > QUIET;
         let quiet = quiet || self.has_finished() || self.is_waiting();
-        // Others that end, too, need the arbiter's word for their last records.
+        // Other nodes that are shutting down need the arbiter to acknowledge their last records.
         let needed = self.speculation.as_ref().is_some_and(|speculation| {
             let waits = |peer: u32| speculation.with(peer) && self.connection(peer).is_some();
             speculation.arbiter.decides && (0..self.peers.len() as u32).any(waits)
@@ -255,7 +262,7 @@ impl<O: Outside> Host<O> {
         self.keep_met(now);
         for number in 0..self.links.len() {
             if let Some(mut link) = self.links[number].take() {
-                // Who rests on this log cannot ask any more.
+                // Peers that depend on this WAL cannot ask for its position later.
                 self.introduce_log(&mut link);
                 link.conn.push(Header { stable: self.stable, ..Header::side(Kind::Bye) }, &[]);
                 self.links[number] = Some(link);

@@ -5,7 +5,7 @@ use crate::data::{Data, Schema};
 use crate::id::{Id, Req};
 use crate::value::Value;
 
-/// Reads a value that must take the whole text.
+/// Parses a value that must span the whole text.
 pub(super) fn parse(schema: &Schema, text: &str, roles: &[&str]) -> Result<Value, TextError> {
     let mut parser = Parser { text, at: 0, roles };
     let value = parser.value(schema)?;

@@ -1,7 +1,7 @@
-//! When requests are to be repeated or given up.
+//! The timer queue for the retries and deadlines of requests.
 //!
-//! Nearly all alarms of a kind are set in the order in which they are due. Those wait in a queue, and only the others in a heap, which
-//! took a quarter of a busy client's time when it held them all.
+//! Nearly all alarms of one kind are set in the order in which they are due. They go into a FIFO queue, and only the
+//! others into a heap. A heap for all of them would take a quarter of a busy client's time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -14,7 +14,7 @@ pub(super) enum Alarm {
     Deadline,
 }
 
-/// When, for the request with which number, and what.
+/// The due time, the request number, and the kind of alarm.
 type Due = (Duration, u64, Alarm);
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Alarms {
         }
     }
 
-    /// The earliest.
+    /// The earliest alarm.
     #[inline]
     pub fn first(&self) -> Option<Due> {
         let earlier = |a: Option<Due>, b: Option<Due>| a.zip(b).map_or(a.or(b), |(a, b)| Some(a.min(b)));
@@ -49,7 +49,8 @@ impl Alarms {
         self.in_order[alarm as usize].front().map(|(at, numbers)| (*at, numbers.start, alarm))
     }
 
-    /// Removes what [`Alarms::first`] gave. It may also remove alarms of requests before `oldest`, which have completed.
+    /// Removes the alarm that [`Alarms::first`] returned. May also remove alarms of requests before `oldest`, which
+    /// have completed.
     #[inline]
     pub fn remove(&mut self, first @ (.., alarm): Due, oldest: u64) {
         if self.front(alarm) != Some(first) {
@@ -68,13 +69,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_come_as_from_one_heap() {
-        let mut dice = crate::store::tests::Dice::new(3);
+    fn alarms_are_ordered_as_by_a_single_heap() {
+        let mut rng = crate::store::tests::Dice::new(3);
         let (mut alarms, mut heap) = (Alarms::default(), BinaryHeap::new());
         for now in 0..10_000 {
-            for _ in 0..dice.below(3) {
-                let alarm = [Alarm::Retry, Alarm::Deadline][dice.below(2) as usize];
-                let due = (Duration::from_millis(now + dice.below(5)), dice.below(3), alarm);
+            for _ in 0..rng.below(3) {
+                let alarm = [Alarm::Retry, Alarm::Deadline][rng.below(2) as usize];
+                let due = (Duration::from_millis(now + rng.below(5)), rng.below(3), alarm);
                 alarms.push(due);
                 heap.push(Reverse(due));
             }

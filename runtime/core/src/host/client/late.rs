@@ -1,4 +1,4 @@
-//! What does not come: broken connections, dead nodes, deadlines, retries.
+//! The client's failure handling: broken connections, dead nodes, deadlines and retries.
 
 use super::{Alarm, CallError, Client, LEFT, Pending, Phase, Remote, SILENT, Ticket};
 use crate::host::conn::Sock;
@@ -6,7 +6,7 @@ use crate::node::NodeIndex;
 use std::time::Duration;
 
 impl<S: Sock> Client<S> {
-    /// A connection broke, or was not to be had.
+    /// Handles a connection that broke or could not be established.
     pub(super) fn broken(&mut self, node: usize, now: Duration) {
         let Some(remote) = &mut self.remotes[node] else { return };
         let dead = remote.phase == Phase::Dialled || remote.phase == Phase::Down;
@@ -18,15 +18,15 @@ impl<S: Sock> Client<S> {
             false => Some(now + remote.backoff),
         };
         if dead {
-            // Nobody listens there any more: the incarnation is gone, or as good as gone.
+            // Nothing listens at that address, so treat the incarnation as gone.
             self.lost(node, now);
         } else {
-            // The node takes their client for gone.
+            // The node now considers the client of these requests gone.
             self.cut_off(node, now, |pending| pending.watched);
         }
     }
 
-    /// An incarnation is gone: what was sent to it may or may not have been done.
+    /// Handles the loss of a node's incarnation. Requests sent to it may or may not have been executed.
     pub(super) fn lost(&mut self, node: usize, now: Duration) {
         let Some(remote) = &mut self.remotes[node] else { return };
         if remote.boot.take().is_none() {
@@ -36,7 +36,7 @@ impl<S: Sock> Client<S> {
         self.cut_off(node, now, |_| true);
     }
 
-    /// No answer is to be expected to some of the requests that were sent to a node.
+    /// Retries or fails the requests that were sent to `node` and match `which`, since no response will arrive.
     fn cut_off(&mut self, node: usize, now: Duration, which: impl Fn(&Pending) -> bool) {
         let name = self.remote(node as u32).name.clone();
         for ticket in self.tickets(self.window_of(node as u32)) {
@@ -53,7 +53,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// The deadlines and retries of a window.
+    /// Handles the due deadlines and retries of a window.
     #[inline]
     fn window_alarms(&mut self, window: usize, now: Duration) {
         while let Some(first @ (at, number, alarm)) = self.windows[window].alarms.first() {
@@ -75,7 +75,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Deadlines, retries, heartbeats. Call it when [`Client::next_alarm`] has come.
+    /// Handles deadlines, retries and heartbeats. Call it at the time that [`Client::next_alarm`] returns.
     pub fn alarms(&mut self, now: Duration) {
         for window in 0..self.windows.len() {
             self.window_alarms(window, now);
@@ -94,7 +94,7 @@ impl<S: Sock> Client<S> {
         for node in 0..self.remotes.len() {
             let oldest = self.windows[self.window_of(node as u32)].first;
             let Some(remote) = &mut self.remotes[node] else { continue };
-            // It may be down for weeks.
+            // The node may be down for weeks, so prune completed requests.
             remote.waiting.retain(|number| *number >= oldest);
             let Some(conn) = &mut remote.conn else { continue };
             if now.saturating_sub(conn.last_heard) > SILENT {
@@ -109,14 +109,14 @@ impl<S: Sock> Client<S> {
                 remote.dirty = true;
             }
             if remote.is_overdue(self.pace, now) {
-                self.hasten(node as u32, now);
+                self.retry_early(node as u32, now);
             }
         }
     }
 
-    /// A node has missed a sign of life: what was sent there for the first time is repeated now. Its patience went by what answers took, and
-    /// those were late for the same reason, perhaps.
-    fn hasten(&mut self, node: u32, now: Duration) {
+    /// Immediately retries the first attempts that were sent to a node which has missed a heartbeat. Their timeouts are
+    /// based on recent response times, which the same fault may have inflated.
+    fn retry_early(&mut self, node: u32, now: Duration) {
         for ticket in self.tickets(self.window_of(node)) {
             if self.pending_mut(ticket).is_some_and(|p| p.node == node && p.resend && p.sent && p.tries == 0)
             {
@@ -128,7 +128,7 @@ impl<S: Sock> Client<S> {
     fn expire(&mut self, ticket: Ticket) {
         let Some(pending) = self.pending_mut(ticket) else { return };
         let (tries, node) = (pending.tries, pending.node);
-        // Whoever redirects a request that may not be repeated has not done it.
+        // A node that redirects a request without `resend` has not executed it.
         let perhaps_done = pending.sent || pending.resend && tries > 0;
         if !pending.resend {
             let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
@@ -136,7 +136,7 @@ impl<S: Sock> Client<S> {
             self.windows[ticket.window].preferred[role] =
                 (seat.instance + 1) % self.layout.roles[role].instances;
         }
-        // Another node than the one that was asked may have had the answer.
+        // The response may have been due from another node than the one that got the request.
         let away =
             self.remotes_of(ticket.window).filter(|remote| remote.phase != Phase::Up && !remote.absent);
         let away: Vec<&str> = away.map(|remote| &remote.name[..]).collect();
@@ -153,7 +153,7 @@ impl<S: Sock> Client<S> {
             (false, Phase::Up) if !remote.waiting.is_empty() => {
                 CallError::NotSent(format!("{name} has not accepted the earlier requests"))
             }
-            // The last one is seldom the cause.
+            // The last node tried is seldom the cause.
             (false, phase) if tries > 0 || phase == Phase::Up => {
                 let problem = remote.problem.as_ref().filter(|_| phase != Phase::Up);
                 let problem = problem.map_or(String::new(), |problem| format!(" ({problem})"));
@@ -171,7 +171,7 @@ impl<S: Sock> Client<S> {
         self.complete(ticket, Err(outcome));
     }
 
-    /// Has a request repeated at a time, and not at another that was meant before.
+    /// Schedules a retry at `at`, replacing any earlier schedule.
     pub(super) fn retry_at(&mut self, ticket: Ticket, at: Duration) {
         let Some(pending) = self.pending_mut(ticket) else { return };
         pending.retry_at = Some(at);
@@ -185,7 +185,7 @@ impl<S: Sock> Client<S> {
             return;
         }
         let kind = self.kinds[usize::from(tag)].clone().expect("a known request");
-        // After a redirect it goes where it was told to; else to the next instance.
+        // After a redirect, the request goes to the named instance. Otherwise it goes to the next one.
         if was_sent || !self.remote(node).takes() {
             let seat = self.layout.seat(NodeIndex(node)).expect("a known node");
             let instances = self.layout.roles[usize::from(kind.role)].instances;
@@ -204,7 +204,7 @@ impl<S: Sock> Client<S> {
             pending.sent = false;
         }
         self.send(ticket);
-        self.repeat_later(ticket, now);
+        self.schedule_retry(ticket, now);
     }
 
     /// When [`Client::alarms`] must be called next, or [`Client::dials`].

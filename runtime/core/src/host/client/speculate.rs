@@ -1,7 +1,8 @@
-//! Answers at once: what they rest on goes with the next requests, and a barrier says whether it is certain.
+//! Speculative client sessions: responses arrive before they are committed.
 //!
-//! A client that speculates makes itself known to each node, and learns whether that one does, before it asks anything. It keeps no account of
-//! logs itself: nodes know.
+//! The client attaches the dependencies of its responses to later requests, and a barrier tells it whether they
+//! committed. Before it sends a request to a node, it announces that it speculates, and learns whether the node does.
+//! It does not track WAL positions itself; it asks the nodes.
 
 use super::{CallError, Client, Completion, HEARD, LEFT, Phase};
 use crate::host::conn::Sock;
@@ -12,26 +13,28 @@ use crate::wire::WireError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a client that speculates has heard.
+/// The state of a speculative session.
 #[derive(Default)]
 pub(super) struct Thread {
-    /// What its answers rest on, as far as it may be lost.
+    /// The dependencies of its responses that may still be lost.
     on: Points,
-    /// Watched requests whose answers may be taken back, so that they would wait again: by number and node, what the answer rests on.
+    /// Watched requests that would be pending again if their responses were rolled back. Maps request number and node
+    /// to the response's dependencies.
     pub unsure: BTreeMap<(u64, u32), Points>,
-    /// Some of it was.
+    /// Whether a dependency was lost.
     lost: bool,
-    /// Barriers without an answer.
+    /// Barriers that have no verdict yet.
     waiting: Vec<Barrier>,
-    /// Which node is asked next.
+    /// The node to ask next.
     turn: usize,
 }
 
-/// A node watches only so much of a client, and must not drop a request that waits for those that were answered long ago.
+/// The limit on `Thread::unsure`. A node watches a limited number of requests per client, and must not drop a pending
+/// one in favour of those answered long ago.
 const UNSURE: usize = 1024;
 
 impl Thread {
-    /// A watched request has its answer. Gives the one whose node is to be told so now, if any.
+    /// Notes the response to a watched request. Returns the request, if any, whose node should now be sent `HEARD`.
     pub fn heard(&mut self, request: (u64, u32)) -> Option<(u64, u32)> {
         if self.on.is_empty() {
             return Some(request);
@@ -42,12 +45,14 @@ impl Thread {
 }
 
 impl<S: Sock> Client<S> {
-    /// Hears answers at once from now on, though they may be taken back. Before it connects.
+    /// Makes the session speculative: responses arrive immediately, but may be rolled back. Call it before the client
+    /// connects.
     pub fn speculate(&mut self) {
         self.thread = Some(Thread::default());
     }
 
-    /// Asks whether all answers so far are certain: [`Client::passed`] will say. `number` is not 0, and new each time.
+    /// Asks whether all responses so far are committed. The result appears in [`Client::passed`]. `number` must be
+    /// nonzero and new.
     pub fn barrier(&mut self, number: u64) {
         match &mut self.thread {
             Some(thread) if thread.lost => self.passed.push((number, false)),
@@ -59,12 +64,12 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Asks no more for a barrier, since nobody waits for it.
+    /// Stops polling for a barrier whose result is no longer needed.
     pub fn abandon_barrier(&mut self, number: u64) {
         self.thread.iter_mut().for_each(|thread| thread.waiting.retain(|barrier| barrier.number != number));
     }
 
-    /// Rests on these from now on, too, as if it had been told. Gives all that it rests on.
+    /// Adds `on` to the session's dependencies, as if a response had carried them. Returns all its dependencies.
     pub fn rest_on(&mut self, on: &Points) -> Points {
         let Some(thread) = &mut self.thread else { return Points::default() };
         thread.on.unite(on);
@@ -73,13 +78,14 @@ impl<S: Sock> Client<S> {
         all
     }
 
-    /// If it rests on a node that speculates no more, or the nodes were rescaled, nobody can say whether that stands.
+    /// Treats the dependencies as lost if no node can confirm them: one is on a node that no longer speculates, or the
+    /// deployment was rescaled.
     pub(super) fn lose_orphans(&mut self) {
         let Some(thread) = &self.thread else { return };
         let present = |node: usize| self.remotes.get(node)?.as_ref().filter(|remote| !remote.absent);
         let certain = |node: usize| present(node).map(|remote| remote.certain);
         let all = (0..self.remotes.len()).filter_map(present);
-        // Those that a rescale has removed refuse nothing.
+        // Nodes that a rescale has removed send no refusal.
         let rescaled = all.clone().any(|remote| remote.refusal == Some(Refusal::Layout))
             && all.clone().all(|remote| remote.problem.is_some());
         let nobody = rescaled || all.map(|remote| remote.certain).min() == Some(true);
@@ -89,7 +95,8 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Asks one of the nodes that speculate, each time another one, beginning with the one that answered last.
+    /// Sends the waiting barriers to one speculating node. Nodes are tried round robin, starting with the last to
+    /// respond.
     pub(super) fn ask_barriers(&mut self) {
         let Some(thread) = self.thread.as_mut().filter(|thread| !thread.waiting.is_empty()) else { return };
         let (first, nodes) = (thread.turn, self.remotes.len());
@@ -106,7 +113,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Makes itself known to a node that has agreed to talk.
+    /// After the handshake, tells a node that this client speculates.
     pub(super) fn introduce(&mut self, node: usize, now: Duration) -> Result<(), String> {
         let remote = self.remotes[node].as_mut().expect("it answered");
         remote.phase = Phase::Met;
@@ -115,7 +122,7 @@ impl<S: Sock> Client<S> {
         conn.flush(None, now).map_err(|error| error.to_string())
     }
 
-    /// A node says what has become of a barrier, or what it is itself.
+    /// Handles a node's verdict on a barrier. For barrier 0, the verdict says whether the node speculates.
     pub(super) fn answered(&mut self, node: usize, said: &[u8]) -> Result<(), WireError> {
         let (number, verdict) = Barrier::answered(said)?;
         let Some(thread) = &mut self.thread else { return Err(WireError::Invalid("barrier")) };
@@ -145,14 +152,16 @@ impl<S: Sock> Client<S> {
         Ok(())
     }
 
-    /// Nodes run on earlier copies of their folders. They will have the same incarnations and records once more, with other things in them.
-    pub(super) fn went_back(&mut self) {
+    /// Handles nodes that were restored from a backup. They will reuse incarnation and record numbers for other
+    /// contents.
+    pub(super) fn nodes_restored(&mut self) {
         if self.thread.as_ref().is_some_and(|thread| !thread.on.is_empty()) {
             self.lose();
         }
     }
 
-    /// Something is lost that an answer rested on: whatever is open may have been asked for nothing.
+    /// Handles the loss of a dependency: fails all barriers and open requests, which may be based on a rolled-back
+    /// response.
     fn lose(&mut self) {
         let Some(thread) = &mut self.thread else { return };
         thread.lost = true;
@@ -166,7 +175,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// Whether an earlier answer was taken back, so that nothing more is asked: then the request has ended.
+    /// Whether an earlier response was rolled back. If so, completes the request `token` as not sent.
     pub(super) fn is_void(&mut self, token: u64) -> bool {
         let void = self.thread.as_ref().is_some_and(|thread| thread.lost);
         if void {
@@ -176,8 +185,8 @@ impl<S: Sock> Client<S> {
         void
     }
 
-    /// An answer has come that rests on a record of its node, and on points of others.
-    pub(super) fn rests_on(&mut self, node: usize, (record, on): (u64, Points)) {
+    /// Adds the dependencies of a response: a record of the responding node, and points of other nodes.
+    pub(super) fn add_dependencies(&mut self, node: usize, (record, on): (u64, Points)) {
         let Some(thread) = &mut self.thread else { return };
         let incarnation = self.remotes[node].as_ref().map_or(0, |remote| remote.incarnation);
         thread.on.unite(&on);
@@ -187,7 +196,8 @@ impl<S: Sock> Client<S> {
         thread.turn = node;
     }
 
-    /// The dependency header of a request; none if it may not go there, since the node takes only what is certain.
+    /// The dependency header for a request to `node`. `None` if the request has dependencies and the node does not
+    /// speculate.
     pub(super) fn head(&self, node: u32, cause: Option<Cause>) -> Option<Vec<u8>> {
         let mut head = cause.map_or(Vec::new(), |cause| cause.bytes().to_vec());
         if let Some(thread) = self.thread.as_ref().filter(|thread| !thread.on.is_empty()) {

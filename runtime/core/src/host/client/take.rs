@@ -1,4 +1,4 @@
-//! What nodes say to a client: handshakes, answers, redirects.
+//! The client's receive path: handshakes, responses and redirects.
 
 use super::{
     ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, Ticket, nanos,
@@ -15,7 +15,7 @@ use crate::wire::{Reader, WireError};
 use std::time::Duration;
 
 impl<S: Sock> Client<S> {
-    /// A node's socket is ready.
+    /// Handles readiness of a node's socket.
     pub fn ready(&mut self, node: usize, now: Duration) {
         let session = self.windows[self.window_of(node as u32)].session;
         let Some(remote) = &mut self.remotes[node] else { return };
@@ -38,7 +38,7 @@ impl<S: Sock> Client<S> {
                         peer_boot: remote.boot.unwrap_or(0),
                         received: remote.stream.received(),
                     };
-                    conn.push(Header::greeting(&mut self.greetings), &hello.encode());
+                    conn.push(Header::greeting(&mut self.handshakes), &hello.encode());
                     remote.phase = Phase::Greeted;
                     if conn.flush(None, now).is_err() {
                         return self.broken(node, now);
@@ -100,7 +100,7 @@ impl<S: Sock> Client<S> {
                     conn.consume(used);
                     match refusal {
                         Refusal::Stopping => {}
-                        // It does not know this session any more: begin afresh.
+                        // The node no longer knows this session, so start a new one.
                         Refusal::Forgotten | Refusal::Malformed if remote.boot.is_some() => {
                             self.lost(node, now)
                         }
@@ -123,7 +123,7 @@ impl<S: Sock> Client<S> {
                             let rests = conn.rests().map_err(|e| e.to_string())?;
                             if let Some(payload) = remote.stream.whole(&header, payload) {
                                 let payload = payload.into_owned();
-                                self.rests_on(node, rests);
+                                self.add_dependencies(node, rests);
                                 self.replies(self.window_of(node as u32), &payload, now)
                                     .map_err(|e| e.to_string())?;
                             }
@@ -157,7 +157,7 @@ impl<S: Sock> Client<S> {
         let remote = self.remotes[node].as_mut().expect("it answered");
         if remote.last_boot.is_some_and(|boot| boot != welcome.boot) {
             if welcome.incarnation <= remote.incarnation {
-                self.went_back();
+                self.nodes_restored();
             }
             self.lost(node, now);
         }
@@ -177,14 +177,14 @@ impl<S: Sock> Client<S> {
         Ok(())
     }
 
-    /// A node may be asked.
+    /// Marks a node as ready for requests.
     pub(super) fn up(&mut self, node: usize) {
         let remote = self.remote(node as u32);
         (remote.phase, remote.dirty) = (Phase::Up, true);
         self.send_waiting(node as u32);
     }
 
-    /// Number, tag, kind, length and content of each answer.
+    /// Decodes a payload of responses. Each has a number, tag, kind, length and content.
     fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
         let mut input = Reader::new(payload);
         while !input.rest().is_empty() {
@@ -202,7 +202,7 @@ impl<S: Sock> Client<S> {
                         let usual_ns = &mut self.windows[window].usual_ns;
                         *usual_ns = (7 * *usual_ns + took) / 8;
                         if tries > 0 {
-                            // Whoever it went to last seems to be in charge.
+                            // The last node tried is probably the leader.
                             self.prefer(tag, node);
                         }
                     }
@@ -230,8 +230,8 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    /// A request that may be repeated goes on under its number: a late answer to it is still one. Any other ends here
-    /// and is asked anew, so that however often a redirect comes, from whomever, it is followed once.
+    /// Follows a redirect. A `resend` request keeps its number, so that a late response to it still counts. Any other
+    /// request gets a new number, so that duplicate redirects, from any node, are followed only once.
     fn redirected(&mut self, mut ticket: Ticket, instance: u32, now: Duration) {
         let Some(pending) = self.pending_mut(ticket) else { return };
         let (tag, asked, resend) = (pending.tag, pending.node, pending.resend);
@@ -251,7 +251,7 @@ impl<S: Sock> Client<S> {
         let pending = self.pending_mut(ticket).expect("queued");
         (pending.node, pending.sent) = (node, false);
         pending.tries += 1;
-        // Whoever redirects may not have noticed yet that the other one is dead.
+        // The redirecting node may not have noticed yet that the target is dead.
         let patient =
             pending.tries > QUICK_REDIRECTS || node == asked || self.remote(node).phase != Phase::Up;
         self.prefer(tag, node);

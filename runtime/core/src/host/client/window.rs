@@ -14,10 +14,11 @@ pub(super) struct Ticket {
 
 pub(super) struct Window {
     pub session: u64,
-    /// The first has number `first`.
+    /// Consecutive requests, starting with number `first`. Completed ones are `None`.
     pub pending: VecDeque<Option<Pending>>,
     pub first: u64,
-    /// Whether numbers tell the time, and are more than [`MOST_LAG_US`](super::MOST_LAG_US) behind it.
+    /// Whether request numbers serve as timestamps, and are more than [`MOST_LAG_US`](super::MOST_LAG_US) behind the
+    /// clock.
     pub lags: bool,
     /// The moving average of the response time.
     pub usual_ns: u64,
