@@ -276,7 +276,7 @@ fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
     picked.into_iter().filter_map(|i| smaller.get(i).copied().cloned()).chain([planned]).collect()
 }
 
-/// The index of the highest gain, if it is clearly above the last gain, or is the only real gain of the two.
+/// The index of the highest gain, if it is clearly above the last gain, or is a real gain while the last one is not.
 fn better_than_last(gains: &[f64]) -> Option<usize> {
     let (last, smaller) = gains.split_last()?;
     let least = if *last < LEAST_MEASURED_GAIN { LEAST_MEASURED_GAIN } else { last * CLEARLY_BETTER };

@@ -1,6 +1,6 @@
-//! Every emitted protocol against its base.
+//! Compares each scaled protocol of the library with its original.
 //!
-//! Larger scopes are run by hand; `docs/soundness.md` has their figures.
+//! Larger scopes are run manually; `docs/soundness.md` has their figures.
 
 use std::process::Command;
 
@@ -21,12 +21,12 @@ fn derived_matches(derived: &str, base: &str, args: &[&str]) {
     assert!(output.status.success() && text.starts_with("matched"), "{derived} {args:?}: {text}");
 }
 
-/// Compiled nodes without optimisation: what is looked at is a small part of what the command looks at by itself.
+/// The compiled nodes are not optimised, so the tests explore only a small part of the default budget.
 const SOME: [&str; 2] = ["--max-states", "40000"];
 
 #[test]
 #[ignore = "slow; CI runs it"]
-fn emitted_protocols_match_their_bases() {
+fn scaled_protocols_match_their_originals() {
     let micro =
         ["independent", "functional", "monotone", "state_machine", "cohash", "dependencies", "partial"];
     for base in micro.into_iter().chain(["voting", "two_pc"]) {
@@ -56,7 +56,7 @@ fn two_phase_commit_matches_in_all_orders() {
     }
 }
 
-/// Ballots, heartbeats and the sequencer's steps have no end, so the scope says how often their timers fire.
+/// Ballots, heartbeats and the sequencer's steps are unbounded, so the scope limits how often their timers fire.
 #[test]
 #[ignore = "slow; CI runs it"]
 fn multi_paxos_scaled_matches_with_two_leaders() {

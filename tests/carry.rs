@@ -45,7 +45,7 @@ fn account(number: usize) -> String {
     format!("account {number}")
 }
 
-/// The client with this number reads all balances after the others have ended.
+/// The client with this number reads all balances after the other clients have finished.
 struct Audit(u32);
 
 impl Check for Audit {
@@ -150,7 +150,7 @@ fn under_kills() {
             }
             all
         };
-        // A transfer that its client has given up may still be in flight. Equal readings show that none ran between them.
+        // A transfer whose client timed out may still be in flight. Two equal readings show that none ran between them.
         let (mut before, mut now) = (Vec::new(), balances().await);
         while before != now {
             (before, now) = (now, balances().await);

@@ -1,4 +1,4 @@
-//! The command as a user meets it: output, exit codes, what it leaves alone.
+//! Tests the command from a user's view: its output, its exit codes, and the files that it must not change.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -48,7 +48,7 @@ const BAD: &str = "anabranch::protocol! {
 ";
 
 #[test]
-fn check_points_at_every_mistake() {
+fn check_points_at_every_error() {
     let dir = folder("check");
     let bad = file(&dir, "bad.rs", BAD);
     let out = anabranch(&["check", &bad]);
@@ -107,7 +107,7 @@ fn fmt_changes_blocks_only_and_check_changes_nothing() {
     assert!(text(&out.stderr).contains("line 1"), "{}", text(&out.stderr));
 }
 
-/// A protocol names a file of modules by its path from there.
+/// A protocol imports a module file by a path relative to its own file.
 #[test]
 fn modules_in_a_file_are_found_and_formatted() {
     let dir = folder("modules");
@@ -167,7 +167,7 @@ fn exit_codes_tell_usage_from_failure() {
 }
 
 #[test]
-fn a_reader_that_has_gone_is_no_verdict() {
+fn a_broken_pipe_exits_with_141() {
     let path = file(&folder("gone"), "a.rs", GOOD);
     for args in [&["graph", &path][..], &["explain", &path], &["fmt", "-"]] {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -180,7 +180,7 @@ fn a_reader_that_has_gone_is_no_verdict() {
 }
 
 #[test]
-fn the_reference_has_every_verb() {
+fn the_reference_has_every_subcommand() {
     let page = include_str!("../docs/commands.md");
     let command = <anabranch_cli::args::Arguments as clap::CommandFactory>::command();
     for verb in command.get_subcommands().map(clap::Command::get_name) {
@@ -198,7 +198,7 @@ fn rescale_says_that_a_role_is_not_partitioned() {
 }
 
 #[test]
-fn a_search_is_not_asked_about_an_instance_that_is_not_there() {
+fn ask_rejects_an_unknown_instance() {
     let rules = "protocol p; role n; request go(to: n) -> () at n; at n { reply go(req) <~ go(req, _); }";
     let path = file(&folder("absent"), "a.rs", &format!("anabranch::protocol! {{ {rules} }}"));
     let out = anabranch(&["verify", &path, "--exhaustive", "--nodes", "n=2", "--ask", "go(n.2)"]);
@@ -223,9 +223,9 @@ fn new_refuses_what_cannot_work() {
 
 #[test]
 #[ignore = "slow; CI runs it"]
-fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
+fn rewrite_tests_the_keys_that_it_assumes() {
     let dir = folder("trusted_key");
-    // That the base stops for another reason, and sooner, hides nothing.
+    // An earlier, unrelated key violation in the original must not hide the violation of the assumed key.
     let rules = "protocol p; role s; role r; request clash(k: u64) -> () at s; request put(k: u64, v: u64) -> () at s;
         message out(k: u64, v: u64) to r;
         at s { event e(k, v) <= put(_, k, v); reply put(req) <~ put(req, ..);
@@ -241,7 +241,7 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     };
     let first = "table had(k: u64); had(k) <= put(_, k, _); e(k, 1) <= put(_, k, _), !old had(k)";
     let alone = |rules: String| rules.replace("role r;", "role r; require s.len() == 1;");
-    // A key must not come twice with equal rows either, nor at two instances, nor after a crash again.
+    // A key must also not recur with an equal row, at a second instance, or after a crash.
     for rules in
         [rules.into(), with("e(k, 1) <= put(_, k, _)"), with(&format!("durable {first}")), alone(with(first))]
     {
@@ -256,7 +256,7 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     let said = text(&rewrite(&alone(with(&token))).stderr);
     assert!(said.contains("when no `forget` happened"), "{said}");
 
-    // It holds with the default of a param, and not with what is deployed.
+    // The key holds with the param's default, but not with its deployed value.
     let rules = alone(with(&format!("durable {first}; e(k, 1) <= put(_, k, _), if again")));
     let rules = rules.replace("role s;", "role s; param again: bool = false;");
     file(&dir, "Cargo.toml", "");
@@ -267,7 +267,7 @@ fn rewrite_looks_for_runs_against_a_key_that_it_trusts() {
     }
 }
 
-/// With one instance the two would be alike, and nobody may run that.
+/// The comparison must use instance counts that satisfy `require`: no other size can be deployed.
 #[test]
 fn nothing_is_compared_in_a_size_that_is_not_permitted() {
     let dir = folder("required");
@@ -314,7 +314,7 @@ fn rewrite_lists_preconditions_in_the_header_and_on_request() {
 }
 
 #[test]
-fn the_comparison_bears_recursive_types_and_extreme_constants() {
+fn the_comparison_handles_recursive_types_and_extreme_constants() {
     let dir = folder("extremes");
     let plan = "name = 'q'\n[[step]]\nrewrite = 'independent'\nrole = 's'\npart = 'part'\nmove = ['b']\n";
     for (ty, test) in [("Tree", String::new()), ("i128", format!(", if n < {}", i128::MAX))] {
@@ -342,7 +342,7 @@ fn a_firing_that_a_frozen_partition_drops_is_no_difference() {
 }
 
 #[test]
-fn a_scaled_form_finds_the_types_and_addresses_of_its_base() {
+fn a_scaled_protocol_imports_the_types_and_addresses_of_its_original() {
     let dir = folder("addresses");
     std::fs::create_dir(dir.join("src")).unwrap();
     file(&dir, "Cargo.toml", "");
@@ -363,7 +363,7 @@ fn a_scaled_form_finds_the_types_and_addresses_of_its_base() {
 }
 
 #[test]
-fn a_scaled_form_finds_a_base_within_a_module() {
+fn a_scaled_protocol_finds_an_original_within_a_module() {
     let dir = folder("inline_module");
     std::fs::create_dir(dir.join("src")).unwrap();
     file(&dir, "Cargo.toml", "");
@@ -397,7 +397,7 @@ fn a_generic_function_routes_only_with_its_type() {
 }
 
 #[test]
-fn an_option_behind_records_is_no_record() {
+fn an_unknown_option_after_records_is_not_appended() {
     let out = anabranch(&["log", "append", "log.toml", "orders", "3 pears", "--epoc", "1"]);
     assert!(text(&out.stderr).contains("unexpected argument '--epoc'"), "{}", text(&out.stderr));
 }

@@ -1,4 +1,4 @@
-//! A deployment from start to stop, through the command alone.
+//! Tests a deployment from start to stop, using only the command.
 
 use anabranch_workflows::step::State;
 use anabranch_workflows::{Ctx, Definition, Signal, Workflow, Workflows};
@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, Output, Stdio};
 
 const BIN: &str = env!("CARGO_BIN_EXE_anabranch");
 
-/// Stops the deployment also when an assertion fails.
+/// Stops the deployment even if an assertion fails.
 struct Running(Child);
 
 impl Drop for Running {
@@ -24,7 +24,7 @@ fn run(args: &[&str]) -> Output {
     Command::new(BIN).args(args).output().expect("the command starts")
 }
 
-/// Starts a deployment, and gives the lines that its launcher says.
+/// Starts a deployment, and returns the lines that its supervisor prints.
 fn deploy(path: &str) -> (Running, impl Iterator<Item = String> + use<>) {
     let mut child =
         Command::new(BIN).args(["deploy", path, "--format", "json"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -39,7 +39,7 @@ fn text(bytes: &[u8]) -> String {
 /// On a busy machine a vote may take longer than half a second, and the transaction would be aborted.
 const PATIENT: &str = "[params]\npatience = \"5s\"\n";
 
-/// A folder with a deployment file, which begins with a line.
+/// Creates a directory with a deployment file that starts with `line`.
 fn deployment(name: &str, line: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = std::fs::remove_dir_all(&dir);
@@ -76,12 +76,12 @@ fn certificates_are_renewed_under_one_authority() {
 
 #[test]
 fn deploy_call_inspect_stop() {
-    life(&deployment("deploy", ""));
+    check_lifecycle(&deployment("deploy", ""));
 }
 
-/// As on a terminal after Ctrl-S.
+/// The output blocks, as on a terminal after Ctrl-S.
 #[test]
-fn deploy_runs_nodes_while_nobody_reads_what_it_says() {
+fn deploy_runs_nodes_while_its_output_is_blocked() {
     let file = deployment("unread", "").join("two_pc.toml").display().to_string();
     let (mut said, _unread) = UnixStream::pair().unwrap();
     said.set_nonblocking(true).unwrap();
@@ -93,7 +93,7 @@ fn deploy_runs_nodes_while_nobody_reads_what_it_says() {
     assert!(out.status.success(), "{}{}", text(&out.stdout), text(&out.stderr));
 }
 
-/// As on a disk that hangs: nobody reads the pipe.
+/// A FIFO without a reader stands in for a hung disk.
 #[test]
 fn deploy_starts_nodes_again_while_its_running_file_cannot_be_written() {
     let dir = deployment("unwritten", "");
@@ -113,14 +113,14 @@ fn deploy_starts_nodes_again_while_its_running_file_cannot_be_written() {
 }
 
 #[test]
-fn a_launcher_begins_no_second_data_folder() {
+fn the_supervisor_does_not_recreate_a_missing_data_directory() {
     let dir = deployment("vanished", "");
     let file = dir.join("two_pc.toml").display().to_string();
     let (_running, mut lines) = deploy(&file);
     lines.find(|line| line.contains("\"running\"")).unwrap();
     std::fs::rename(dir.join("data"), dir.join("away")).unwrap();
     for _ in 0..4 {
-        // A node notices when it writes.
+        // A node notices the missing directory only when it writes.
         run(&["call", &file, "commit", "x", "--timeout", "100ms"]);
         let line = lines.find(|line| line.contains("is gone") || line.contains("\"ready\"")).unwrap();
         assert!(line.contains("the node's state is gone") && !dir.join("data").exists(), "{line}");
@@ -131,14 +131,14 @@ fn a_launcher_begins_no_second_data_folder() {
 }
 
 #[test]
-fn the_same_encrypted() {
+fn deploy_call_inspect_stop_with_tls() {
     let dir = deployment("encrypted", "tls = \"tls\"");
     let file = dir.join("two_pc.toml");
     let out = run(&["deploy", file.to_str().unwrap()]);
     assert_eq!(out.status.code(), Some(2));
     assert!(text(&out.stderr).contains("help: `anabranch certify` writes it"), "{}", text(&out.stderr));
     assert_eq!(run(&["certify", file.to_str().unwrap()]).status.code(), Some(0));
-    life(&dir);
+    check_lifecycle(&dir);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_missing_certificate_keeps_its_own_node_down_and_no_other() {
     assert!(run(&["certify", path]).status.success());
     std::fs::rename(dir.join("tls/participant.1.pem"), dir.join("away")).unwrap();
     let (_running, mut lines) = deploy(path);
-    let ended = lines.find(|line| line.contains("\"ended\"")).expect("the launcher goes on");
+    let ended = lines.find(|line| line.contains("\"ended\"")).expect("the supervisor keeps running");
     assert!(ended.contains("participant.1.pem") && ended.contains("anabranch certify"), "{ended}");
     std::fs::rename(dir.join("away"), dir.join("tls/participant.1.pem")).unwrap();
     let mut rest = lines
@@ -157,7 +157,7 @@ fn a_missing_certificate_keeps_its_own_node_down_and_no_other() {
     assert!(rest.any(|line| line.contains("\"running\"")));
 }
 
-fn life(dir: &Path) {
+fn check_lifecycle(dir: &Path) {
     let file = dir.join("two_pc.toml");
     let path = file.to_str().unwrap();
     let (mut running, mut lines) = deploy(path);
@@ -171,7 +171,7 @@ fn life(dir: &Path) {
         "{}",
         text(&out.stderr)
     );
-    // The participants vote against payloads that begin so.
+    // The participants vote against payloads that start with `no`.
     let out = run(&["call", path, "commit", "no thanks", "--format", "json"]);
     assert_eq!(out.status.code(), Some(0));
     let answer: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
@@ -189,7 +189,7 @@ fn life(dir: &Path) {
     let out = run(&["status", path]);
     assert!(text(&out.stdout).starts_with("two_pc: 4 of 4 nodes ready"), "{}", text(&out.stdout));
     assert_eq!(out.status.code(), Some(0));
-    // Two die at once: both come back, and the others never go.
+    // Kill two nodes at once: both restart, and the other nodes keep running.
     let pids = |events: &[String]| -> Vec<String> {
         let events = events.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         events.filter(|e| e["event"] == "listening").map(|e| e["pid"].to_string()).collect()
@@ -210,7 +210,7 @@ fn life(dir: &Path) {
     assert_eq!(run(&["call", path, "commit", "late"]).status.code(), Some(3), "it does not run any more");
 }
 
-/// Of a function that the program does not have: it is tried again until somebody ends it.
+/// The program lacks the run's function, so the run is retried until it is cancelled.
 #[test]
 fn runs_of_workflows() {
     let dir = deployment("workflows", "");
@@ -248,9 +248,9 @@ fn runs_of_workflows() {
     assert_eq!(running.0.wait().unwrap().code(), Some(0));
 }
 
-/// Of a program that opens a folder; an earlier version of it has left a run there.
+/// Checks changed workflow functions against a run that is waiting in a program's data directory.
 #[test]
-fn a_new_program_is_asked_whether_runs_can_go_on() {
+fn workflows_check_detects_incompatible_functions() {
     const APPROVED: Signal<bool> = Signal::new("approved");
     const ORDER: Workflow<u32, bool> = Workflow::new("order");
     const OTHER: Workflow<i64, bool> = Workflow::new("order");
@@ -270,7 +270,7 @@ fn a_new_program_is_asked_whether_runs_can_go_on() {
         {
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }
-        // A copy of the folder names the same node, whose runs are not its own.
+        // A copy of the data directory names the original's node, so it must not list that node's runs.
         let copy = deployment("copied", "");
         std::fs::copy(folder.join("workflows.toml"), copy.join("workflows.toml")).unwrap();
         let listed = run(&["workflows", "list", copy.to_str().unwrap()]);
@@ -308,7 +308,7 @@ fn nodes_are_replaced_one_after_the_other() {
         text(&run(&["replace", path, "acceptor.0"]).stderr).contains("no node of this deployment responds")
     );
     assert!(run(&["replace", path, "acceptor.0", "--force"]).status.success());
-    // Alone, it never recovers.
+    // Without the other nodes, it never recovers.
     let node = Running(Command::new(BIN).args(["node", path, "acceptor.0"]).spawn().unwrap());
     while !text(&run(&["status", path]).stdout).contains("it was replaced") {}
     let refused = |node| {
@@ -320,15 +320,15 @@ fn nodes_are_replaced_one_after_the_other() {
     assert!(refused("acceptor.1").contains("acceptor.0 raises an alarm"));
     assert!(refused("replica.1").contains("replica.0 does not respond"));
     assert!(run(&["replace", path, "acceptor.1", "--force"]).status.success());
-    // Who does not vote may be replaced while all are stopped, if nothing is given up by that.
+    // A non-voting node may be replaced while all nodes are stopped, if it has no state to lose.
     drop(node);
     assert!(run(&["replace", path, "proposer.1"]).status.success());
     assert!(refused("proposer.1").contains("no node of this deployment responds"));
 }
 
-/// The server that runs may have been left out long ago, which only the other two know.
+/// The running server may have been removed from the chain long ago, which only the other two nodes know.
 #[test]
-fn the_only_one_of_a_role_is_not_given_up_together_with_another() {
+fn the_only_node_of_a_role_is_not_replaced_while_another_is_down() {
     let file = deployment("replaced_together", "").join("craq.toml");
     let path = file.to_str().unwrap();
     let text_of_file = "protocol = \"craq\"\n\
@@ -344,7 +344,7 @@ fn the_only_one_of_a_role_is_not_given_up_together_with_another() {
     assert_eq!(run(&["replace", path, "server.0"]).status.code(), Some(3));
 }
 
-/// A participant may have been cut off, which only the coordinator's folder says.
+/// A participant may have been fenced, which only the coordinator's data directory records.
 #[test]
 fn a_node_that_speculates_is_replaced_while_the_others_run() {
     let file = deployment("replaced_speculating", "").join("two_pc.toml");
@@ -360,7 +360,7 @@ fn a_node_that_speculates_is_replaced_while_the_others_run() {
 }
 
 #[test]
-fn who_runs_need_not_count_and_who_counts_must_run() {
+fn replace_counts_only_running_voting_members() {
     let file = deployment("replaced_of_members", "").join("multi_paxos.toml");
     let path = file.to_str().unwrap();
     let roles = "[roles.proposer]\ninstances = 1\naddresses = [\"127.84.3.1:7000\"]\n\
@@ -372,7 +372,7 @@ fn who_runs_need_not_count_and_who_counts_must_run() {
     let _others = ["proposer.0", "replica.0", "acceptor.0"].map(start);
     let (counts, idle) = (start("acceptor.1"), start("acceptor.2"));
     let all_ready = || assert!(run(&["status", path, "--wait", "5min"]).status.success());
-    // A leader may need longer than the command waits.
+    // Electing a leader may take longer than the command waits.
     let refusal = |node| loop {
         let said = text(&run(&["replace", path, node]).stderr);
         if !said.contains("no leader reports") {
@@ -392,7 +392,7 @@ fn who_runs_need_not_count_and_who_counts_must_run() {
     assert_eq!(refusal("acceptor.2"), "");
 }
 
-/// On a second machine, which here is another folder.
+/// A second directory stands in for a second machine.
 #[test]
 fn a_node_joins_moves_with_its_disk_and_leaves() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("members");
@@ -438,7 +438,7 @@ fn a_node_joins_moves_with_its_disk_and_leaves() {
     let mut node = start(&["node", &second, "participant.1"]);
     says(&["status", &first, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["call", &first, "commit", "all vote again"], "committed = true");
-    // On a machine that has not heard of the move.
+    // On a machine that does not know of the move.
     let third = write("third", "127.84.0.3:7000");
     says(&["status", &third, "--wait", "1min"], "two_pc: 3 of 3 nodes ready");
     says(&["inspect", &third, "participant.1"], "participant.1: incarnation");
@@ -482,7 +482,7 @@ fn other_targets_get_files_from_the_same_deployment() {
             && compose.contains("./tls/participant.1.pem:/tls/participant.1.pem:ro"),
         "{compose}"
     );
-    // What was written is a deployment file like any other.
+    // The generated file is itself a valid deployment file.
     write("compose/deployment.toml", "kubernetes");
     let manifests = std::fs::read_to_string(dir.join("kubernetes/kubernetes.yaml")).unwrap();
     assert!(

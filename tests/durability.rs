@@ -1,4 +1,4 @@
-//! What a power failure would show: directories that are not synced, and storage that is not on a disk.
+//! Tests for data that a power failure would lose: directories that are not fsynced, and storage that is not on a disk.
 
 #![cfg(target_os = "linux")]
 

@@ -1,5 +1,5 @@
-//! A test that `anabranch replay --test` wrote, in a crate whose protocol has been mended: it compiles, and passes.
-//! (With the mistake it fails: `tests/verify.rs` has that protocol, and found the run.)
+//! Checks that a test written by `anabranch replay --test` compiles, and passes once the protocol is fixed.
+//! The buggy protocol, for which the test fails, is in `tests/verify.rs`, which found the counterexample.
 
 anabranch::protocol! {
     /// Draws numbers.

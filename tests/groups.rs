@@ -26,8 +26,8 @@ fn start(dir: &Workdir, node: &str) -> Server {
     dir.serve(node, &format!("anabranch node {node}/d.toml {node}"))
 }
 
-/// The process and the incarnation of a node.
-fn life(dir: &Workdir, node: &str) -> [u64; 2] {
+/// The process id and the incarnation of a node.
+fn process_and_incarnation(dir: &Workdir, node: &str) -> [u64; 2] {
     let status = dir.run(&format!("{READY} --format json"));
     let mut rows = status.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     let row = rows.find(|row| row["stats"]["node"] == node).unwrap();
@@ -43,7 +43,7 @@ fn survivors_reset_within_their_processes() {
         dir.until("anabranch status client/d.toml", waits);
         dir.until("cat coordinator.0.0.log", waits);
         let _part = dir.serve("deploy", "anabranch deploy broadcaster.0/d.toml broadcaster.0");
-        let lives = || [1, 2, 3].map(|node| life(&dir, NODES[node]));
+        let lives = || [1, 2, 3].map(|node| process_and_incarnation(&dir, NODES[node]));
         let [second, part, participant] = lives();
         assert_eq!(dir.run(COMMIT), "committed = true\n");
 
@@ -68,7 +68,7 @@ fn one_member_moves_while_the_others_run() {
     dir.until("anabranch member move client/d.toml coordinator.0.1 127.78.4.9:7000 && echo moved!", "moved!");
     dir.write("coordinator.0.1/d.toml", &dir.read("client/d.toml").replace("4.2:", "4.9:"));
     let _second = start(&dir, NODES[1]);
-    assert_eq!(life(&dir, NODES[0])[1], 2);
+    assert_eq!(process_and_incarnation(&dir, NODES[0])[1], 2);
     assert_eq!(dir.run(COMMIT), "committed = true\n");
 }
 

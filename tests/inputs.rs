@@ -1,4 +1,4 @@
-//! Files as people save them, and files at and beyond the stated limits.
+//! Tests input files with byte order marks, CRLF and tabs, and files at and beyond the stated limits.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -121,7 +121,7 @@ fn check_is_vacuous_if_no_file_has_a_protocol() {
     assert_eq!(with_files(&files, &["check", "main.rs", "p.rs"]).0, Some(0));
 }
 
-/// A protocol that responds with an expression to a request with a column of a type.
+/// A protocol whose request has a column of type `ty`, and whose response is `expression`.
 fn responding(expression: &str, ty: &str) -> String {
     format!(
         "protocol p;\nrole n;\nrequest r(k: u64, t: {ty}) -> (k: u64) at n;\n\
@@ -163,7 +163,7 @@ fn source_within_the_limits_is_accepted() {
     }
 }
 
-/// A cubic step takes minutes on these, which exceeds the cap on CPU time.
+/// A pass with cubic cost would take minutes on these, which exceeds the cap on CPU time.
 #[test]
 fn long_chains_of_rules_are_checked() {
     const LENGTH: usize = 2000;

@@ -1,4 +1,4 @@
-//! `anabranch kv` from start to stop: nodes that are killed, and a folder that is of one cluster.
+//! Tests `anabranch kv` from start to stop: killed nodes, backups, membership changes, and data directory checks.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const BIN: &str = env!("CARGO_BIN_EXE_anabranch");
 
-/// Stops the cluster also when an assertion fails.
+/// Stops the store even if an assertion fails.
 struct Running(Child);
 
 impl Drop for Running {
@@ -23,7 +23,7 @@ fn kill(signal: &str, process: &str) {
     assert!(Command::new("kill").args([signal, process]).status().expect("there is a `kill`").success());
 }
 
-/// Starts it; gives its port, and the processes of its nodes by name.
+/// Starts a store. Also returns its port, and the name and process id of each node.
 fn start(dir: &Path) -> (Running, u16, Vec<(String, String)>) {
     start_with(dir, &[])
 }
@@ -114,20 +114,20 @@ fn nodes_are_killed_and_come_back() {
     kill("-TERM", &running.0.id().to_string());
     assert!(running.0.wait().expect("it ends").success());
 
-    // A majority of three among five would not have to know what two of three know.
+    // A majority of five nodes need not intersect a majority of the original three.
     let other = Command::new(BIN).args(["kv", "--port", "0", "--nodes", "5", "--dir"]).arg(&dir).output();
     let other = other.expect("the command starts");
     assert_eq!(other.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&other.stderr).contains("`anabranch kv --nodes 3`"));
 
-    // Nodes would not start with more seats, then or later.
+    // The number of member slots cannot grow: the nodes would not start with more.
     let more = Command::new(BIN).args(["kv", "--port", "0", "--spare", "2", "--dir"]).arg(&dir).output();
     assert!(
         String::from_utf8_lossy(&more.expect("the command starts").stderr)
             .contains("`--spare 0`, which cannot be increased")
     );
 
-    // Who has lost what it promised begins anew only if somebody says so.
+    // A node that lost its data directory restarts with empty state only after `replace`.
     let lost = dir.join("acceptor.1");
     std::fs::remove_dir_all(&lost).expect("it has a folder");
     let (mut running, ..) = start(&dir);
@@ -140,7 +140,7 @@ fn nodes_are_killed_and_come_back() {
     let status =
         || Command::new(BIN).arg("status").arg(dir.join("kv.toml")).output().expect("the command starts");
     assert!((0..50).any(|_| String::from_utf8_lossy(&status().stdout).contains("the node's state is gone")));
-    // The others may not have a leader yet.
+    // The other nodes may not have a leader yet.
     let replace =
         || Command::new(BIN).args(["kv", "replace"]).arg(&lost).output().expect("the command starts");
     let replaced = (0..20).map(|_| replace()).find(|out| out.status.success()).expect("it is replaced");
@@ -148,12 +148,12 @@ fn nodes_are_killed_and_come_back() {
     running.0.wait().expect("it ends");
     assert!(String::from_utf8_lossy(&replaced.stdout).starts_with("acceptor.1 will start with empty state"));
 
-    // A node whose port is taken is down, and no more than that.
+    // A node whose port is taken stays down, but the store still starts.
     let file = std::fs::read_to_string(dir.join("kv.toml")).expect("it was written");
     let replicas = file.split_once("[roles.replica]").expect("a role").1;
     let _taken =
         std::net::TcpListener::bind(replicas.split('"').nth(1).expect("an address")).expect("it is free");
-    // Params that were added stay.
+    // Params that the user added are kept.
     let added = "election_timeout = \"300ms\"\n";
     std::fs::write(dir.join("kv.toml"), file + added).expect("it can be written");
     let (_running, port, _) = start(&dir);
@@ -162,7 +162,7 @@ fn nodes_are_killed_and_come_back() {
 }
 
 #[test]
-fn what_was_backed_up_comes_back() {
+fn a_backup_is_restored() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-backup");
     let _ = std::fs::remove_dir_all(&dir);
     let (_running, port, _) = start(&dir);
@@ -193,7 +193,7 @@ fn what_was_backed_up_comes_back() {
         "GET a\r\nGET b\r\nHGET h g\r\nSCARD s\r\nPERSIST a\r\n",
         "$1\r\n1\r\n$1\r\n3\r\n$1\r\nw\r\n:2\r\n:1\r\n",
     );
-    // Several at once get in nobody's way, also with a text that takes several requests.
+    // Concurrent backups and restores do not interfere, even with a string that needs several requests.
     let append = format!("*3\r\n$6\r\nAPPEND\r\n$4\r\nlong\r\n$3000000\r\n{}\r\n", "x".repeat(3_000_000));
     ask(&mut socket, &append.repeat(3), ":3000000\r\n:6000000\r\n:9000000\r\n");
     ask(&mut socket, "EXPIRE h 1000\r\n", ":1\r\n");
@@ -212,14 +212,14 @@ fn what_was_backed_up_comes_back() {
 }
 
 #[test]
-fn other_groups_than_those_of_the_store_are_refused() {
+fn foreign_or_misordered_shards_are_refused() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-shards");
     let _ = std::fs::remove_dir_all(&dir);
     let options = ["--nodes", "1", "--shards", "2"];
     let (mut running, ..) = start_with(&dir, &options);
     let begun = std::fs::read_to_string(dir.join("cluster")).expect("it was written");
     let (without_id, id) = begun.trim().split_once(" --id ").expect("an id");
-    // The files outside of their store, and as they lie in one of an earlier version.
+    // Two sets of deployment files: copied out of their store, and in a store without an id.
     let (apart, earlier) = (dir.join("apart"), dir.join("earlier"));
     for group in ["0", "1"] {
         let text = std::fs::read_to_string(dir.join(group).join("kv.toml")).expect("it was written");
@@ -242,7 +242,7 @@ fn other_groups_than_those_of_the_store_are_refused() {
     }
     let copy = dir.with_file_name("kv-shards-copy");
     let _ = std::fs::remove_dir_all(&copy);
-    // Files come and go meanwhile.
+    // Ignore errors: the running store creates and deletes files during the copy.
     Command::new("cp").arg("-r").args([&dir, &copy]).output().expect("there is a `cp`");
     assert!(refused(kv().arg("--dir").arg(&copy).args(options)).contains("a copy?"));
 
@@ -254,7 +254,7 @@ fn other_groups_than_those_of_the_store_are_refused() {
         refused(kv().arg("--dir").arg(&dir).args(["--nodes", "1"]))
             .contains("write the store's original `--shards`")
     );
-    // To another store, these groups are foreign.
+    // A store with another id rejects these shards.
     std::fs::write(dir.join("cluster"), "--nodes 1 --shards 2 --id 1000000").expect("written");
     assert!(
         refused(kv().arg("--dir").arg(&dir).args(options)).contains("the store expects `kv1000000-0-of-2`")
@@ -274,7 +274,7 @@ fn other_groups_than_those_of_the_store_are_refused() {
 }
 
 #[test]
-fn a_node_that_has_left_begins_no_folder_in_the_place_of_a_lost_one() {
+fn a_removed_node_does_not_restart_when_the_data_directory_is_lost() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-left");
     let _ = std::fs::remove_dir_all(&dir);
     let data = dir.join("data");
@@ -289,7 +289,7 @@ fn a_node_that_has_left_begins_no_folder_in_the_place_of_a_lost_one() {
     let status = Command::new(BIN).arg("status").arg(data.join("kv.toml")).args(["--wait", "60s"]).output();
     assert!(status.expect("it starts").status.success());
     std::fs::rename(&data, dir.join("lost")).expect("it is there");
-    // The launcher reads the folder once a second. On a slow machine this tests less, and does not fail.
+    // The supervisor reads the data directory once a second. On a slow machine this tests less, but does not fail.
     std::thread::sleep(Duration::from_secs(3));
     kill("-TERM", &running.0.id().to_string());
     running.0.wait().expect("it ends");
@@ -314,12 +314,12 @@ fn kv() -> Command {
     command
 }
 
-/// What a command says that fails.
+/// Runs a command that is expected to fail, and returns its standard error.
 fn refused(command: &mut Command) -> String {
     String::from_utf8(command.output().expect("it starts").stderr).expect("text")
 }
 
-/// Gives the nodes that there are in the end.
+/// Returns the names of the nodes that run at the end.
 fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kv-members-{count}"));
     let _ = std::fs::remove_dir_all(&dir);
@@ -336,7 +336,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     for role in ["acceptor", "replica"] {
         member("add", &format!("{role}.3"));
         member("remove", &format!("{role}.0"));
-        // Of the two that were there before and are left, none may be missing but for the new one.
+        // Kill one of the two remaining original nodes, so that a majority needs the new node.
         let (_, pid) = nodes.iter().find(|(node, _)| *node == format!("{role}.1")).expect("there are three");
         kill("-9", pid);
         for _ in 0..5 {
@@ -347,7 +347,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     kill("-TERM", &running.0.id().to_string());
     assert!(running.0.wait().expect("it ends").success());
 
-    // Without the files that say who has joined, the first nodes do not begin anew.
+    // Without the membership files, the initial nodes must not restart with empty state.
     let lost = dir.join("lost");
     std::fs::create_dir(&lost).expect("a folder");
     let shift = |from: &Path, to: &Path| {
@@ -365,7 +365,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
     let _ = std::fs::remove_dir_all(&copy);
     assert!(Command::new("cp").arg("-R").args([&dir, &copy]).status().expect("it starts").success());
 
-    // The folder knows how much room there is, and who is there.
+    // The data directory records the number of member slots and the current members.
     let (_running, port, nodes) = start_with(&dir, options);
     let names: Vec<&str> = nodes.iter().map(|(name, _)| name.as_str()).collect();
     assert!(
@@ -386,7 +386,7 @@ fn join_and_leave(options: &[&str], count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_start_with_other_seats_leaves_the_file_as_it_is() {
+fn a_start_with_other_member_slots_leaves_the_file_unchanged() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kv-seats");
     let _ = std::fs::remove_dir_all(&dir);
     drop(start_with(&dir, &["--spare", "1"]));

@@ -1,23 +1,23 @@
-//! Random faults on real machines, or what looks like them: three network namespaces, each with a disk of its own and
-//! `anabranch deploy`, which runs a proposer, an acceptor and a replica of MultiPaxos there. Clients write and read all the while.
+//! Injects random faults into MultiPaxos on three emulated machines, while clients write and read. Each machine is a
+//! network namespace with its own disk, where `anabranch deploy` runs a proposer, an acceptor and a replica.
 //!
 //! ```text
 //! cargo test --release --test machines -- --minutes 60 --seed 7
 //! cargo test --test machines -- --program target/release/anabranch          # another build of the same version
 //! ```
 //!
-//! Processes are killed and stopped, disks hang, fill up and are lost, machines lose each other and single packets, nodes are started
-//! twice, strangers send what they like. Most of the time one machine is sick, now and then two. It says what it does and
-//! when; the moments are those of the seed, what the nodes make of them is not. The run fails if
+//! The faults are killed and paused processes; hung, full and lost disks; partitions and packet loss; nodes that are
+//! started twice; and garbage sent to the nodes' ports. Usually one machine is faulty, and occasionally two. Each fault
+//! is logged. The seed determines the faults' timing, but not the nodes' behaviour. The run fails if
 //!
-//! - what clients were told is not linearizable, or something acknowledged is gone at the end,
-//! - nobody is answered for [`PATIENCE`] although at most one machine is sick,
-//! - a node ends although nothing was done to its machine,
+//! - the clients' history is not linearizable, or an acknowledged write is missing at the end,
+//! - no request gets a response for [`PATIENCE`] although at most one machine is faulty,
+//! - a node exits although its machine had no fault,
 //! - not all nodes are ready again after the last fault.
 //!
 //! [`groups`] does the same for scaled protocols, with a machine for each node.
 //!
-//! It takes root, `nft`, `mkfs.ext4` and `fsfreeze`; without them there is no test. All that it starts or makes ends with it.
+//! The test needs root, `nft`, `mkfs.ext4` and `fsfreeze`, and is skipped without them. It cleans up after itself.
 
 #[path = "machines/commits.rs"]
 mod commits;
@@ -29,7 +29,7 @@ mod kv;
 mod network;
 #[path = "../runtime/tests/support/soak.rs"]
 mod soak;
-/// What `cargo demo` writes.
+/// The output of `cargo demo`.
 #[path = "machines/written.rs"]
 mod written;
 
@@ -54,9 +54,9 @@ use std::time::{Duration, Instant};
 const MACHINES: usize = 3;
 const ROLES: [&str; 3] = ["proposer", "acceptor", "replica"];
 const CLIENTS: usize = 16;
-/// For so long nobody may be answered while at most one machine is sick.
+/// The longest allowed time without any response while at most one machine is faulty.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// For so long after a fault its machine counts as sick.
+/// How long a machine still counts as faulty after a fault has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
@@ -98,7 +98,7 @@ fn test() {
     let world = World::new(&program());
     let wrong = world.run(Duration::from_secs_f64(minutes * 60.0), seed);
     if !wrong.is_empty() {
-        // Logs and folders are kept for whoever looks into it.
+        // Keep the logs and data directories for debugging.
         println!("\nWRONG:\n{}\nsee {}", wrong.join("\n"), world.dir.display());
         drop(world);
         std::process::exit(1);
@@ -108,7 +108,7 @@ fn test() {
     std::fs::remove_dir_all(dir).expect("all that used it has ended");
 }
 
-/// Runs shell commands; gives what they printed.
+/// Runs shell commands, and returns their output.
 fn sh(commands: &str) -> Result<String, String> {
     let output = Command::new("sh").args(["-c", commands]).output().map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -122,14 +122,14 @@ fn must(commands: &str) -> String {
     sh(commands).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// What clients and faults tell each other.
+/// The state that the clients and the fault injector share.
 struct Shared {
     began: Instant,
     over: AtomicBool,
-    /// When the last fault begins, in milliseconds.
+    /// The time after which no new fault starts, in milliseconds.
     until: AtomicU64,
     answered: AtomicU64,
-    /// More than one machine was sick until then, in milliseconds.
+    /// The time until which more than one machine counts as faulty, in milliseconds.
     excused: AtomicU64,
     wrong: Mutex<Vec<String>>,
 }
@@ -158,17 +158,17 @@ impl Shared {
 }
 
 struct Machine {
-    /// Its network namespace.
+    /// The name of the network namespace.
     net: String,
     address: String,
-    /// Its disk.
+    /// The mount point of the disk.
     dir: PathBuf,
-    launcher: Option<Child>,
+    supervisor: Option<Child>,
     heard: Option<JoinHandle<()>>,
-    /// Processes of its nodes by role, as the launcher tells them.
+    /// The process id of each node by name, as the supervisor reports them.
     nodes: Arc<Mutex<BTreeMap<String, String>>>,
-    /// When it was last sick, or will have been, in milliseconds.
-    sick: Arc<AtomicU64>,
+    /// The end of the machine's latest fault, in milliseconds. It may be in the future.
+    faulty_until: Arc<AtomicU64>,
 }
 
 struct World {
@@ -195,7 +195,7 @@ impl World {
         }
         std::fs::write(&file, text).expect("a deployment file");
         must(&format!("{} certify {}", program.display(), file.display()));
-        // From here on `drop` clears away whatever there is.
+        // From here on, `drop` removes whatever has been created.
         let world = World {
             program: program.into(),
             dir: dir.clone(),
@@ -211,10 +211,10 @@ impl World {
                 net: net.clone(),
                 address: address.clone(),
                 dir: disk.clone(),
-                launcher: None,
+                supervisor: None,
                 heard: None,
                 nodes: Arc::default(),
-                sick: Arc::default(),
+                faulty_until: Arc::default(),
             });
             network::add_machine(&net, &bridge, &address);
             must(&format!(
@@ -227,14 +227,14 @@ impl World {
         world
     }
 
-    /// Starts a machine's launcher, and a thread that hears what it says of its nodes.
+    /// Starts a machine's supervisor, and a thread that reads its events.
     fn launch(&self, i: usize) {
         let machine = &mut self.machines.lock().unwrap()[i];
         let log = |what: &str| {
             let path = self.dir.join(format!("m{i}.{what}"));
             File::options().create(true).append(true).open(path).expect("a log")
         };
-        let mut launcher = Command::new("nsenter")
+        let mut supervisor = Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", machine.net))
             .arg(&self.program)
             .args(["deploy", "--format", "json"])
@@ -246,10 +246,10 @@ impl World {
             .stderr(log("log"))
             .spawn()
             .expect("the program starts");
-        let lines = BufReader::new(launcher.stdout.take().expect("piped")).lines().map_while(Result::ok);
-        let (nodes, sick, shared, mut events) =
-            (machine.nodes.clone(), machine.sick.clone(), self.shared.clone(), log("events"));
-        machine.launcher = Some(launcher);
+        let lines = BufReader::new(supervisor.stdout.take().expect("piped")).lines().map_while(Result::ok);
+        let (nodes, faulty_until, shared, mut events) =
+            (machine.nodes.clone(), machine.faulty_until.clone(), self.shared.clone(), log("events"));
+        machine.supervisor = Some(supervisor);
         machine.heard = Some(spawn(move || {
             for line in lines {
                 let _ = writeln!(events, "{} {line}", shared.now());
@@ -260,7 +260,7 @@ impl World {
                     "ended" => {
                         nodes.lock().unwrap().remove(&text("node"));
                         let told = format!("{} ended: {}", text("node"), text("how"));
-                        match sick.load(Relaxed) + RECOVERY.as_millis() as u64 > shared.now() {
+                        match faulty_until.load(Relaxed) + RECOVERY.as_millis() as u64 > shared.now() {
                             true => shared.say(&told),
                             false => shared.wrong(format!("{told}, and nothing was done to it")),
                         }
@@ -271,13 +271,13 @@ impl World {
         }));
     }
 
-    /// Ends a machine's launcher, and with it its nodes.
+    /// Stops a machine's supervisor, and with it its nodes.
     fn end(&self, i: usize, signal: &str) {
         let machine = &mut self.machines.lock().unwrap()[i];
-        if let Some(mut launcher) = machine.launcher.take() {
-            let _ = sh(&format!("kill -{signal} {}", launcher.id()));
-            let _ = launcher.wait();
-            // Its output ends with the last node.
+        if let Some(mut supervisor) = machine.supervisor.take() {
+            let _ = sh(&format!("kill -{signal} {}", supervisor.id()));
+            let _ = supervisor.wait();
+            // The supervisor's output is closed when the last node has exited.
             let _ = machine.heard.take().expect("heard since it began").join();
             machine.nodes.lock().unwrap().clear();
         }
@@ -300,11 +300,11 @@ impl World {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
-                interrupted.say("interrupted: it ends in good order");
+                interrupted.say("interrupted: stopping gracefully");
                 interrupted.until.store(0, Relaxed);
             }
         });
-        self.disturb(&deployment, seed);
+        self.inject_faults(&deployment, seed);
         shared.say("no more faults");
         if let Err(error) = sh(&format!("{status} --wait 2min")) {
             shared.wrong(format!("not all nodes recovered: {error}"));
@@ -317,12 +317,12 @@ impl World {
         std::mem::take(&mut *shared.wrong.lock().unwrap())
     }
 
-    /// One fault after the other.
-    fn disturb(&self, deployment: &Deployment, seed: u64) {
+    /// Injects and heals faults until the time is up.
+    fn inject_faults(&self, deployment: &Deployment, seed: u64) {
         let (shared, mut dice) = (&self.shared, Dice::part(seed, 1000));
-        // What is to be done about a fault, and when.
+        // For each active fault: when to heal it, its machine, and the command that heals it.
         let mut cures: Vec<(u64, usize, String)> = Vec::new();
-        // A node that has lost its disk, until it knows again what it knew.
+        // A node that has lost its disk and has not recovered yet.
         let mut lost: Option<(usize, &str, u64)> = None;
         while shared.now() < shared.until.load(Relaxed) || !cures.is_empty() || lost.is_some() {
             sleep(Duration::from_millis(100));
@@ -332,23 +332,23 @@ impl World {
                 shared.say(&format!("m{i}: over: {cure}"));
                 match &*cure {
                     "launch" => self.launch(i),
-                    // The process may have ended meanwhile.
+                    // The process may have exited in the meantime.
                     cure => _ = sh(cure),
                 }
             }
             if let Some((i, role, since)) = lost {
-                self.is_sick(i, now);
-                if knows_again(deployment, i, role) {
-                    shared.say(&format!("m{i}: {role}.{i} knows again what it knew"));
+                self.mark_faulty(i, now);
+                if has_recovered(deployment, i, role) {
+                    shared.say(&format!("m{i}: {role}.{i} has recovered"));
                     lost = None;
                 } else if now > since + 180_000 {
-                    return shared.wrong(format!("{role}.{i} does not get back what it knew"));
+                    return shared.wrong(format!("{role}.{i} does not recover"));
                 }
             }
             if now >= until || !dice.percent(5) {
                 continue;
             }
-            // One machine after the other has a bad minute; seldom does another one suffer as well.
+            // Most faults hit one machine, which is chosen again every minute. A few hit any machine.
             let i = match dice.percent(15) {
                 true => dice.below(MACHINES),
                 false => Dice::part(seed, 2000 + now / 60_000).below(MACHINES),
@@ -362,7 +362,7 @@ impl World {
                     machine.dir.display().to_string(),
                     machine.address.clone(),
                     pid.unwrap_or_default(),
-                    machine.launcher.is_some(),
+                    machine.supervisor.is_some(),
                 )
             };
             let from = &self.machines.lock().unwrap()[dice.below(MACHINES)].address.clone();
@@ -399,16 +399,16 @@ impl World {
                     format!("rm {dir}/full"),
                 ),
                 9 if up && !cures.iter().any(|cure| cure.1 == i) => {
-                    shared.say(&format!("m{i}: the launcher is killed"));
-                    self.is_sick(i, now + length);
+                    shared.say(&format!("m{i}: the supervisor is killed"));
+                    self.mark_faulty(i, now + length);
                     self.end(i, "KILL");
                     cures.push((now + length, i, "launch".into()));
                     continue;
                 }
-                // Never two at a time: that much is the operator's part.
+                // Never lose two disks at once: operators must replace nodes one at a time.
                 10 if up && lost.is_none() && !cures.iter().any(|cure| cure.1 == i) => {
-                    shared.say(&format!("m{i}: {role}.{i} loses its folder and is replaced"));
-                    self.is_sick(i, now + 20_000);
+                    shared.say(&format!("m{i}: {role}.{i} loses its data directory and is replaced"));
+                    self.mark_faulty(i, now + 20_000);
                     self.end(i, "TERM");
                     must(&format!("rm -r {dir}/data/{role}.{i}"));
                     self.launch(i);
@@ -416,20 +416,20 @@ impl World {
                     if let Err(error) =
                         sh(&format!("{} replace --force {dir}/kv.toml {role}.{i}", self.program.display()))
                     {
-                        shared.wrong(format!("a lost folder cannot be replaced: {error}"));
+                        shared.wrong(format!("a lost data directory cannot be replaced: {error}"));
                     }
-                    self.is_sick(i, shared.now());
+                    self.mark_faulty(i, shared.now());
                     lost = Some((i, role, now));
                     continue;
                 }
                 11 => {
                     let port = 7000 + dice.below(3);
-                    shared.say(&format!("m{i}: a stranger speaks to port {port}"));
+                    shared.say(&format!("m{i}: garbage is sent to port {port}"));
                     let mut dice = Dice::new(dice.word());
-                    spawn(move || stranger(&format!("{address}:{port}"), &mut dice));
+                    spawn(move || send_garbage(&format!("{address}:{port}"), &mut dice));
                     continue;
                 }
-                // Somebody starts it on another machine, too, from a copy of the deployment file with another address.
+                // Start the node on a second machine too, from a copy of the deployment file with another address.
                 12 if !pid.is_empty() => {
                     let (other, at) = {
                         let machine = &self.machines.lock().unwrap()[(i + 1) % MACHINES];
@@ -452,7 +452,8 @@ impl World {
                 }
                 _ => continue,
             };
-            // Not twice the same, or the first cure would end both; and nothing can be done to a disk that hangs.
+            // Skip a fault that is already active, because the first cure would end both. Also skip a second disk
+            // fault, because a hung disk accepts no changes.
             let busy = |(_, at, other): &(u64, usize, String)| {
                 *at == i && (*other == cure || other.contains(&dir) && cure.contains(&dir))
             };
@@ -460,7 +461,7 @@ impl World {
                 continue;
             }
             let length = if cure.is_empty() { 0 } else { length };
-            self.is_sick(i, now + length);
+            self.mark_faulty(i, now + length);
             match sh(&command) {
                 Ok(_) => shared.say(&format!("m{i}: {what}, for {:.1} s", length as f64 / 1000.0)),
                 Err(error) => shared.say(&format!("m{i}: could not be done: {error}")),
@@ -471,11 +472,11 @@ impl World {
         }
     }
 
-    /// Notes that a machine is sick until then; if another is as well, nobody can expect answers.
-    fn is_sick(&self, i: usize, until: u64) {
+    /// Marks machine `i` as faulty until `until`. While two machines are faulty, no responses are required.
+    fn mark_faulty(&self, i: usize, until: u64) {
         let machines = self.machines.lock().unwrap();
-        machines[i].sick.fetch_max(until, Relaxed);
-        let mut ends: Vec<u64> = machines.iter().map(|machine| machine.sick.load(Relaxed)).collect();
+        machines[i].faulty_until.fetch_max(until, Relaxed);
+        let mut ends: Vec<u64> = machines.iter().map(|machine| machine.faulty_until.load(Relaxed)).collect();
         ends.sort_unstable();
         let both = ends[MACHINES - 2] + RECOVERY.as_millis() as u64;
         if both > self.shared.now() {
@@ -505,8 +506,8 @@ impl Drop for World {
     }
 }
 
-/// Whether a node whose folder was lost takes part as before.
-fn knows_again(deployment: &Deployment, i: usize, role: &str) -> bool {
+/// Whether a node that lost its data directory has recovered its state.
+fn has_recovered(deployment: &Deployment, i: usize, role: &str) -> bool {
     let node = ROLES.iter().position(|name| *name == role).expect("a role") * MACHINES + i;
     let Ok(mut control) = Control::connect(multi_paxos::protocol(), deployment, NodeIndex(node as u32))
     else {
@@ -519,15 +520,15 @@ fn knows_again(deployment: &Deployment, i: usize, role: &str) -> bool {
     }
 }
 
-/// Somebody who finds an open port.
-fn stranger(address: &str, dice: &mut Dice) {
+/// Sends random bytes to a node's port, like a port scanner.
+fn send_garbage(address: &str, dice: &mut Dice) {
     let mut kept = Vec::new();
     for _ in 0..100 {
         let Ok(mut socket) = TcpStream::connect(address) else { continue };
         let _ = socket.set_read_timeout(Some(Duration::from_millis(20)));
         let mut bytes: Vec<u8> = (0..dice.below(3000)).map(|_| dice.word() as u8).collect();
         if dice.percent(50) {
-            // As a TLS handshake begins.
+            // The start of a TLS handshake.
             bytes.splice(0..0, [22, 3, 1, dice.below(64) as u8, dice.word() as u8, 1]);
         }
         let _ = socket.write_all(&bytes);

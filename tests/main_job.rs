@@ -1,4 +1,5 @@
-//! The main job from end to end: rewrite a protocol, compare the result with the original, deploy both and measure them.
+//! The main workflow from end to end: rewrite a protocol, compare the result with the original, deploy both and measure
+//! them.
 
 use std::process::Command;
 

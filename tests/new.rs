@@ -1,4 +1,4 @@
-//! The crate that `anabranch new` makes compiles, passes its own test, and has no tools in its nodes.
+//! The crate that `anabranch new` creates compiles, passes its own test, and has no tools in its nodes.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,9 +13,10 @@ fn a_new_crate_works() {
     let made = dir.join("hello-world");
     let out = Command::new(env!("CARGO_BIN_EXE_anabranch")).arg("new").arg(&made).output().unwrap();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    // The same versions of everything, so that nothing is fetched.
+    // Use the same dependency versions, so that nothing is fetched.
     std::fs::copy(root.join("Cargo.lock"), made.join("Cargo.lock")).unwrap();
-    // Where `runtime/tests/ui.rs` builds the macro just as users do, which takes most of the time.
+    // Share the target directory of `runtime/tests/ui.rs`, which has already done most of the work by building the
+    // macro.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("tests").join("trybuild");
     let cargo = |args: &[&str]| {
         let out = Command::new(env!("CARGO"))

@@ -590,7 +590,7 @@ mod format3 {
         assert_eq!(http(port, "GET", &format!("/{transaction}/bob"), ""), "110");
     }
 
-    /// Answers one call of a workflow function.
+    /// Responds to one call of a workflow function.
     fn answer(socket: &mut TcpStream, function: fn(&[Value]) -> Value) -> std::io::Result<()> {
         let (mut request, mut length) = (BufReader::new(&*socket), 0usize);
         for header in (&mut request).lines() {

@@ -1,4 +1,4 @@
-//! What `anabranch rewrite` writes behaves as the original, and its checks say what they examined.
+//! The output of `anabranch rewrite` behaves like the original, and its checks report what they examined.
 
 #[path = "cases/constant_keys.rs"]
 pub mod constant_keys;
@@ -99,7 +99,7 @@ fn a_param_is_fixed_to_its_deployed_value() {
 }
 
 #[test]
-fn auto_keeps_a_node_whole_that_tells_its_starts_apart() {
+fn auto_does_not_split_a_node_that_distinguishes_its_incarnations() {
     let command = format!("anabranch rewrite {CASES}/seed_retried.anabranch --auto");
     Workdir::new().fails(&command, "no plan raises the throughput of `seed_retried`");
 }

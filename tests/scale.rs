@@ -125,7 +125,7 @@ fn check_warns_when_the_original_has_changed() {
 }
 
 #[test]
-fn a_refuted_plan_gives_way_to_the_next() {
+fn a_refuted_plan_is_replaced_by_the_next_best() {
     let said =
         Dir::new("hedged").run(&format!("rewrite {ROOT}/tests/cases/auto_hedged_read.anabranch --auto"));
     let said = said.is(0, "Searching for the next best plan");

@@ -20,9 +20,9 @@ const PAXOS: &[(&str, u32)] = &[("proposer", 2), ("acceptor", 3), ("replica", 3)
 const LOG: &[(&str, u32)] = &[("leader", 2), ("store", 3)];
 const READY: &str = "anabranch status d.toml --wait 2min";
 
-/// A deployment `d.toml` with two shards, on loopback addresses of its own.
+/// A deployment `d.toml` with two shards, on its own loopback addresses.
 struct Cluster {
-    // Declared first, so that the nodes end before their directory is removed.
+    // Declared first, so that the nodes are killed before their directory is removed.
     running: BTreeMap<String, Server>,
     names: Vec<String>,
     dir: Workdir,
@@ -67,7 +67,7 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A key of a shard. `arguments` gives those of a request for a key.
+/// Finds a key that is routed to `shard`. `arguments` builds the request's arguments from a key.
 fn key_in<A: Data>(shard: u32, protocol: &dyn Protocol, request: &str, arguments: fn(&str) -> A) -> String {
     let route = protocol.requests().iter().find(|it| it.name == request).unwrap().route.unwrap();
     let is_in_shard = |key: &String| {
@@ -97,7 +97,7 @@ fn a_shard_without_a_majority_delays_only_its_own_keys() {
         let client = paxos::Client::connect(&cluster.deployment(paxos::protocol())).await.unwrap();
         let client = client.with_timeout(Duration::from_secs(120));
         ["acceptor.0.0", "acceptor.1.0"].iter().for_each(|node| cluster.kill(node));
-        // More than a client's window.
+        // More requests than fit into a client's window.
         let mut waiting = JoinSet::new();
         for _ in 0..4200 {
             let (client, key) = (client.clone(), stalled.clone());
@@ -148,7 +148,7 @@ fn operators_change_members_and_replace_disks() {
     cluster.dir.run("rm -r data/acceptor.1.1; anabranch replace d.toml acceptor.1.1");
     cluster.start("acceptor.1.1");
     cluster.dir.run(READY);
-    // The majority of each shard now needs the node that joined, and that of shard 1 the replaced one.
+    // Each shard's majority now needs the node that joined, and shard 1's also needs the replaced node.
     ["acceptor.2.0", "acceptor.2.1"].iter().for_each(|node| cluster.kill(node));
     for key in &keys {
         let said = cluster.dir.run(&submit(format!("Get(\"{key}\")")));
@@ -184,7 +184,7 @@ fn the_sharded_log_serves_the_command_and_storage() {
     cluster.dir.run("rm -r data/store.0.1; anabranch replace d.toml store.0.1");
     cluster.start("store.0.1");
     cluster.dir.run(READY);
-    // Shard 0 has no majority, and that of shard 1 needs the replaced store.
+    // Shard 0 has no majority, and shard 1's majority needs the replaced store.
     ["store.1.0", "store.2.0", "store.1.1"].iter().for_each(|node| cluster.kill(node));
     cluster.dir.until(&format!("anabranch log append d.toml {} second && echo done!", logs[1]), "done!");
     let said = cluster.dir.run(&format!("anabranch log read d.toml {}", logs[1]));

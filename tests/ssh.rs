@@ -1,5 +1,5 @@
-//! `anabranch deploy --target ssh`, against Debian's `openssh-server`: two addresses of this machine are two hosts, each with a
-//! home of its own.
+//! Tests `anabranch deploy --target ssh` against Debian's `openssh-server`. Two loopback addresses stand in for two
+//! hosts, each with its own home directory.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ const SSHD: &str = "/usr/sbin/sshd";
 const HOSTS: [&str; 2] = ["127.83.0.2", "127.83.0.3"];
 const PORT: u16 = 2283;
 
-/// Hosts that end with the test, as do the nodes there.
+/// The SSH servers. Dropping this stops them and their nodes.
 struct Hosts {
     dir: PathBuf,
     daemons: Vec<Child>,
@@ -27,10 +27,10 @@ impl Hosts {
             path.display().to_string()
         };
         let (host_key, user_key) = (key("host"), key("user"));
-        // Each host gets a copy of the program: without what only debuggers read.
+        // Each host gets a copy of the program, so strip it to make it smaller.
         let stripped = Command::new("strip").arg("-o").arg(dir.join("anabranch")).arg(BIN).status();
         assert!(stripped.expect("strip starts").success());
-        // Only root needs it, and only root can make it.
+        // Ignore errors: only root needs this directory, and only root can create it.
         let _ = std::fs::create_dir("/run/sshd");
         let daemon = |address: &str| {
             let home = dir.join(address);
@@ -112,7 +112,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("a folder");
     let [one, other] = HOSTS;
-    // Votes wait for a disk that is still writing the copies of the program, and no transaction is to be aborted for that.
+    // Use a long timeout: votes wait for a disk that is still writing the program's copies, which must abort nothing.
     let text = format!(
         "protocol = \"two_pc\"\ntls = \"tls\"\n\n[params]\npatience = \"1min\"\n\n[roles.coordinator]\ninstances = 1\naddresses = [\"{one}:7000\"]\n\n\
          [roles.participant]\ninstances = 2\naddresses = [\"{one}:7001\", \"{other}:7000\"]\n"
@@ -130,16 +130,16 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
         !dir.join(other).join("anabranch/two_pc/tls/participant.0.pem").exists(),
         "it is of another host"
     );
-    let lives = || -> Vec<u64> {
+    let incarnations = || -> Vec<u64> {
         let text = said(&run(&["status", &file, "--format", "json"]));
         let node = |line| serde_json::from_str::<serde_json::Value>(line).expect("an object");
         text.lines().map(|line| node(line)["stats"]["incarnation"].as_u64().expect("a number")).collect()
     };
-    assert_eq!(lives(), [1, 1, 1]);
+    assert_eq!(incarnations(), [1, 1, 1]);
 
-    // Once more, while they serve: another life of each, with what it had.
+    // Deploy again while the nodes serve: each gets a new incarnation and keeps its data.
     assert_eq!(said(&hosts.deploy(&[])), ready.replace(", ", &format!(" ready\n{one}: ")));
-    assert_eq!(lives(), [2, 2, 2]);
+    assert_eq!(incarnations(), [2, 2, 2]);
     assert_eq!(commit("pay again"), "committed = true\n");
 
     let stopped = said(&hosts.deploy(&["--stop"]));
@@ -162,7 +162,7 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     let in_turn =
         format!("{one}: coordinator.0 ready\n{other}: broadcaster.0 ready\n{one}: participant.0 ready\n");
     assert_eq!(scaled("group-commit"), in_turn);
-    assert_eq!(lives(), [2, 2, 2]);
+    assert_eq!(incarnations(), [2, 2, 2]);
     assert!(scaled("speculative").starts_with("the running version is not compatible"));
     let client = file.replace(".toml", ".client.toml");
     assert_eq!(said(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");

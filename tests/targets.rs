@@ -83,7 +83,7 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
         "{compose}"
     );
 
-    // Stand-ins show the order of the script's commands.
+    // Stub programs record the order of the script's commands.
     dir.write("bin/docker", "#!/bin/sh\nif [ $1 = ps ]; then cat ../installed; else echo \"$@\"; fi\n");
     dir.write("bin/chown", "#!/bin/sh\n");
     dir.write("out/anabranch", "#!/bin/sh\necho $1\n");

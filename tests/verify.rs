@@ -1,7 +1,7 @@
-//! `anabranch verify` and `anabranch replay` as a user meets them: verdicts, exit codes, files.
+//! Tests `anabranch verify` and `anabranch replay` from a user's view: verdicts, exit codes and files.
 //!
-//! The protocols are this file's own. A test is its own command: [`as_command`] carries out the command line that it is
-//! handed, and the other tests run it.
+//! The protocols are defined in this file, so the test binary acts as the command: the other tests start it to run only
+//! [`as_command`], which executes the command line in `ANABRANCH_LINE`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -102,7 +102,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_count_that_stays_names_its_rows() {
+fn a_violated_count_lists_its_rows() {
     let dir = folder("hoard");
     let said = check(&["verify", "hoard", "--out", dir.to_str().unwrap()], 1);
     assert!(said.contains("at the end it counts kept(") && !said.contains("even("), "{said}");
@@ -149,7 +149,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn sessions_are_not_forgotten_while_clients_repeat() {
+fn sessions_are_not_forgotten_while_clients_retry() {
     let line = ["verify", "counting", "--exhaustive", "--ask", "add(1)", "--crashes", "1"];
     assert!(check(&line, 0).contains("`sessions_over` does not fire"));
     assert!(
@@ -160,7 +160,7 @@ fn sessions_are_not_forgotten_while_clients_repeat() {
 
 #[test]
 #[ignore = "slow; CI runs it"]
-fn a_run_lasts_until_all_clients_have_given_up() {
+fn a_run_lasts_until_all_clients_have_timed_out() {
     let line = ["verify", "counting", "--seeds", "60", "--faults", "none", "--may-wait", "wait"];
     assert!(!said(&anabranch(&line)).contains("violated"));
 }
@@ -185,12 +185,12 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_request_names_the_id_of_an_earlier_answer() {
+fn a_request_uses_the_id_of_an_earlier_response() {
     let line = |take| ["verify", "tokens", "--exhaustive", "--ask", "give()", "--ask", take];
     check(&line("take(id1)"), 0);
     check(&line("take(#0.0.0)"), 4);
     assert!(check(&line("take(id2)"), 2).contains("not an earlier request"));
-    // Without being told, too.
+    // The generated request lists also use ids from responses.
     check(&["verify", "tokens", "--exhaustive"], 0);
 }
 
@@ -221,7 +221,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_search_asks_with_numbers_from_answers_and_with_falling_ones() {
+fn model_checking_tries_numbers_from_responses_and_decreasing_ones() {
     let said = |fault| check(&["verify", "till", "--exhaustive", "--param", fault], 1);
     assert!(said("fault=1").contains("refund(<from its answer 1>)"));
     assert!(said("fault=2").contains("pay(2); client.1 asks draw(1)"));
@@ -281,7 +281,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_search_has_a_client_stay_with_one_instance() {
+fn model_checking_also_sends_all_requests_to_one_instance() {
     let search =
         |add, remove, code| check(&["verify", "sites", "--exhaustive", "--ask", add, "--ask", remove], code);
     let said = search("add()", "remove()", 1);
@@ -293,7 +293,7 @@ fn a_search_has_a_client_stay_with_one_instance() {
 }
 
 #[test]
-fn a_search_notices_refusals_and_arithmetic_without_a_value() {
+fn model_checking_reports_refusals_and_arithmetic_errors() {
     let search = |asks: &[&str], code| {
         let asks = asks.iter().flat_map(|ask| ["--ask", ask]);
         check(&["verify", "halves", "--exhaustive"].into_iter().chain(asks).collect::<Vec<_>>(), code)
@@ -344,7 +344,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn compiled_protocols_draw_alike() {
+fn compiled_protocols_get_the_same_random_values() {
     let with = |side, code| {
         check(&["verify", "other_coin", "--against", "coin", "--max-states", "20000", "--param", side], code)
     };
@@ -379,7 +379,7 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_role_that_rules_go_through_has_several_instances() {
+fn a_role_that_rules_iterate_over_has_several_instances() {
     assert!(check(&["verify", "fan", "--exhaustive"], 0).contains("2 gateway"));
     assert!(said(&anabranch(&["verify", "fan", "--seeds=20"])).contains("3 gateway"));
 }
@@ -483,17 +483,17 @@ anabranch::protocol! {
 }
 
 #[test]
-fn a_list_without_a_verdict_ends_no_search() {
+fn model_checking_continues_after_an_incomplete_list() {
     check(&["verify", "unjudged", "--exhaustive", "--ask", "wait()"], 5);
     assert!(check(&["verify", "unjudged", "--exhaustive"], 1).contains("spoil(None)"));
 }
 
 #[test]
-fn a_search_asks_every_choice_of_requests() {
+fn model_checking_tries_every_choice_of_requests() {
     let said = check(&["verify", "third", "--exhaustive"], 1);
     assert!(said.contains("client.0 asks enter(1); client.1 asks enter(2)\n"), "{said}");
     assert!(said.contains("it counts inside(1) at server.0, inside(2) at server.0"), "{said}");
-    // What holds for one list has held.
+    // A `sometimes` needs to hold for only one request list.
     let roomy = ["verify", "third", "--exhaustive", "--param", "room=2"];
     let said = check(&roomy, 0);
     assert!(said.contains("every other choice of requests") && !said.contains("VACUOUS"), "{said}");
@@ -507,7 +507,7 @@ fn a_search_asks_every_choice_of_requests() {
 }
 
 #[test]
-fn a_fault_that_seldom_strikes_is_planned_more_often() {
+fn a_fault_that_rarely_takes_effect_is_injected_more_often() {
     let line = [
         "verify",
         "third",
@@ -556,7 +556,7 @@ fn a_request_meets_a_timer_in_one_tick() {
 }
 
 #[test]
-fn a_search_leaves_out_a_crash_that_has_no_part() {
+fn a_counterexample_omits_an_irrelevant_crash() {
     let said = check(&["verify", "third", "--exhaustive", "--crashes", "1"], 1);
     assert!(said.contains(" 0 crashes") && said.contains("answers req 2.1 of client.1"), "{said}");
 }
@@ -574,7 +574,7 @@ fn a_search_lets_time_pass() {
 }
 
 #[test]
-fn a_search_draws_several_numbers() {
+fn model_checking_tries_several_random_seeds() {
     for side in ["side=0", "side=1"] {
         let said = check(&["verify", "coin", "--exhaustive", "--requests", "1", "--param", side], 1);
         assert!(said.contains("are tried with 4 seeds"), "{said}");
@@ -628,13 +628,13 @@ fn as_command() {
     ];
     let words = std::iter::once("anabranch").chain(line.split('\n'));
     let code = anabranch_cli::run_with(&protocols, words.map(Into::into));
-    // An `ExitCode` does not say what it is.
+    // `ExitCode` has no accessor for its value.
     let codes =
         (0..=255u8).find(|c| format!("{:?}", std::process::ExitCode::from(*c)) == format!("{code:?}"));
     std::process::exit(i32::from(codes.expect("one of them")));
 }
 
-/// What can happen to one node. (Nobody sends it messages that could change their order.)
+/// The faults that can affect a single node. No node sends it messages that could be reordered.
 const FAULTS: &str = "crash,power,break,slow";
 
 fn anabranch(line: &[&str]) -> Output {
@@ -648,7 +648,7 @@ fn said(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-/// Runs a command that must end with a code; what it said.
+/// Runs a command that must exit with `code`, and returns its output.
 fn check(line: &[&str], code: i32) -> String {
     let out = anabranch(line);
     assert_eq!(out.status.code(), Some(code), "{line:?}\n{}", said(&out));
@@ -677,12 +677,12 @@ fn a_campaign_that_finds_nothing() {
     assert_eq!(report["verdict"], "no violation found");
     assert_eq!(report["passed"], 60);
     assert!(report["faults"]["crash"].as_u64() > Some(0), "{report}");
-    // Nothing is forgotten without crashes.
+    // Without crashes, `leaky` loses no state.
     check(&["verify", "leaky", "--seeds", "20", "--faults", "slow,break"], 0);
 }
 
 #[test]
-fn a_campaign_that_finds_something_saves_what_replay_shows() {
+fn a_failing_campaign_saves_a_counterexample_for_replay() {
     let dir = folder("found");
     let out = dir.to_str().unwrap();
     let said = check(&["verify", "leaky", "--seeds", "50", "--faults", FAULTS, "--out", out], 1);
@@ -699,7 +699,7 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
     let page = std::fs::read_to_string(html).unwrap();
     assert!(page.contains("<svg") && page.contains("server"), "a page with a drawing");
 
-    // The test that it wrote is the one that `tests/exported.rs` compiles and runs.
+    // The exported test is the one that `tests/exported.rs` compiles and runs.
     let exported = std::fs::read_to_string(test).unwrap().replace(file, "tests/counterexamples/leaky.json");
     assert_eq!(exported, include_str!("counterexamples/leaky.rs").replace("crate::", "main::verify::"));
     let saved = std::fs::read_to_string(file).unwrap();
@@ -718,7 +718,7 @@ fn a_campaign_that_finds_something_saves_what_replay_shows() {
 }
 
 #[test]
-fn a_file_that_shows_nothing_any_more_and_one_that_does_not_fit() {
+fn replay_handles_fixed_and_invalid_counterexamples() {
     let dir = folder("files");
     let kept = std::fs::read_to_string("tests/counterexamples/leaky.json").unwrap();
     let fixed = kept.replace("\"leaky\"", "\"sound\"");
@@ -736,7 +736,7 @@ fn a_file_that_shows_nothing_any_more_and_one_that_does_not_fit() {
 }
 
 #[test]
-fn what_tests_nothing_is_vacuous() {
+fn a_check_that_exercises_nothing_is_vacuous() {
     let line = ["verify", "sound", "--seeds", "3", "--faults", "crash,skew=0.000001", "--threads", "1"];
     let said = check(&line, 4);
     assert!(said.contains("vacuous: no fault of kind `skew` ever happened"), "{said}");
@@ -757,7 +757,7 @@ fn one_kind_of_request_may_wait() {
     check(&line("wait"), 0);
     assert!(check(&line("look"), 1).contains("--may-wait wait"));
     assert!(check(&line("nothing"), 2).contains("no request `nothing`"));
-    // Nobody waits who asks for this.
+    // With `n=0`, `wait` gets a response.
     let given = |arg| [&line("look")[..], &["--arg", arg]].concat();
     check(&given("n=0"), 0);
     assert!(check(&given("n=x"), 2).contains("is not a valid u64"));
@@ -765,12 +765,12 @@ fn one_kind_of_request_may_wait() {
 }
 
 #[test]
-fn a_search_asks_what_it_is_told_to() {
+fn ask_sets_the_requests() {
     let said = check(&["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()"], 0);
     assert!(said.contains("client.0 asks wait(0), look()\n"), "{said}");
     let two = ["verify", "waiting", "--exhaustive", "--ask", "wait(0)", "--ask", "look()", "--clients", "2"];
     assert!(check(&two, 0).contains("client.0 asks wait(0); client.1 asks look()\n"));
-    // The first number is the same in both.
+    // Both protocols return the same first number.
     let against = ["verify", "skipping", "--against", "sound", "--ask", "draw()", "--ask", "draw()"];
     assert!(check(&against[..6], 0).contains("sequences of up to 1 requests"));
     assert!(check(&against, 1).contains("could only answer: 2"));
@@ -781,7 +781,7 @@ fn a_search_asks_what_it_is_told_to() {
 }
 
 #[test]
-fn what_cannot_be_asked() {
+fn invalid_options_are_usage_errors() {
     assert!(check(&["verify", "sound", "--exhaustive", "--rust", "more.rs"], 2).contains("`--rust` is for"));
     let part =
         ["verify", "protocols/two_pc/src/two_pc_scaled.rs", "--exhaustive", "--nodes", "broadcaster=5"];
@@ -814,7 +814,7 @@ fn a_file_is_searched_like_its_compiled_protocol() {
     }
 }
 
-/// A file with a counter, whose rule for `take` ends so.
+/// Writes a protocol whose rule for `take` ends with `rest`, followed by the code `rust`. Returns the file's path.
 fn counter(name: &str, rest: &str, rust: &str) -> String {
     let text = format!(
         "anabranch::protocol! {{
@@ -829,7 +829,7 @@ fn counter(name: &str, rest: &str, rust: &str) -> String {
 }
 
 #[test]
-fn a_file_has_no_verdict_that_rests_on_a_guess() {
+fn rust_that_cannot_be_interpreted_gives_no_verdict() {
     let search =
         |file: &str, more: &[&str], code| check(&[&["verify", file, "--exhaustive"], more].concat(), code);
     let minus = counter("minus", "let left = n - least", "");
@@ -874,7 +874,7 @@ fn a_file_has_no_verdict_that_rests_on_a_guess() {
 }
 
 #[test]
-fn searches_ask_with_the_constants_of_the_rules() {
+fn model_checking_tries_the_constants_of_the_rules() {
     let file = counter("constant", "let left = if n > 40 { 7 - n } else { n }", "");
     assert!(check(&["verify", &file, "--exhaustive"], 1).contains("take(41)"));
     let file = counter("silent", "let left = n; reply take(req, 9) <~ take(req, n), if n < n", "");
@@ -893,7 +893,7 @@ fn a_default_that_cannot_be_run_has_to_be_given() {
 }
 
 #[test]
-fn what_options_ask_for_has_to_happen() {
+fn the_requested_scope_must_be_exercised() {
     let compare =
         |more: &[&str], code| check(&[&["verify", "waiting", "--against", "waiting"], more].concat(), code);
     let said = compare(&["--ask", "wait(0)", "--ask", "wait(1)", "--ask", "wait(0)"], 4);
@@ -906,7 +906,7 @@ fn what_options_ask_for_has_to_happen() {
 }
 
 #[test]
-fn names_that_nothing_imports_are_mistakes_and_pictures_replace_no_rules() {
+fn unknown_names_are_errors_and_graph_does_not_overwrite_rules() {
     let file = counter("unknown", "let left = avg(Lot, |f| f(n), None)", "");
     check(&["check", &file], 0);
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("use crate::*;", "")).unwrap();
@@ -927,7 +927,7 @@ fn comparisons_match_or_do_not() {
     assert!(said.contains("matched"), "{said}");
     let report = json(&["verify", "skipping", "--against", "sound", "--json"], 1);
     assert_eq!(report["verdict"], "counterexample");
-    // However small the budget, one request is compared, and no more is claimed.
+    // Even with the smallest budget, one request is compared, and the report claims no more than that.
     let report = json(&["verify", "sound", "--against", "sound", "--max-states", "2", "--json"], 0);
     assert_eq!(report["scripts"], serde_json::json!({ "all_orders": 1, "some_orders": 0 }));
     assert!(report["histories"]["complete"].as_u64().is_some_and(|n| n > 0), "{report}");
@@ -953,7 +953,7 @@ fn no_option_is_ignored() {
     assert!(said.contains("(0 compared with the interpreter)"), "{said}");
 }
 
-/// Searches a file whose role `a` has these rules, and answers `go(x)` with an `x` of this type.
+/// Model-checks a file whose role `a` has `rules`, and responds to `go(x)`, where `x` has the type `ty`.
 fn searched(name: &str, ty: &str, [rules, outside, rust]: [&str; 3], more: &str, code: i32) -> String {
     let path = folder(name).join("rules.rs");
     let text = format!(
@@ -968,7 +968,7 @@ fn searched(name: &str, ty: &str, [rules, outside, rust]: [&str; 3], more: &str,
 }
 
 #[test]
-fn searches_ask_with_every_variant_and_address() {
+fn model_checking_tries_every_variant_and_address() {
     let rust = "enum Op { One, Two, Three(u64), Four(Order) } struct Order { to: p::a }";
     let rules = "table seen(x: Op); seen(x) <= go(_, x); table large(n: u64); large(n) <= go(_, Op::Three(n)), if n > 40;";
     for (seen, asked) in [
@@ -1010,7 +1010,7 @@ fn a_search_begins_without_an_id_where_one_is_optional() {
 }
 
 #[test]
-fn a_retry_that_draws_no_id_gives_no_new_state() {
+fn a_retry_that_generates_no_id_gives_no_new_state() {
     let rules = |once: &str| {
         format!(
             "table asked(x: u64); table ids(x: u64, id: Id); asked(x) <= go(_, x); timer again(x: u64) every 1s while asked(x);
@@ -1043,7 +1043,7 @@ fn a_forget_of_other_keys_is_tried_in_all_orders() {
 }
 
 #[test]
-fn a_search_blames_no_protocol_for_its_own_limits() {
+fn limits_of_the_model_are_not_reported_as_violations() {
     let rules = "m(k) @ me <~ go(_, k); m(k) @ me <~ m(k); table s(k: u64); s(k) <= m(k);
         timer t(k: u64) after 1s while s(k); table d(k: u64); d(k) <= t(k);";
     let outside = "message m(k: u64) to a, once; eventually fired() within 10s <= d(_) at _;";
@@ -1068,7 +1068,7 @@ fn a_search_blames_no_protocol_for_its_own_limits() {
 }
 
 #[test]
-fn a_setback_in_the_tick_of_its_timer_is_forgiven_later() {
+fn backoff_resets_after_a_failure_in_the_tick_of_its_timer() {
     let outside = "param d: Duration = 1s; use module backoff(a, u64, b, t, d, memory = 1s);
         eventually always calm() within 100s <= t(x) at _, if x == d;";
     let scope = "--nodes a=1 --ask go(1) --ask go(1) --ask go(2) --ask go(2) --timers 2 --together 2";
@@ -1093,7 +1093,7 @@ fn a_session_has_one_result() {
 }
 
 #[test]
-fn comparisons_ask_with_what_tells_two_files_apart() {
+fn comparisons_try_arguments_that_distinguish_two_files() {
     for (ty, base, derived) in [
         ("u64", "true", "x < 50"),
         ("u64", "x <= 1 << 10", "true"),
@@ -1117,7 +1117,7 @@ fn comparisons_ask_with_what_tells_two_files_apart() {
 }
 
 #[test]
-fn a_search_has_the_freedoms_of_the_language() {
+fn model_checking_covers_the_nondeterminism_of_the_language() {
     let two = "never two() <= t(x) at n, t(y) at n, if x != y;";
     for (rules, property, scope) in [
         ("table t(x: u64); t(random()) <= go(..);", two, "--ask go(2)"),
@@ -1144,7 +1144,7 @@ fn a_search_has_the_freedoms_of_the_language() {
 }
 
 #[test]
-fn a_counterexample_tells_what_is_lost_and_no_second_verdict() {
+fn a_counterexample_names_lost_messages_and_has_one_verdict() {
     let path = folder("lost").join("rules.rs");
     let text = "anabranch::protocol! { protocol p; role a; request go() -> () at a; message m() to a;
         at a { durable table open(n: u64); open(1) <= go(_); m() @ me <~ go(_); open(_) <- m(); }
@@ -1165,9 +1165,10 @@ fn a_counterexample_tells_what_is_lost_and_no_second_verdict() {
     assert!(said.contains("which may lose m() to a.0") && !said.contains("VACUOUS"), "{said}");
 }
 
-/// The part's crash loses an answer and, with it, a request that the same client gave up earlier. So may that of the base.
+/// A crash of the part loses a response, and also an earlier request for which the same client timed out. A crash of
+/// the original must be allowed to lose both too.
 #[test]
-fn a_lost_answer_leaves_earlier_requests_at_risk() {
+fn a_lost_response_leaves_earlier_requests_at_risk() {
     let folder = folder("abandoned");
     let (base, plan) = (folder.join("rules.rs"), folder.join("plan.toml"));
     let text = "anabranch::protocol! { protocol p; role desk;
@@ -1206,7 +1207,7 @@ fn a_search_has_keys_at_different_nodes() {
 }
 
 #[test]
-fn an_answer_tells_instances_apart() {
+fn a_response_distinguishes_symmetric_instances() {
     let [base, derived] = [("first_seat", "worker.at(0)"), ("first_heard", "w")].map(|(name, who)| {
         let path = folder(name).join("rules.anabranch");
         let text = format!(

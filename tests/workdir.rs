@@ -34,7 +34,7 @@ impl Workdir {
         std::fs::read_to_string(self.path(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
     }
 
-    /// Commands are looked up in its directory `bin`, beside `anabranch`, and in the conda environment of CI.
+    /// Commands are looked up in the subdirectory `bin`, next to `anabranch`, and in the conda environment of CI.
     fn shell(&self, script: &str) -> Command {
         let built = Path::new(env!("CARGO_BIN_EXE_anabranch")).with_file_name("");
         let [path, conda] = ["PATH", "ANABRANCH_CONDA"].map(|name| std::env::var(name).unwrap_or_default());
@@ -67,7 +67,7 @@ impl Workdir {
         assert!(!succeeded && said.contains(words), "{script}\n{said}");
     }
 
-    /// Repeats a script until its output has these words.
+    /// Repeats a script until its output contains `words`.
     #[track_caller]
     pub fn until(&self, script: &str, words: &str) {
         let deadline = Instant::now() + Duration::from_secs(120);

@@ -75,7 +75,7 @@ async fn commit(client: Client, shared: Arc<Shared>, number: u64, seed: u64) -> 
     transactions
 }
 
-/// By participant: the payloads that it has applied, once no transaction is in doubt.
+/// The payloads that each participant has applied, read once no transaction is in doubt.
 fn applied(protocol: &dyn Protocol, deployment: &Deployment) -> BTreeMap<u32, BTreeSet<String>> {
     let (layout, deadline) = (deployment.layout(), Instant::now() + Duration::from_secs(120));
     let of_role = |role: &'static str| {

@@ -25,7 +25,7 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 const FAULTS: [&str; 3] = ["kill", "pause", "partition"];
-/// The last one outlasts the timeout of a silent connection.
+/// The durations of faults. The last one outlasts the timeout of a silent connection.
 const LENGTHS_MS: [u64; 6] = [0, 100, 300, 300, 1500, 6000];
 
 struct Case {
@@ -79,12 +79,12 @@ struct Machine {
     address: String,
     command: Command,
     process: Option<Child>,
-    /// Whether it is kept from restarting.
+    /// Whether the node is prevented from restarting.
     is_off: bool,
 }
 
 impl Machine {
-    /// One turn of its restart loop, which knows nothing of other nodes.
+    /// One iteration of the machine's restart loop, which knows nothing of other nodes.
     fn supervise(&mut self, shared: &Shared) {
         if self.process.take_if(|process| process.try_wait().expect("a child").is_some()).is_some() {
             shared.wrong(format!("{} exited by itself", self.name));

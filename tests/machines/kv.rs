@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// For so long clients use the same keys. A call ends sooner, so each key's history is complete soon after.
+/// How long clients use one set of keys. Calls time out sooner, so each key's history is complete soon after its round.
 const ROUND: Duration = Duration::from_secs(20);
 
-/// What the clients were told.
-struct Told {
+/// The requests and responses that the clients have recorded.
+struct Recorded {
     /// The history of each round.
     rounds: BTreeMap<u64, Recorder>,
     asked: u32,
@@ -29,11 +29,11 @@ struct Told {
     refused: u64,
 }
 
-/// Clients that ask for one thing after the other until it is over. Gives a report.
+/// Runs closed-loop clients until the run is over, and checks their history. Returns a report.
 pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Shared>, seed: u64) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let told = Rc::new(RefCell::new(Told { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
-    // By key: what it may hold at the end.
+    let told = Rc::new(RefCell::new(Recorded { rounds: BTreeMap::new(), asked: 0, unknown: 0, refused: 0 }));
+    // For each key: the values that it may have at the end.
     let (mut held, mut longest, mut checked) = (BTreeMap::new(), 0, 0);
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let client = Client::connect(protocol, deployment).await.expect("all are ready");
@@ -45,7 +45,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
             ));
         }
         let (mut silent, mut last, mut done) = (0, 0, 0);
-        // Time that this process does not get is nobody's fault: its own ticks count.
+        // Count iterations instead of real time, so that a stall of this process is not blamed on the nodes.
         while !clients.iter().all(|client| client.is_finished()) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let answered = shared.answered.load(Relaxed);
@@ -56,7 +56,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
                 silent += 100;
                 longest = longest.max(silent);
                 if silent == PATIENCE.as_millis() as u64 {
-                    shared.wrong(format!("nobody was answered for {silent} ms, with one machine sick"));
+                    shared.wrong(format!("no response for {silent} ms, with one faulty machine"));
                 }
             }
             if now / ROUND.as_millis() as u64 >= done + 2 {
@@ -77,7 +77,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
     });
     let told = told.borrow();
     format!(
-        "{} requests, {checked} answers checked, {} with unknown outcome, {} not done; {} keys as they were left; longest silence with one machine sick: {longest} ms",
+        "{} requests, {checked} answers checked, {} with unknown outcome, {} not done; {} keys as they were left; longest silence with one faulty machine: {longest} ms",
         told.asked,
         told.unknown,
         told.refused,
@@ -85,7 +85,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
     )
 }
 
-async fn ask(client: Client, shared: &Shared, told: &RefCell<Told>, number: usize, seed: u64) {
+async fn ask(client: Client, shared: &Shared, told: &RefCell<Recorded>, number: usize, seed: u64) {
     let (mut dice, generate) = (Dice::part(seed, 1 + number as u64), commands_and_reads());
     while !shared.over.load(Relaxed) {
         tokio::time::sleep(Duration::from_millis(dice.below(20) as u64)).await;
@@ -101,7 +101,7 @@ async fn ask(client: Client, shared: &Shared, told: &RefCell<Told>, number: usiz
             own[0] = Value::Bytes(Bytes::from(format!("{round} {}", String::from_utf8_lossy(key))));
         }
         *fields = own.into();
-        let at = |told: &RefCell<Told>, note: &dyn Fn(&mut Recorder, u64)| {
+        let at = |told: &RefCell<Recorded>, note: &dyn Fn(&mut Recorder, u64)| {
             let now = shared.began.elapsed().as_micros() as u64;
             note(told.borrow_mut().rounds.entry(round).or_insert_with(|| Recorder::new(CLIENTS + 1)), now);
         };
@@ -123,7 +123,7 @@ async fn ask(client: Client, shared: &Shared, told: &RefCell<Told>, number: usiz
     }
 }
 
-/// Reads a key, however long that takes.
+/// Reads a key, retrying until it succeeds.
 async fn insist(client: &Client, key: &Value) -> Value {
     let get = Value::Variant(0, "Get".into(), [key.clone()].into());
     loop {
@@ -133,12 +133,12 @@ async fn insist(client: &Client, key: &Value) -> Value {
     }
 }
 
-/// Checks the history of a round that is complete, and notes what its keys may hold from now on: what they hold, or what somebody wrote
-/// who does not know whether he did. Gives the number of answers.
+/// Checks the history of a completed round. Records in `held` the values that its keys may have from now on: the
+/// current value, or that of a write with an unknown outcome. Returns the number of responses.
 async fn check(
     client: &Client,
     shared: &Shared,
-    told: &RefCell<Told>,
+    told: &RefCell<Recorded>,
     round: u64,
     held: &mut BTreeMap<Value, BTreeSet<Value>>,
 ) -> usize {

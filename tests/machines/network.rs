@@ -4,7 +4,7 @@ use crate::{must, sh};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Set in the environment of a process that has a network namespace of its own.
+/// Set in the environment of a process that has its own network namespace.
 const UNSHARED: &str = "ANABRANCH_TEST_UNSHARED";
 
 /// Restarts this program in a new network namespace, if it may create one. Bridges are then beyond the reach of the host's
@@ -21,7 +21,7 @@ pub fn unshare() {
     }
 }
 
-/// This process gets the address 254 of the subnet, which is given by its first three bytes.
+/// Creates a bridge. This process gets the address 254 of `subnet`, which is given by its first three bytes.
 pub fn add_bridge(bridge: &str, subnet: &str) {
     must(&format!(
         "ip link add {bridge} type bridge && ip addr add {subnet}.254/24 dev {bridge} && ip link set {bridge} up"

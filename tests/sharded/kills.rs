@@ -89,7 +89,7 @@ fn multi_paxos_is_linearizable() {
 #[test]
 fn the_log_keeps_acknowledged_records_in_order() {
     let mut cluster = Cluster::new(7, "log_sharded", LOG, "").started();
-    // By log and offset: the record, and when its append began and returned.
+    // For each log and offset: the record, and the times at which its append started and returned.
     let appended = Rc::new(RefCell::new(BTreeMap::new()));
     LocalSet::new().block_on(&runtime(), async {
         let logs =

@@ -492,7 +492,7 @@ enum Arguments {
 
 type Argument = (String, Schema);
 
-/// Each distinct argument, with its [variations](variations).
+/// Each distinct argument, with its [`variations`].
 fn varied(
     requests: &[workload::Request],
     leaves: &dyn Fn(&Schema) -> Vec<Value>,

@@ -27,7 +27,7 @@
 //! - a client may retry;
 //! - a crash can still happen, which affects all keys of a node;
 //! - timer rows may fire at any time, since they share one bound;
-//! - all messages in flight may be lost, since then all timers may fire;
+//! - all messages in flight may be lost, which lets all timers fire;
 //! - a tick takes several inputs, or the clock advances;
 //! - histories or the ends of runs are needed.
 
