@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-/// A macro that expands to the protocol of a file. `$name` names it, and `$root` is where it finds its imports.
+/// Returns a macro that expands to the protocol in `file`. `$name` names the protocol, and `$root` is the module that
+/// its imports come from.
 fn template(file: &str, protocol: &str) -> String {
     println!("cargo::rerun-if-changed={file}");
     let source = std::fs::read_to_string(file).expect("the rules can be read");

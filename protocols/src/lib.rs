@@ -1,5 +1,5 @@
-//! The protocols of the library under one name. Each has a crate of its own beside this one, with its rules in a `protocol!` block
-//! and what they call in Rust: who needs one protocol depends on that crate alone.
+//! Re-exports the library's protocols. Each has its own crate, with its rules in a `protocol!` block and the Rust code
+//! that they call. If you need only one protocol, depend on its crate instead.
 
 pub use anabranch_craq as craq;
 pub use anabranch_micro as micro;

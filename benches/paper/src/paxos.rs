@@ -36,7 +36,8 @@ anabranch::protocol! {
     message chosen(slot: u64, value: Value) to replica;
 
     at proposer {
-        // Election: proposer 0 starts, and any proposer takes over when the heartbeats stop.
+        // --- Leader election ---
+        // Proposer 0 starts, and any proposer takes over when the heartbeats stop. `top` is the highest ballot seen.
         var top(ballot: Max<Ballot>);
         var heard(beat: Max<(Ballot, u64)>);
         timer pulse(b: Ballot) every 500ms while leading(b);
@@ -52,7 +53,8 @@ anabranch::protocol! {
         top(b) <= campaign(b);
         phase1a(b) @ a <~ campaign(b), acceptor(a);
 
-        // Phase 1: a promise counts once all the votes that it announces have arrived.
+        // --- Phase 1: prepare and promise ---
+        // A promise counts once all the earlier votes that it announces have arrived in `past`.
         table promises(ballot: Ballot, by: acceptor => votes: u64);
         table past(ballot: Ballot, by: acceptor, slot: u64, voted: Ballot, value: Value);
         promises(b, a, n) <= phase1b(b, a, n);
@@ -71,7 +73,7 @@ anabranch::protocol! {
             next(b, end) <+;
         }
 
-        // Phase 2.
+        // --- Phase 2: accept and vote ---
         event numbered(index(req), req) <= write(req, _);
         event batch(max(i)) <= numbered(i, _);
         propose(b, n + i, Some((req, payload))) <= write(req, payload), numbered(i, req), top(b), next(b, n);
@@ -93,6 +95,7 @@ anabranch::protocol! {
         var promised(ballot: Max<Ballot>);
         table ring(cell: u64, vote: Max<(u64, Ballot, Value)>);
 
+        // --- Phase 1: promise ---
         promised(b) <= phase1a(b);
         event raised(b) <= phase1a(b), promised(b), old promised(p), if p < b;
         event report(b, cell, vote) <= raised(b), ring(cell, vote);
@@ -100,6 +103,7 @@ anabranch::protocol! {
         old_vote(b, me, vote.0, vote.1, vote.2) @ b.1 <~ report(b, _, vote);
         phase1b(b, me, reports[b].unwrap_or(0)) @ b.1 <~ raised(b);
 
+        // --- Phase 2: vote ---
         on phase2a(b, slot, v), promised(p), if b >= p {
             ring(cell_of(slot), (slot, b, v)) <=;
             phase2b(b, slot, v, me, p) @ b.1 <~;

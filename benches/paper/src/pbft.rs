@@ -46,7 +46,7 @@ anabranch::protocol! {
     }
 
     at replica {
-        // The primary numbers requests.
+        // --- Request: the primary assigns sequence numbers ---
         var next(n: u64) = 0;
         event valid(c, req, op) <= submit(c, req, op, tag),
             if tag == mac(0, c.index(), me.index(), 0, digest(op));
@@ -56,26 +56,27 @@ anabranch::protocol! {
                 mac(1, me.index(), r.index(), n + i, digest(op))) @ r <~ numbered(i, c, req, op), next(n),
             replica(r);
 
-        // Pre-prepare: accept one command for a sequence number.
+        // --- Pre-prepare: accept one command per sequence number ---
         table log(seq: u64 => d: Digest, from: client, req: Req, op: u64);
         log(seq, d, c, req, op) <= pre_prepare(seq, d, c, req, op, tag), !old log(seq, ..),
             if d == (req, digest(op)) && tag == mac(1, 0, me.index(), seq, d.1);
         prepare(seq, d, me, mac(2, me.index(), r.index(), seq, d.1)) @ r <~ new log(seq, d, ..), replica(r);
 
-        // Prepare: 2f + 1 that match the pre-prepare.
+        // --- Prepare: wait for 2f + 1 that match the pre-prepare ---
         table prepares(seq: u64, d: Digest, by: replica);
         prepares(seq, d, by) <= prepare(seq, d, by, tag), if tag == mac(2, by.index(), me.index(), seq, d.1);
         use module quorum(prepares, replica, (seq, d), enough_prepares, enough = 3) as prepare;
         view prepared(seq, d) <= enough_prepares(seq, d), log(seq, d, ..);
         commit(seq, d, me, mac(3, me.index(), r.index(), seq, d.1)) @ r <~ new prepared(seq, d), replica(r);
 
-        // Commit: 2f + 1 commits.
+        // --- Commit: wait for 2f + 1 commits ---
         table commits(seq: u64, d: Digest, by: replica);
         commits(seq, d, by) <= commit(seq, d, by, tag), if tag == mac(3, by.index(), me.index(), seq, d.1);
         use module quorum(commits, replica, (seq, d), enough_commits, enough = 3) as commit;
         view committed(seq, c, req, op) <= enough_commits(seq, d), prepared(seq, d), log(seq, d, c, req, op);
 
-        // Execute in order: a register that returns what it held.
+        // --- Execution ---
+        // Commands run in order, on a register that returns its previous value.
         var done(n: u64, value: u64) = (0, 0);
         view runnable(seq, c, req, op, v) <= done(seq, v), committed(seq, c, req, op);
         on new runnable(seq, c, req, op, v) {

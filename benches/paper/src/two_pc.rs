@@ -17,6 +17,7 @@ anabranch::protocol! {
     message ack(req: Req, payload: Bytes, by: participant) to coordinator;
 
     at coordinator {
+        // --- Phase 1: prepare, and commit once all have voted ---
         event begin(req, payload) <= transact(req, payload);
         prepare(me, req, payload) @ p <~ begin(req, payload), participant(p);
 
@@ -31,6 +32,7 @@ anabranch::protocol! {
             votes(req, payload, _) <-;
         }
 
+        // --- Phase 2: collect acknowledgements ---
         table acks(req: Req, payload: Bytes, by: participant);
         durable event ended(req: Req);
         acks(req, payload, by) <= ack(req, payload, by);

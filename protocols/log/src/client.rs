@@ -1,5 +1,4 @@
-//! Programs' access to logs: [`Logs`] for whoever appends and reads, [`Tail`] to follow one, [`Writer`] for the one that
-//! shall be the only writer.
+//! The client library: [`Logs`] appends and reads, [`Tail`] follows a log, and [`Writer`] is a log's exclusive writer.
 
 use crate::log::Client;
 use crate::steps::{Entry, Stands};
@@ -14,20 +13,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How long a writer waits before it asks again what was not done.
+/// The pause before a writer retries a failed request.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long it waits for an answer at first: the others miss a leader sooner. Each further try waits twice as long.
+/// The timeout of a writer's first attempt. A leader's failure is detected sooner than this. Each retry doubles it.
 const FIRST_TRY: Duration = Duration::from_secs(1);
 /// How long a reader waits for a majority of the stores.
 const MAJORITY: Duration = Duration::from_secs(3);
-/// For how long a writer asks again.
+/// How long a writer keeps retrying.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn longer(wait: Duration) -> Duration {
     (2 * wait).min(PATIENCE / 3)
 }
 
-/// For whoever gathers records: a batch of so many bytes is taken by this deployment, and holds nobody up for long.
+/// A batch size, in bytes, that this deployment accepts and that does not delay other clients for long.
 pub fn batch_bytes(deployment: &Deployment) -> usize {
     (deployment.limits.frame_bytes / 2).min(4 << 20)
 }
@@ -37,18 +36,18 @@ pub fn batch_bytes(deployment: &Deployment) -> usize {
 pub struct Logs {
     client: Client,
     stores: u32,
-    /// Whether it may change logs that are folders of nodes.
+    /// Whether this client may change logs that hold nodes' data directories.
     of_disks: bool,
 }
 
-/// Why an operation has no result.
+/// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogError {
-    /// A writer of a later epoch has begun, or tried to: this one's record was not appended, and will not be.
+    /// A writer of a later epoch has started, or tried to. This batch was not appended, and never will be.
     Sealed(Stands),
-    /// It was not done, and will not be.
+    /// The operation did not take effect, and never will.
     NotDone(String),
-    /// Nobody knows whether it was done.
+    /// The operation may or may not have taken effect.
     Unknown(String),
 }
 
@@ -75,25 +74,25 @@ impl From<CallError<()>> for LogError {
     }
 }
 
-/// What one append wrote.
+/// The entry that one append wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// Where.
+    /// The entry's offset.
     pub offset: u64,
     /// The writer's epoch.
     pub epoch: u64,
-    /// The records; none where an epoch begins, or a fenced writer has had an offset decided.
+    /// The records. Empty if the entry starts an epoch, or if a fenced writer appended it to get an offset decided.
     pub records: Arc<Vec<Bytes>>,
 }
 
-/// A stretch of a log.
+/// A contiguous range of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Where it begins: at the offset that was asked for, or behind what was trimmed.
+    /// The first offset: the requested one, or the trim point if that is higher.
     pub first: u64,
-    /// Where to read on.
+    /// The offset at which to continue reading.
     pub next: u64,
-    /// What lies there. An offset that a leader gave out and did not write before it died has nothing.
+    /// The entries in the range. Holes, which a leader assigned but did not write before it died, are omitted.
     pub batches: Vec<Batch>,
 }
 
@@ -112,13 +111,13 @@ impl Logs {
         Logs { of_disks: true, ..self }
     }
 
-    /// Asks the leader that is in charge, as a rule.
+    /// A client that prefers the active leader.
     fn leader(&self) -> Client {
         Client(self.client.0.clone().at_leader())
     }
 
     fn may_change(&self, log: &str) -> Result<(), LogError> {
-        // Stores keep it with each entry.
+        // Stores keep the name with each entry.
         if log.len() > 1024 {
             return Err(LogError::NotDone("a log's name takes at most 1024 bytes".into()));
         }
@@ -134,10 +133,10 @@ impl Logs {
         }
     }
 
-    /// Appends a batch, which will be there as a whole or not at all, and gives its offset. The log exists from then on.
+    /// Appends a batch atomically, and returns its offset. The first append creates the log.
     ///
-    /// `epoch` is the log's, 0 as long as nobody has begun another one. If the leader dies meanwhile, the outcome may be
-    /// unknown; a [`Writer`] finds out.
+    /// `epoch` is the log's epoch, which is 0 until a writer starts another. If the leader dies during the call, the
+    /// outcome may be unknown. A [`Writer`] resolves that case.
     pub async fn append(&self, log: &str, epoch: u64, records: Vec<Bytes>) -> Result<u64, LogError> {
         self.may_change(log)?;
         match self.leader().append(log.to_string(), epoch, None, records).await {
@@ -149,13 +148,12 @@ impl Logs {
         }
     }
 
-    /// What lies at an offset and behind it, as much as one answer brings. With `wait`, waits for a moment if there is nothing
-    /// yet.
+    /// Reads one page of entries from the offset `from` on. With `wait`, waits briefly if there are none yet.
     ///
-    /// Any store answers, so what was acknowledged a moment ago may be missing. [`Logs::end`] says how far to read.
+    /// Any store may respond, so recently acknowledged entries may be missing. [`Logs::end`] says how far to read.
     pub async fn read(&self, log: &str, from: u64, wait: bool) -> Result<Page, LogError> {
         let mut found = self.client.read(log.to_string(), from, wait).await?;
-        // That store may be cut off from the others. The client stays with whichever answers last.
+        // That store may be partitioned, so try one that has more. The client stays with the last store that responded.
         if wait
             && found.0 == found.1
             && let Some(((decided, _), store)) = self.ends(log).await.into_iter().flatten().max()
@@ -169,19 +167,20 @@ impl Logs {
         Ok(Page { first, next, batches: entries.into_iter().map(batch).collect() })
     }
 
-    /// An offset below which all lies that was acknowledged so far. The last of that can be read once a leader has said that it is decided.
+    /// Returns an offset above all entries acknowledged so far. The last of them become readable once a leader has
+    /// announced that they are decided.
     pub async fn end(&self, log: &str) -> Result<u64, LogError> {
         Ok(self.undecided(log).await?.end)
     }
 
-    /// The offsets from the first one that is not known to be decided up to that.
+    /// The offsets from the first that is not known to be decided up to [`Logs::end`].
     pub(crate) async fn undecided(&self, log: &str) -> Result<Range<u64>, LogError> {
         let ends = self.ends(log).await?.into_iter();
         Ok(ends
             .fold(0..0, |all, ((decided, voted), _)| all.start.max(decided)..all.end.max(decided).max(voted)))
     }
 
-    /// What a majority of the stores answers to `end`, each with its number.
+    /// The responses to `end` from a majority of the stores, each with the store's index.
     async fn ends(&self, log: &str) -> Result<Vec<((u64, u64), u32)>, LogError> {
         let ask = |store| {
             let (client, log) = (self.client.at(store).with_timeout(MAJORITY), log.to_string());
@@ -195,20 +194,20 @@ impl Logs {
         Ok(ends)
     }
 
-    /// Follows a log, whoever leads it.
+    /// Follows a log from the offset `from`, across leader changes.
     pub fn tail(&self, log: &str, from: u64) -> Tail {
         Tail { logs: self.clone(), log: log.to_string(), next: from, ready: VecDeque::new() }
     }
 
-    /// Drops all below an offset, and gives the first one that is kept, once a majority of the stores knows. What the store that is asked does
-    /// not have yet is kept for now.
+    /// Drops all entries below an offset. Returns the log's new first offset once a majority of the stores has the
+    /// trim. Entries that the contacted store does not have yet are kept.
     pub async fn trim(&self, log: &str, below: u64) -> Result<u64, LogError> {
         self.may_trim(log)?;
         Ok(self.client.trim(log.to_string(), below).await?)
     }
 
-    /// Begins an epoch: writers of earlier ones are fenced when this returns. The new one is the only writer until somebody
-    /// else does the same.
+    /// Starts a new epoch. When this returns, writers of earlier epochs are fenced. The result is the log's only writer
+    /// until another epoch starts.
     pub async fn writer(&self, log: &str) -> Result<Writer, LogError> {
         self.may_change(log)?;
         let (mut epoch, mut end, mut wait) = (1, 0, FIRST_TRY);
@@ -217,7 +216,7 @@ impl Logs {
         loop {
             let leader = self.leader().with_timeout(wait);
             let asked = leader.append(log.to_string(), epoch, Some(end), Vec::new()).await;
-            // That attempt may yet fence others, whatever becomes of later ones.
+            // This attempt may still fence other writers, even if later attempts fail.
             if matches!(asked, Ok(None) | Err(CallError::Unknown(_))) {
                 failed = LogError::Unknown;
             }
@@ -236,7 +235,7 @@ impl Logs {
                         fenced: false,
                     });
                 }
-                // Somebody else may have the same idea, and the same epoch: the next one is surely new.
+                // Another client may have started the same epoch, so try the one after it.
                 Err(CallError::Refused(stands)) => {
                     (epoch, end) = (after(epoch.max(stands.epoch))?, stands.end)
                 }
@@ -250,13 +249,14 @@ impl Logs {
         }
     }
 
-    /// Seals a log for all who write to it, and gives the epoch in which it goes on, and its first offset.
+    /// Fences all writers of a log. Returns the new epoch, and its first free offset.
     pub async fn seal(&self, log: &str) -> Result<(u64, u64), LogError> {
         let writer = self.writer(log).await?;
         Ok((writer.epoch, writer.next))
     }
 
-    /// The last batch below an offset that has records. `end` must be decided, as what a [`Writer`] begins with.
+    /// The last batch with records below `end`. All offsets below `end` must be decided, as they are for
+    /// [`Writer::next`].
     pub async fn last(&self, log: &str, end: u64) -> Result<Option<Batch>, LogError> {
         Ok(if let Last::Batch(batch) = self.search(log, end).await? { Some(batch) } else { None })
     }
@@ -270,7 +270,7 @@ impl Logs {
             while next < high {
                 let page = self.read(log, next, true).await?;
                 if page.first > next {
-                    // A store that had not heard of the trim may have shown a batch, and a later one is gone.
+                    // A store that missed the trim may have returned a batch, although a later batch was trimmed.
                     (trimmed, found) = (true, None);
                 }
                 next = page.next;
@@ -286,15 +286,15 @@ impl Logs {
     }
 }
 
-/// What a search for the last batch with records finds.
+/// The result of a search for the last batch with records.
 pub(crate) enum Last {
     Batch(Batch),
-    /// None is kept, and there may have been one.
+    /// No such batch remains, but one may have been trimmed.
     Trimmed,
     Nothing,
 }
 
-/// A reader that goes on for ever.
+/// A reader that follows a log indefinitely.
 pub struct Tail {
     logs: Logs,
     log: String,
@@ -303,8 +303,8 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// The next batch with records; waits until there is one. After an error, such as when no store can be reached, it may be
-    /// called again, and goes on where it was.
+    /// Waits for the next batch with records. After an error, such as when no store is reachable, call it again to
+    /// continue from the same offset.
     pub async fn next(&mut self) -> Result<Batch, LogError> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
@@ -317,46 +317,49 @@ impl Tail {
     }
 }
 
-/// The only writer of a log, until another one begins. One append at a time: what gathers meanwhile is the next batch.
+/// The exclusive writer of a log, until another epoch starts. It appends one batch at a time, so collect the records
+/// that arrive meanwhile into the next batch.
 pub struct Writer {
     logs: Logs,
     log: String,
     epoch: u64,
     next: u64,
-    /// Batches that were sent for the next offset, and may be there.
+    /// Batches that were sent for the offset `next`, with an unknown outcome.
     in_doubt: Vec<Vec<Bytes>>,
-    /// How long its last try took. Where all is slow, a further one would only add to that.
+    /// The duration of the last attempt. It lengthens the next timeout, since retries only add load to a slow service.
     took: Duration,
-    /// Whether it has heard of a later epoch.
+    /// Whether this writer has seen a later epoch.
     pub(crate) fenced: bool,
 }
 
 impl Writer {
-    /// The epoch that began with it.
+    /// The epoch that this writer started.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The first offset that it has not written: all below is decided.
+    /// The next offset that this writer will use. All lower offsets are decided.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Appends a batch exactly once, however often leaders die meanwhile, and gives its offset.
+    /// Appends a batch exactly once, despite leader failures, and returns its offset.
     ///
-    /// [`LogError::Sealed`] says that the batch is not in the log and never will be. After any other error, or if the future
-    /// was dropped, nobody knows. If the *next* call has the same batch, it sees to it that the batch is there once; or, if its
-    /// offset was trimmed meanwhile, says that nobody knows. Another batch comes behind it, if it is there, and after that the
-    /// first counts as a new one.
+    /// [`LogError::Sealed`] means that the batch is not in the log and never will be. After any other error, or if the
+    /// future was dropped, the outcome is unknown, and the *next* call resolves it:
+    /// - With the same batch, it ensures that the batch is in the log once. If the offset was trimmed meanwhile, it
+    ///   reports an unknown outcome.
+    /// - With another batch, it appends that after the first, if the first is in the log. From then on, the first batch
+    ///   counts as a new one.
     pub async fn append(&mut self, records: Vec<Bytes>) -> Result<u64, LogError> {
-        // An empty batch could not be told from a hole that somebody filled, and says nothing.
+        // An empty batch carries no data, and would look like a filled hole.
         if records.is_empty() {
             return Err(LogError::NotDone("a batch has at least one record".into()));
         }
         let (until, mut wait) = (Instant::now() + PATIENCE, FIRST_TRY.max(longer(self.took)));
         loop {
             let (at, sent) = (self.next, self.in_doubt.contains(&records));
-            // Before the wait, which may be dropped.
+            // Record the batch before the `await`, at which the future may be dropped.
             self.in_doubt.extend((!sent).then(|| records.clone()));
             let (leader, began) = (self.logs.leader().with_timeout(wait), Instant::now());
             let asked = leader.append(self.log.clone(), self.epoch, Some(at), records.clone()).await;
@@ -366,9 +369,9 @@ impl Writer {
             }
             let stands = match asked {
                 Ok(Some(offset)) => return Ok(self.pass(offset)),
-                // It can be at this offset only. So to ask for the same once more does no harm.
+                // The batch can only be at this offset, so a retry is harmless.
                 Ok(None) => continue,
-                // What is too long to be sent fails at once, and would again.
+                // An oversized batch fails at once, and a retry would too.
                 Err(CallError::NotSent(why)) if !sent && began.elapsed() < wait / 2 => {
                     return Err(LogError::NotDone(why));
                 }
@@ -384,12 +387,13 @@ impl Writer {
             self.fenced |= stands.epoch > self.epoch;
             let failed = if sent { LogError::Unknown } else { LogError::NotDone };
             if stands.end > at {
-                // Taken: by an earlier attempt, or by nothing.
+                // The offset is taken, by an earlier attempt or by a filled hole.
                 let page = self.logs.read(&self.log, at, true).await.map_err(|error| match error {
                     LogError::NotDone(why) | LogError::Unknown(why) => failed(why),
                     error => error,
                 })?;
-                // The leader that gave it out may have died before any store heard of it. Then only an append brings on the next one.
+                // The leader that assigned the offset may have died before any store learned of it. Then only an append
+                // makes the next leader take over.
                 match page.next <= at {
                     true if Instant::now() < until => continue,
                     true => return Err(failed(format!("offset {at} was given out and is not decided"))),
@@ -409,7 +413,7 @@ impl Writer {
                 if !sent || stands.end > at {
                     return Err(LogError::Sealed(stands));
                 }
-                // A later leader could still find an earlier attempt, until something else is decided at its offset.
+                // A later leader could still find an earlier attempt, until another entry is decided at its offset.
                 let _ = self.logs.append(&self.log, stands.epoch, Vec::new()).await;
             }
             if stands.end <= at {
@@ -425,7 +429,7 @@ impl Writer {
         }
     }
 
-    /// Goes on behind an offset, and gives it.
+    /// Advances past `offset`, and returns it.
     fn pass(&mut self, offset: u64) -> u64 {
         self.next = offset + 1;
         self.in_doubt.clear();

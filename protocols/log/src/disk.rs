@@ -1,11 +1,11 @@
-//! A node's folder that lies in a log: `storage = "log://…"` in a deployment.
+//! Stores a node's data directory in a replicated log: `storage = "log://…"` in a deployment.
 //!
-//! What happens to the folder ([`Change`]) is appended to a log of the node's own, at each sync what has come together since
-//! the last. The folder on this machine is a copy, for reading, and is made anew at each start. Each start is a [`Writer`], so
-//! it fences the one before, wherever that runs: its next sync fails, and it ends.
+//! Each node has its own log. Every sync appends the [`Change`]s made since the previous one. The local directory is
+//! only a copy for reading, and is rebuilt at each start. Each start is a new [`Writer`], so it fences the previous
+//! incarnation on any host: that incarnation's next sync fails, and it exits.
 //!
-//! A file's changes are needed for as long as the file. So the log is trimmed up to the beginning of the oldest file that is
-//! there: snapshots replace files, and the log stays as short as the folder is small.
+//! A file's changes are needed as long as the file exists, so the log is trimmed up to the creation of the oldest
+//! existing file. Snapshots replace files, which keeps the log's size in proportion to the directory's.
 
 use crate::client::{LogError, Logs, Writer, batch_bytes};
 use anabranch::core::data::StableHasher;
@@ -21,18 +21,18 @@ use std::sync::mpsc;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Bytes of a record beside those of a file, at most.
+/// An upper bound on a record's size in bytes, without the file data.
 const RECORD: usize = 80;
-/// The log is trimmed when so many entries are needed no more, or any are and so many bytes were appended since the last time.
+/// Trim once `TRIM_ENTRIES` entries are obsolete, or once any are and `TRIM_BYTES` were appended since the last trim.
 const TRIM_ENTRIES: u64 = 1000;
 const TRIM_BYTES: usize = 16 << 20;
-/// How long it waits when no majority of the log's stores is there.
+/// The pause between retries while no majority of the stores is reachable.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// In the copy, and not in the log: the last entry that the log was seen to have.
+/// A file that exists only in the local copy. It identifies the last entry that the log was seen to have.
 const SEEN: &str = "seen";
 
-/// An entry's offset, and a hash of how its records begin. Most have a random number there.
+/// An entry's offset, and a hash of its records' first bytes, which usually include a random number.
 type Seen = [[u8; 8]; 2];
 
 fn seen(offset: u64, records: &[Bytes]) -> Seen {
@@ -43,7 +43,7 @@ fn seen(offset: u64, records: &[Bytes]) -> Seen {
 
 const FENCED: &str = "another incarnation of this node has taken over";
 
-/// Lets the nodes of this program keep their folders in logs. Call it before any of them starts.
+/// Lets this program's nodes keep their data directories in logs. Call it before any node starts.
 pub fn provide() {
     anabranch::storage::provide_logs(|file, node, cache| {
         let deployment = crate::load_running(file).map_err(|error| fault("open", node, &error))?;
@@ -51,34 +51,34 @@ pub fn provide() {
     });
 }
 
-/// What is done to a folder.
+/// A change to a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Change {
-    /// An empty file is there.
+    /// Creates an empty file.
     Create(String),
-    /// These bytes are at this place of a file.
+    /// Writes bytes at an offset of a file.
     Write(String, u64, Bytes),
-    /// A file has another name.
+    /// Renames a file from the first name to the second.
     Rename(String, String),
-    /// It is gone.
+    /// Removes a file.
     Remove(String),
 }
 
-/// By file: where in the log it begins.
+/// For each file, the log offset at which it was created.
 type Born = BTreeMap<String, u64>;
 
-/// Changes to be appended, and who waits for them.
+/// Changes to append, and the channel that reports their completion.
 type Job = (Vec<Change>, mpsc::Sender<Seen>);
 
-/// A folder in a log.
+/// A data directory stored in a replicated log.
 pub struct LogDisk {
     cache: Box<dyn Disk>,
-    /// Another handle on it, which keeps [`SEEN`] open.
+    /// A second handle on the local copy, which keeps [`SEEN`] open.
     seen: Box<dyn Disk>,
-    /// What was done since the last sync of this handle.
+    /// The changes since this handle's last sync.
     changes: Vec<Change>,
     jobs: UnboundedSender<Job>,
-    /// Of one append, at most.
+    /// The size limit of one append.
     batch_bytes: usize,
 }
 
@@ -87,13 +87,15 @@ fn fault(op: &'static str, name: &str, why: &dyn std::fmt::Display) -> DiskError
 }
 
 impl LogDisk {
-    /// Takes a folder over from whoever had it, and copies what is in it to `cache`, which loses what it had. If the log is empty, or
-    /// lacks what `cache` has seen in it, a node's state there stays, and this fails.
+    /// Fences the previous owner of the log `name`, and replaces the contents of `cache` with the directory in the log.
+    ///
+    /// Fails without changing `cache` if it holds a node's state, and the log is empty or lacks an entry that `cache`
+    /// has seen.
     pub fn open(logs: Deployment, name: &str, cache: FsDisk) -> Result<LogDisk, DiskError> {
         let (jobs, queue) = unbounded_channel();
         let (report, opened) = mpsc::channel();
         let (copy, log, batch_bytes) = (cache.beside()?, name.to_string(), batch_bytes(&logs));
-        // The client lives on a thread of its own: its connections go on while the node has nothing to write.
+        // The client has its own thread, so that its connections stay served while the node writes nothing.
         let live = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
@@ -135,7 +137,7 @@ impl LogDisk {
     }
 }
 
-/// Fences the writer before, and brings the copy to where it was. Gives how many bytes the log has, too.
+/// Fences the previous writer, and rebuilds the local copy from the log. Also returns the log's size in bytes.
 async fn begin(
     logs: &Deployment,
     log: &str,
@@ -159,7 +161,7 @@ async fn begin(
     let judge = async |undecided: Range<u64>| match noted.map(|noted| u64::from_le_bytes(noted[0])) {
         _ if undecided.end == 0 => refuse("empty"),
         Some(offset) if undecided.end <= offset => refuse("shorter than it was"),
-        // Of one that is trimmed nothing can be said.
+        // A trimmed entry cannot be compared.
         Some(offset) if offset < undecided.start => match logs.last(log, offset + 1).await.map_err(failed)? {
             Some(there) if Some(seen(there.offset, &there.records)) != noted => {
                 refuse("not the one that the node last wrote to")
@@ -168,7 +170,7 @@ async fn begin(
         },
         _ => Ok(()),
     };
-    // As far as can be told beforehand, a start that is refused does not end the one that runs.
+    // Check before fencing too, so that a refused start does not stop the running incarnation, where that can be known.
     if has_state && let Ok(undecided) = logs.undecided(log).await {
         judge(undecided).await?;
     }
@@ -196,15 +198,16 @@ async fn begin(
     changes.push(Change::Create(SEEN.into()));
     let last = last.map(|last| Bytes::copy_from_slice(seen(last.offset, &last.records).as_flattened()));
     changes.extend(last.map(|last| Change::Write(SEEN.into(), 0, last)));
-    // Only now: the stores may fail for good while they are read.
+    // Replace the copy only after the whole log is read, since the stores may fail permanently during the read.
     renew(copy.as_mut(), changes)?;
     Ok((logs, writer, born, bytes))
 }
 
-/// The ending of a new copy's files until all are whole.
+/// The suffix of a new copy's files until all are complete.
 const NEW: &str = ".copy.tmp";
 
-/// Makes the copy anew, beside the old one: the beginning of a log would pass for an earlier state if the start ended there.
+/// Rebuilds the copy beside the old one. In place, an interrupted start would leave a prefix of the log that looks like
+/// a valid earlier state.
 fn renew(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
     let (unfinished, mut old): (Vec<_>, Vec<_>) =
         copy.list()?.into_iter().partition(|name| name.ends_with(NEW));
@@ -218,7 +221,8 @@ fn renew(copy: &mut dyn Disk, changes: Vec<Change>) -> Result<(), DiskError> {
     old.iter().filter(|name| *name != "lock").try_for_each(|old| copy.remove(old))
 }
 
-/// Changes of a file whose beginning was trimmed mean nothing: it is gone in the end.
+/// Applies a change to the new copy. Ignores changes to a file whose creation was trimmed, since a later change removes
+/// it.
 fn carry_out(copy: &mut dyn Disk, change: Change) -> Result<(), DiskError> {
     let done = match change {
         Change::Create(name) => copy.create(&(name + NEW)),
@@ -249,7 +253,7 @@ fn note(born: &mut Born, change: &Change, offset: u64) {
     }
 }
 
-/// Appends until it is fenced.
+/// Appends the queued changes until the writer is fenced.
 async fn serve(
     logs: &Logs,
     log: &str,
@@ -269,21 +273,22 @@ async fn serve(
         let offset = loop {
             match writer.append(records.clone()).await {
                 Ok(offset) => break offset,
-                // Also if the outcome is unknown: its successor may have trimmed the offset. To end now is an ordinary crash.
+                // Even if the outcome is unknown: the successor may have trimmed the offset. Exiting here is an
+                // ordinary crash.
                 Err(_) if writer.fenced => return,
-                // As with a disk that hangs, the node waits, and others go on without it.
+                // As with a hung disk, this node waits, and the others continue without it.
                 Err(error) => tracing::warn!("{log} cannot be written, retrying: {error}"),
             }
             tokio::time::sleep(PAUSE).await;
         };
         changes.iter().for_each(|change| note(&mut born, change, offset));
-        // Nobody may wait any more.
+        // The receiver may be gone.
         let _ = done.send(seen(offset, &records));
         let needed = born.values().min().copied().unwrap_or(writer.next());
         appended += records.iter().map(|record| record.len()).sum::<usize>();
         if needed >= kept + TRIM_ENTRIES || needed > kept && appended >= TRIM_BYTES {
             appended = 0;
-            // If it fails, the log is longer than it must be, until the next time.
+            // A failed trim only leaves the log longer until the next one.
             kept = logs.trim(log, needed).await.unwrap_or(kept);
         }
     }
@@ -324,13 +329,13 @@ impl Disk for LogDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.cache.remove(name)?;
         self.changes.push(Change::Remove(name.to_string()));
-        // Nobody syncs after it, and the log is kept for as long as it has the file.
+        // No sync follows a removal, and the log cannot be trimmed while it has the file.
         self.flush("remove", name)
     }
     fn sync_dir(&mut self) -> Result<(), DiskError> {
         self.flush("sync", "the data directory")
     }
-    /// Another handle may have heard of the fence.
+    /// Also fails if another handle has found the writer fenced.
     fn check(&mut self) -> Result<(), DiskError> {
         if self.jobs.is_closed() {
             Err(fault("use", "the data directory", &FENCED))

@@ -1,13 +1,13 @@
-//! Topics with consumer groups: a topic is a log, and so is what a group has done.
+//! Topics and consumer groups. A topic is a log, and a group records its progress in the log `TOPIC/GROUP`.
 //!
-//! The log `TOPIC/GROUP` has a batch for each one of the topic that the group is done with: first the offset after it, then
-//! what the consumer had to say. Both are there or neither, so what a consumer writes there it writes exactly once. A group has
-//! one consumer at a time; who joins fences the one before. To share work, use several topics.
+//! Each completed batch of the topic adds one entry to the group's log: the next offset to consume, then the consumer's
+//! results. The entry is atomic, so results are written exactly once. A group has one consumer at a time, and joining
+//! fences the previous one. To share work, use several topics.
 
 use crate::client::{Batch, Last, LogError, Logs, Tail, Writer};
 use anabranch::Bytes;
 
-/// The log of a group.
+/// The name of a group's log.
 pub fn log_of(topic: &str, group: &str) -> String {
     format!("{topic}/{group}")
 }
@@ -16,22 +16,23 @@ pub fn log_of(topic: &str, group: &str) -> String {
 pub struct Consumer {
     events: Tail,
     done: Writer,
-    /// The first offset of the topic that the group is not done with.
+    /// The first offset of the topic that the group has not completed.
     position: u64,
-    /// Where the group's log says so.
+    /// The offset in the group's log that records `position`.
     noted_at: u64,
     /// A later position and its batch, which may or may not have been appended.
     in_doubt: Option<(u64, Vec<Bytes>)>,
 }
 
 impl Consumer {
-    /// Takes the group's place over from whoever had it, and goes on behind the last event that the group was done with.
-    /// A group's name has no `/`.
+    /// Becomes the group's consumer, fencing the previous one, and continues after the last completed event. A group's
+    /// name must not contain `/`.
     pub async fn join(logs: &Logs, topic: &str, group: &str) -> Result<Consumer, LogError> {
         Consumer::join_or(logs, topic, group, None).await
     }
 
-    /// The same, but begins at this offset of the topic if the group has no position: it is new, or its log was trimmed too far.
+    /// Like [`Consumer::join`], but starts at `offset` if the group has no position: it is new, or its log was trimmed
+    /// too far.
     pub async fn join_at(logs: &Logs, topic: &str, group: &str, offset: u64) -> Result<Consumer, LogError> {
         Consumer::join_or(logs, topic, group, Some(offset)).await
     }
@@ -42,7 +43,7 @@ impl Consumer {
         group: &str,
         first: Option<u64>,
     ) -> Result<Consumer, LogError> {
-        // Else two groups could have one log.
+        // Otherwise two groups could share a log.
         if group.contains('/') {
             return Err(LogError::NotDone(format!("a group's name has no `/`, and `{group}` has")));
         }
@@ -64,16 +65,16 @@ impl Consumer {
         Ok(Consumer { events: logs.tail(topic, position), done, position, noted_at, in_doubt: None })
     }
 
-    /// The next events. Whoever does not come to [`Consumer::done`] gets them again when he joins.
+    /// The next batch of events. Unless [`Consumer::done`] records it, the next consumer that joins gets it again.
     pub async fn next(&mut self) -> Result<Batch, LogError> {
         self.events.next().await
     }
 
-    /// Notes that a batch of [`Consumer::next`], and all before it, is done, together with results: they can be read by
-    /// [`results`]. Gives the offset at which the group's log has its position. [`LogError::Sealed`] says that another
-    /// consumer has joined, and that nothing was noted.
+    /// Records that a batch from [`Consumer::next`] and all earlier ones are complete, along with results that
+    /// [`results`] can read. Returns the offset in the group's log that holds the position. [`LogError::Sealed`] means
+    /// that another consumer has joined, and nothing was recorded.
     ///
-    /// It may be called again, also after an error or if the future was dropped: the results that were given first count.
+    /// It is safe to call again, also after an error or a dropped future. The results of the first call count.
     pub async fn done(&mut self, events: &Batch, results: Vec<Bytes>) -> Result<u64, LogError> {
         self.settle().await?;
         if events.offset >= self.position {
@@ -85,11 +86,11 @@ impl Consumer {
         Ok(self.noted_at)
     }
 
-    /// Sees to it that the batch in doubt is there once.
+    /// Ensures that the batch in doubt is appended exactly once.
     async fn settle(&mut self) -> Result<(), LogError> {
         let Some((position, records)) = self.in_doubt.clone() else { return Ok(()) };
         let appended = self.done.append(records).await;
-        // What was not done may never be possible, as if it is too long.
+        // After a definite failure, drop the batch: it may never succeed, for example if it is too large.
         if !matches!(appended, Err(LogError::Unknown(_))) {
             self.in_doubt = None;
         }
@@ -102,7 +103,7 @@ fn position(batch: &Batch) -> Option<u64> {
     Some(u64::from_le_bytes(first.as_ref().try_into().ok()?))
 }
 
-/// What a batch of a group's log has besides the position.
+/// The results in an entry of a group's log, without the position.
 pub fn results(batch: &Batch) -> &[Bytes] {
     batch.records.get(1..).unwrap_or_default()
 }

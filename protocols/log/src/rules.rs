@@ -1,22 +1,21 @@
-//! The rules.
+//! The rules of the replicated log.
 //!
-//! Each log is a sequence of offsets, and each offset is decided by itself, by ballots (Lamport: *The part-time parliament*,
-//! ACM TOCS 16(2), 1998), as in CORFU (Balakrishnan et al., NSDI 2012) and LogDevice: a leader gives out offsets, stores keep
-//! what was written, and a new leader seals the log at a majority of them before it writes. There are no replicas that execute
-//! anything: the votes *are* the log, and lie on each disk once.
+//! Each log is a sequence of offsets, and each offset is decided separately, by ballots (Lamport: *The part-time
+//! parliament*, ACM TOCS 16(2), 1998). As in CORFU (Balakrishnan et al., NSDI 2012) and LogDevice, a *leader* assigns
+//! offsets, *stores* keep the entries, and a new leader seals the log at a majority of stores before it writes. In
+//! Paxos terms, leaders are proposers and stores are acceptors. There are no executing replicas: the votes *are* the
+//! log, and each disk holds them once.
 //!
-//! `sure`: below it a store has all that was decided, or it was trimmed. That alone is read.
+//! Ballots order leaders. *Epochs* are separate: they order and fence the clients that write to a log.
+//!
+//! `sure` is a store's commit index: the store has every decided entry below it, except trimmed ones. Reads return only
+//! these entries.
 //!
 //! # Lost disks
-//! A store that begins without its disk (`anabranch replace`) promises nothing and votes for nothing until so many others have
-//! told what they know that every majority that it was in has one of them, and until it has all again that they know to be
-//! decided. Each loss has a number, higher than the one before. Whoever is asked notes it first, and from then on names it in
-//! all promises and votes, and to whoever asks after a loss of its own. So a leader drops what a store said before its loss
-//! when he hears of that, at the latest from whoever completes the majority.
-//!
-//! **Why nothing is lost.** Take a majority that let a ballot lead, or decided an entry, and in it a store that has lost its
-//! disk since. One of the others has told that store what it knows. Either it had promised or voted by then: so the store knows
-//! that promise or vote again. Or not: then its own message names the loss, and the leader did not count the store.
+//! A store that starts without its disk (`anabranch replace`) neither promises nor votes until it has recovered from
+//! enough peers to intersect every majority that it was in. Each loss has a number (`life`), which those peers include
+//! in their promises and votes. Leaders then ignore what the store sent before the loss. `docs/internals/protocols.md`
+//! has the safety argument.
 
 anabranch::protocol! {
     /// Replicated logs by name.
@@ -27,60 +26,85 @@ anabranch::protocol! {
 
     role leader;
     role store;
-    param silence: Duration = 600ms;                // after that a leader that is not heard is taken for dead
-    param absence: Duration = 2s;                   // the same for a store, which may wait for its disk
-    param patience: Duration = 1s;                  // how long a read waits for something new
-    param page: u64 = 256;                          // entries that one answer brings at most
+    param silence: Duration = 600ms;                // failure timeout for a leader
+    param absence: Duration = 2s;                   // failure timeout for a store, which may be waiting for its disk
+    param patience: Duration = 1s;                  // how long a read waits for new entries
+    param page: u64 = 256;                          // most entries in one response
     require page > 0;
-    type Ballot = (u64, leader);                    // round 0 is nobody's
-    type Value = Option<Entry>;                     // None fills a hole
-    type Since = (Ballot, u64);                     // a leader's ballot, and the first offset that it gave out itself
-    type Lives = Vec<(store, u64)>;                 // the last loss of each store that has lost its disk
-    type Known = (String, Ballot, u64, Since, u64, u64); // a log: promise, epoch, begun, floor, sure
+    type Ballot = (u64, leader);                    // no leader uses round 0
+    type Value = Option<Entry>;                     // `None` is a no-op that fills a hole
+    type Since = (Ballot, u64);                     // a ballot, and its first offset for new entries
+    type Lives = Vec<(store, u64)>;                 // for each store that has lost its disk, the latest loss number
+    // A store's state of one log: (name, promise, epoch, `begun`, `floor`, `sure`).
+    type Known = (String, Ballot, u64, Since, u64, u64);
 
+    // Appends one entry in a writer's epoch, at the offset `at` if one is given. Returns `None` if the outcome is
+    // unknown because the leader was replaced. A refusal has the log's current epoch and end.
     /// No offset: the leader was replaced before it knew. The entry may be there, or not.
     request append(log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>)
         -> (offset: Option<u64>) else Stands at leader;
     /// The entries of `first..next`. Holes and what was trimmed have none.
     request read(log: String, from: u64, wait: bool)
         -> (first: u64, next: u64, entries: Vec<(u64, Entry)>) at store, resend;
+    // Trims the entries below an offset, and returns the log's first remaining offset.
     /// Drops what is below an offset, and says from where on the log is kept.
     request trim(log: String, below: u64) -> (first: u64) at store, resend;
+    // Returns this store's commit index, and the offset after its highest vote.
     /// How far this store knows the log to be decided, and how far it has voted.
     request end(log: String) -> (decided: u64, voted: u64) at store, resend;
 
+    // --- Failure detection ---
+    // A heartbeat between leaders, with the highest round that the sender knows.
     message alive(by: leader, beat: u64, round: u64) to leader;
     message ping(by: leader) to store;
     message pong(by: store) to leader;
-    message prepare(ballot: Ballot, log: String) to store, once;    // whoever answers twice may have voted in between
+    // --- Phase 1: prepare and promise ---
+    message prepare(ballot: Ballot, log: String) to store, once;    // a second response could differ, after a vote in between
+    // The store reports its votes from offset `low` on, in `votes` separate `old_vote` messages.
     message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
             lives: Lives, floor: u64) to leader;
     message old_vote(ballot: Ballot, log: String, by: store, offset: u64, voted: Ballot,
             value: Value) to leader;
+    // --- Phase 2: write and commit ---
     message write(ballot: Ballot, log: String, offset: u64, value: Value, since: Since) to store;
     message written(ballot: Ballot, log: String, offset: u64, by: store, lives: Lives) to leader;
+    // A ping that follows a `write` or `prepare` on the same connection, and its response. They detect lost messages.
     message poll(ballot: Ballot, log: String, offset: u64) to store;
     message polled(ballot: Ballot, log: String, offset: u64, by: store) to leader;
+    // Tells a leader of a higher ballot.
     message outbid(log: String, ballot: Ballot) to leader;
+    // The ballot has decided the offsets `low..upto`. `begun` is its first offset for new entries.
     message commit(ballot: Ballot, log: String, low: u64, upto: u64, begun: u64, floor: u64) to store;
+    // A store asks the leader to decide its pending votes, of which the highest is at offset `newest`.
     message settle(log: String, newest: u64) to leader;
+    // --- Catch-up and trimming, between stores ---
+    // A store has started, and asks for each peer's `status`: the commit index and trim point of every log.
     message hello(by: store) to store;
     message status(log: String, by: store, upto: u64, floor: u64, since: Since) to store;
+    // Replicates a trim, and acknowledges it.
     message discard(req: Req, log: String, below: u64, by: store, since: Since) to store;
     message discarded(req: Req, by: store, below: u64) to store;
+    // A ping before a `fetch`, and its response.
     message knock(log: String, from: u64, by: store) to store;
     message knocked(log: String, from: u64, by: store) to store;
+    // Asks for a page of decided entries, and the response (`given`).
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>, since: Since) to store;
-    message forgot(by: store, life: u64) to store;                  // a disk is lost
+    // --- Recovery from a lost disk ---
+    // A store has lost its disk. The response `recalled` has a peer's state of all logs, and its undecided votes.
+    message forgot(by: store, life: u64) to store;
     message recalled(life: u64, by: store, logs: Vec<Known>, votes: Vec<(String, u64, Ballot, Value)>,
             lives: Lives) to store;
+    // --- Adaptive timeout ---
+    // A leader lost its majority with work in flight. Repeated lapses lengthen `timeout`, which starts at `absence`.
     message lapsed(cause: (leader, u64)) to leader;
     use module backoff(leader, (leader, u64), lapsed, timeout, least = absence, memory = 2min);
 
     at leader {
-        // Who is in charge: the first that is heard. Two may think so for a moment, which costs time and nothing else.
-        durable var round(n: Max<u64>);             // no ballot is used twice
+        // --- Leader election ---
+        // The active leader is the `first` of those that send heartbeats. Two may briefly both be active, which costs
+        // time but not safety.
+        durable var round(n: Max<u64>);             // durable, so that no ballot is reused
         round(r) <= alive(_, _, r);
         round(b.0) <= outbid(_, b);
         var beats(n: u64) = 1;
@@ -91,7 +115,7 @@ anabranch::protocol! {
             beats(n + 1) <+;
         }
         table heard(by: leader => beat: u64);
-        heard(l, 0) <= start(_), leader(l);         // whoever begins gives the others time to be heard
+        heard(l, 0) <= start(_), leader(l);         // after a start, assume that all are live until they time out
         heard(l, max(n)) <+ alive(l, n, _);
         timer silent(by: leader, beat: u64) after silence while heard(by, beat);
         heard(l, _) <- silent(l, _);
@@ -99,27 +123,32 @@ anabranch::protocol! {
         live(me) <= able(_);
         view first(min(l)) <= live(l);
 
-        // One that reaches no majority of the stores falls silent, and sends clients on.
+        // --- Stepping down ---
+        // A leader is `able` while it reaches a majority of stores. Otherwise it stops its heartbeats, and redirects
+        // clients. `sign` is any evidence that a store is live.
         table reached(by: store => beat: u64, delay: Duration);
         reached(s, 0, absence) <= start(_), store(s);
         event sign(s) <= pong(s);
-        sign(s) <= written(_, _, _, s, _);          // pings wait behind these
+        sign(s) <= written(_, _, _, s, _);          // pings may be queued behind these messages
         sign(s) <= old_vote(_, _, s, ..);
         reached(s, n, delay) <+ sign(s), beats(n), timeout(delay), !reached(s, n, _);
         timer unreached(by: store, beat: u64) after delay while reached(by, beat, delay);
         reached(s, ..) <- unreached(s, _);
         view reaches(count(s)) <= reached(s, ..);
         view able(n) <= reaches(n), if n >= store.majority();
-        // Its pings may have waited behind entries. The next leader has to send those again, and needs more time.
+        // The pings may only have been queued behind entries. The next leader must resend those entries, so report a
+        // `lapse` to lengthen its timeout.
         view unable(l) <= leader(l), if l == me, !able(_);
         event lapse(n) <= new unable(_), beats(n);
         on lapse(n), leader(l) {
             lapsed((me, n)) @ l <~ open(..);
             lapsed((me, n)) @ l <~ running(log, _), !leads(log, _);
         }
+        // The leader to which clients are redirected.
         view other(l) <= first(l), if l != me;
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
         view alarm(why: String);
+        // Alarm: this leader reaches no majority of stores.
         alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are slow for the entries, it waits longer each time")) <=
             unable(_);
 
@@ -130,9 +159,13 @@ anabranch::protocol! {
             waiting(req, ..) <-;
         }
 
-        // A log is opened when something is to be written, or stores hold entries that nobody has decided.
-        table top(log: String, ballot: Max<Ballot>);    // the highest ballot heard of
+        // --- Phase 1: prepare ---
+        // Each log has its own ballots. The active leader `wants` a log if an append waits for it, or if stores hold
+        // undecided entries (`unsettled`). `seek` then starts a ballot (`bid`).
+        table top(log: String, ballot: Max<Ballot>);    // the highest ballot seen
         table mine(log: String => ballot: Ballot);
+        // The leader's term in a log, after phase 1: the first offset that it proposed again (`low`), its first offset
+        // for new entries (`begun`), the next free offset, and the writers' current epoch.
         table turn(log: String => ballot: Ballot, low: u64, begun: u64, next: u64, epoch: u64);
         top(log, b) <= outbid(log, b);
         view running(log, b) <= mine(log, b), top(log, b);
@@ -146,7 +179,8 @@ anabranch::protocol! {
         event seek(log: String);
         seek(log) <+ new wants(log), !running(log, _);
         seek(log) <= retry(log), !old running(log, _);
-        // Promises take as long as there are votes to report. One that is not there when a poll comes back is lost.
+        // Phase 1 takes longer the more votes there are to report, so poll before starting another ballot. A promise
+        // that is still incomplete when the poll returns was lost.
         poll(b, log, u64::MAX) @ s <~ retry(log), old running(log, b), store(s);
         seek(log) <+ polled(b, log, _, s), running(log, b), wants(log), !ready(log, b), !whole(b, log, s, ..);
         event bid(log: String, ballot: Ballot);
@@ -158,21 +192,26 @@ anabranch::protocol! {
             prepare(b, log) @ s <~ store(s);
         }
 
-        // What a store said before it lost its disk does not count any more.
+        // --- Stores that lost their disks ---
+        // `lives` has each store's latest loss number. Promises and votes with a lower number do not count.
         table lives(of: store, life: Max<u64>);
         lives(s, l) <= promise(_, _, _, _, _, _, _, ls, _), for (s, l) in ls;
         lives(s, l) <= written(_, _, _, _, ls), for (s, l) in ls;
+        // `spoke(s, true)`: a message from `s` has an outdated loss number. This serves only the alarm.
         event spoke(s, life_of(s, &ls) < l) <= promise(_, _, s, _, _, _, _, ls, _), lives(s, l);
         spoke(s, life_of(s, &ls) < l) <= written(_, _, _, s, ls), lives(s, l);
         table outdated(by: store);
         outdated(s) <= spoke(s, true);
         outdated(s) <- spoke(s, false);
-        timer doubted(by: store) after 30s while outdated(by); // it may have been a late message
+        timer doubted(by: store) after 30s while outdated(by); // it may only have been a delayed message
         outdated(s) <- doubted(s);
+        // Alarm: a store runs on a data directory from before its `replace`.
         alarm(format!("store.{} has voted from a folder that was replaced, which does not count: if that folder was put back, `replace` it again",
                 s.index())) <= outdated(s);
 
-        // Phase 1: a promise is whole when all the votes that it announced are here.
+        // --- Phase 1: collect promises ---
+        // `past` holds the reported votes. A promise is complete (`whole`) once all the votes that it announced have
+        // arrived. A ballot is `ready` with complete promises from a majority.
         table promises(ballot: Ballot, log: String, by: store => low: u64, epoch: u64, since: Since,
                 votes: u64, life: u64);
         table past(ballot: Ballot, log: String, by: store, offset: u64 => voted: Ballot, value: Value);
@@ -185,23 +224,30 @@ anabranch::protocol! {
         view quorum(b, log => count(s), max(low), max(e), max(since)) <= whole(b, log, s, low, e, since);
         view ready(log, b) <= running(log, b), quorum(b, log, n, _, _, _), if n >= needed(store.len());
 
-        // A turn may begin at a floor that only one store has, which may lose it.
+        // A term may start at a trim point that only one store has, and that store may lose it. So the leader records
+        // the trim point, and sends it with each `commit`.
         table trimmed(log: String, floor: Max<u64>);
         trimmed(log, f) <= promise(b, log, _, _, _, since, _, _, f), if since.0 <= b;
 
-        // Take over: propose again what may have been decided, nothing in the holes. What an earlier leader wrote where a later
-        // one, who did not find it, began to write himself was not decided, and must not come back: a writer may have been
-        // fenced in between. Whoever learns what was decided since then learns that with it.
+        // --- Phase 1: take over the log ---
+        // Propose again every entry that may have been decided, and fill the holes with no-ops.
+        //
+        // `since` is the latest ballot known to have assigned new offsets, with the first of them. A vote of a lower
+        // ballot at or above that offset was not found by that ballot, so it was not decided. It must not be revived,
+        // because its writer may have been fenced since. Every message that reports later decisions also carries
+        // `since`.
         event over(log: String, ballot: Ballot, low: u64, epoch: u64, since: Since);
-        // Once for each ballot: a majority can be lost with a store's disk and found again, and its votes are older than the turn.
+        // Take over (`over`) once per ballot. A lost disk can break the majority, which may then form again with votes
+        // that are older than this term.
         over(log, b, low, e, since) <= new ready(log, b), quorum(b, log, _, low, e, since), !turn(log, b, ..);
-        // Of whole promises only, which also say the epoch.
+        // Use only the votes of complete promises, which also report the epoch.
         event vote(log: String, offset: u64, voted: Ballot, value: Value);
         vote(log, o, vb, v) <= over(log, b, low, _, since), whole(b, log, s, ..), past(b, log, s, o, vb, v),
             if o >= low && (o < since.1 || vb >= since.0);
         event latest(log, o => max(vb), max(vb => v)) <= vote(log, o, vb, v);
-        // No leader lets epochs fall, and each keeps what was decided before it. So of two votes between which they fall, the one
-        // of the earlier ballot was not decided.
+        // No leader lets the epoch decrease along the log, and each leader keeps earlier decisions. So if the epoch
+        // decreases between two votes, the vote of the lower ballot was not decided, and is dropped (`crossed`).
+        // `stretch` is the range of offsets that has votes of one ballot and epoch.
         event stretch(log: String, ballot: Ballot, epoch: u64 => from: u64, to: u64);
         stretch(log, vb, e, min(o), max(o)) <= latest(log, o, vb, Some(x)), let e = x.epoch;
         event crossed(log, o) <= latest(log, o, vb, Some(x)), stretch(log, wb, e, from, to),
@@ -219,7 +265,9 @@ anabranch::protocol! {
             forget past(b, log, ..) <- past(b, log, ..), if b < t;
         }
 
-        // Appends, in the order of their requests, once all that was found is decided.
+        // --- Assigning offsets ---
+        // The leader `serves` a log once all inherited offsets are decided (`settled`). It admits each tick's appends
+        // in the order of their request ids, and refuses those with an old epoch or the wrong offset.
         table settled(log: String => ballot: Ballot);
         settled(log, b) <+ new decided(log, b, n), turn(log, b, _, begun, _, _), if n >= begun,
             !settled(log, b);
@@ -240,14 +288,17 @@ anabranch::protocol! {
         refuse append(req, stands(epoch, next)) <~ take(req, log, ..), turn(log, _, _, _, next, epoch),
             !placed(log, req, _, _);
 
-        // A vote beyond the end, of a leader that died: the offset is filled, so that nobody asks about it any more.
+        // A dead leader may have left a vote beyond the end (`stray`). Fill the log with no-ops up to that offset, so
+        // that the store stops sending `settle`.
         event stray(log => max(o)) <= settle(log, o), serves(log), !batch(log, _);
         on stray(log, last), turn(log, b, low, begun, next, e), if last >= next {
             propose(log, b, o, None, (b, begun)) <= for o in next..last + 1;
             turn(log, b, low, begun, last + 1, e) <+;
         }
 
-        // Phase 2: each offset lives by itself until a majority has it, or another leader has taken over.
+        // --- Phase 2: write and count votes ---
+        // Each offset is independent. It stays in `open` until a majority has voted (`won`), or a higher ballot takes
+        // over. `counts` excludes votes from before a lost disk, and `push` is the retry timer.
         table open(log: String, ballot: Ballot, offset: u64 => value: Value, since: Since);
         table accepts(log: String, ballot: Ballot, offset: u64, by: store, life: Max<u64>);
         view counts(log, b, o, s) <= accepts(log, b, o, s, life), if lives[s].unwrap_or(0) <= life;
@@ -257,7 +308,8 @@ anabranch::protocol! {
             open(log, b, o, v, since) <=;
             write(b, log, o, v, since) @ s <~ store(s);
         }
-        // A write that is only late is not sent again. A poll goes the same way: if it comes back first, something was lost.
+        // A `poll` follows the write on the same connection. If its response arrives before the vote, a message was
+        // lost. Only then resend the write.
         poll(b, log, o) @ s <~ push(log, b, o), store(s), !counts(log, b, o, s);
         write(b, log, o, v, since) @ s <~ polled(b, log, o, s), open(log, b, o, v, since),
             !counts(log, b, o, s);
@@ -266,27 +318,33 @@ anabranch::protocol! {
         view won(log, b, o) <= backing(log, b, o, n), if n >= needed(store.len());
         ghost table acked(log: String, offset: u64, req: Req, epoch: u64);
         on new won(log, b, o), open(log, b, o, v, since) {
-            // Of two leaders that failed, each may have let a writer begin the same epoch.
+            // An inherited entry without records gets an unknown outcome. Such an entry starts an epoch, and two failed
+            // leaders may each have let a different writer start the same one.
             reply append(e.req, (since.0 == b || !e.records.is_empty()).then_some(o)) <~ let Some(e) = v;
             acked(log, o, e.req, e.epoch) <= let Some(e) = v;
             open(log, b, o, ..) <-;
             accepts(log, b, o, ..) <-;
         }
 
-        // All before the first that is open is decided.
+        // --- Commit ---
+        // All offsets below the first open one are decided.
         view least(log, b => min(o)) <= open(log, b, o, _, _);
         view decided(log, b, n) <= leads(log, b), least(log, b, n);
         decided(log, b, n) <= leads(log, b), turn(log, b, _, _, n, _), !open(log, b, _, _, _);
         event announce(log, b, n) <= new decided(log, b, n);
         announce(log, b, n) <= settle(log, _), decided(log, b, n);
-        // A writer that is further may have met another leader. Stores say so, if they are told anything.
+        // A writer that expects a higher offset may have used another leader. A `commit` makes the stores report that
+        // leader's ballot.
         announce(log, b, n) <= take(_, log, _, Some(at), _), turn(log, _, _, _, next, _), if at > next,
             decided(log, b, n);
-        // Not before all that was found is decided: then earlier votes from `begun` on are the only ones that could come back.
+        // Send no `commit` until all inherited offsets are decided. Then the only votes of lower ballots that could be
+        // revived are those from `begun` on.
         commit(b, log, low, n, begun, trimmed[log].unwrap_or(0)) @ s <~ announce(log, b, n),
             turn(log, b, low, begun, _, _), if n >= begun, store(s);
 
-        // Outbid: the next leader answers for what it finds. What it does not find may still be found by a later one.
+        // --- Preemption by a higher ballot ---
+        // The next leader responds for the open entries that it finds. An entry that it misses may still be found by a
+        // later leader. So after two seconds (`unsure`), tell the clients in `doubt` that the outcome is unknown.
         view outdone(log, b, o) <= open(log, b, o, _, _), top(log, t), if b < t;
         table doubt(req: Req);
         on new outdone(log, b, o), open(log, b, o, v, _) {
@@ -302,16 +360,21 @@ anabranch::protocol! {
     }
 
     at store {
+        // --- Durable state ---
         durable table promised(log: String, ballot: Max<Ballot>);
         durable table entry(log: String, offset: u64 => ballot: Ballot, value: Value);
+        // The highest writer epoch in each log.
         durable table epochs(log: String, epoch: Max<u64>);
-        durable table begun(log: String, since: Max<Since>);            // the last leader that gave out offsets
+        durable table begun(log: String, since: Max<Since>);            // the latest ballot that assigned new offsets
+        // The commit index: this store has all decided entries below `upto`, except trimmed ones.
         durable table sure(log: String => upto: u64);
-        durable table floor(log: String, offset: Max<u64>);             // below: trimmed
-        durable table marks(log: String, by: store, upto: Max<u64>);    // how far each store is sure
+        durable table floor(log: String, offset: Max<u64>);             // the trim point
+        durable table marks(log: String, by: store, upto: Max<u64>);    // each store's commit index
         view newest(log => max(o)) <= entry(log, o, _, _);
         view oldest(log => min(o)) <= entry(log, o, _, _);
 
+        // --- Ballots ---
+        // A store that is recovering its disk (`absent`) promises nothing. A message of a lower ballot gets `outbid`.
         pong(me) @ l <~ ping(l);
         polled(b, log, o, me) @ b.1 <~ poll(b, log, o), !absent(_);
         promised(log, b) <= prepare(b, log), !absent(_);
@@ -321,11 +384,13 @@ anabranch::protocol! {
         late(log, b) <= write(b, log, _, _, _);
         late(log, b) <= commit(b, log, ..);
         outbid(log, t) @ b.1 <~ late(log, b), promised(log, t), if b < t;
-        // Else a leader that comes into charge again would learn it by a client's append, whose outcome is unknown then.
+        // Also notify the previous leader. Otherwise, if it became active again, it would learn of the higher ballot
+        // only through a client's append, whose outcome would then be unknown.
         outbid(log, t) @ b.1 <~ new promised(log, t), old promised(log, b), if b.1 != t.1;
 
-        // Below `low` this store has all that was decided, and so had a majority. A new leader hears of everything from there on.
-        // A ballot is promised once: a leader that has lost its disk may come with it again.
+        // --- Phase 1: promise ---
+        // Below `low`, this store has all decided entries, and a majority has had them. It reports all votes from `low`
+        // on. It promises each ballot only once, because a leader that lost its disk may reuse a ballot.
         view all_marks(log => collect(n)) <= marks(log, _, n);
         event begin(ballot: Ballot, log: String, low: u64);
         begin(b, log, low.max(floor[log].unwrap_or(0))) <= prepare(b, log), promised(log, b),
@@ -339,6 +404,8 @@ anabranch::protocol! {
             begin(b, log, low), let f = floor[log].unwrap_or(0), let n = reports[b, log].unwrap_or(0),
             let ls = losses[0].unwrap_or_default();
 
+        // --- Phase 2: vote ---
+        // `put` stores a vote, whether it comes from a leader or from a peer.
         event put(log: String, offset: u64, ballot: Ballot, value: Value);
         on write(b, log, o, v, since), promised(log, b), !absent(_) {
             put(log, o, b, v) <=;
@@ -348,7 +415,10 @@ anabranch::protocol! {
         entry(log, o, max(b), max(b => v)) <+ put(log, o, b, v), if o >= floor[log].unwrap_or(0);
         epochs(log, e.epoch) <= put(log, _, _, Some(e));
 
-        // What a leader has decided under its ballot: whoever voted then, or later, has it.
+        // --- Advancing the commit index ---
+        // `known` is the latest `commit`: (ballot, `low`, `upto`). In that range, a vote of that ballot or a higher one
+        // has the decided value. `found` collects such votes, `rise` advances the commit index to the first gap, and
+        // `cut` applies a trim point.
         table known(log: String, upto: Max<(Ballot, u64, u64)>);
         event cut(log: String, floor: u64);
         on commit(b, log, low, n, from, f) {
@@ -370,7 +440,9 @@ anabranch::protocol! {
         }
         sure(log, max(n)) <+ rise(log, n), if n > sure[log].unwrap_or(0);
 
-        // Stores tell each other how far they are, and copy what they lack.
+        // --- Catch-up ---
+        // Stores send each other their commit indexes. A store that is `behind` and makes no progress (`stuck`) fetches
+        // entries from a random peer that is ahead.
         table changed(log: String);
         changed(log) <+ new sure(log, n), if n > 0;
         changed(log) <+ new floor(log, n), if n > 0;
@@ -392,9 +464,11 @@ anabranch::protocol! {
         behind(log, have) <= marks(log, _, n), let have = sure[log].unwrap_or(0), if n > have;
         timer stuck(log: String, have: u64) every 100ms..5s while behind(log, have);
         event ask(log, have, choose(s)) <= stuck(log, have), marks(log, s, n), if n > have;
-        knock(log, have, me) @ s <~ ask(log, have, s); // it comes back behind a page that is under way
+        // Ping first. The response arrives after any page that is still in flight, so that page is not fetched twice.
+        knock(log, have, me) @ s <~ ask(log, have, s);
         knocked(log, have, me) @ s <~ knock(log, have, s);
         fetch(log, have, me) @ s <~ knocked(log, have, s), behind(log, have), !given(log, ..);
+        // The page of entries for a peer.
         event lent(by: store, log: String => votes: Vec<(u64, Ballot, Value)>);
         lent(s, log, collect((o, b, v))) <= fetch(log, from, s), sure(log, n),
             let low = from.max(floor[log].unwrap_or(0)), for o in low..n.min(low + page), entry(log, o, b, v);
@@ -403,28 +477,33 @@ anabranch::protocol! {
         event got(log: String, offset: u64, ballot: Ballot, value: Value);
         got(log, o, b, v) <= given(log, _, vs, _), for (o, b, v) in vs;
         put(log, o, b, v) <= got(log, o, b, v);
-        promised(log, b) <= got(log, _, b, _);          // else an older write could still replace it
+        promised(log, b) <= got(log, _, b, _);          // otherwise an older write could still replace the entry
         event offered(log: String => offsets: Vec<u64>);
         offered(log, collect(o)) <= got(log, o, _, _);
+        // The end of the contiguous entries in the page. Fetch the next page if the peer has more.
         event reach(log: String, upto: u64);
         reach(log, gap(sure[log].unwrap_or(0), &os)) <= offered(log, os);
         rise(log, n) <= reach(log, n);
         fetch(log, n, me) @ s <~ given(log, s, ..), reach(log, n), marks(log, s, m),
             if m > n && n > sure[log].unwrap_or(0);
 
-        // Without its disk: silent until it knows again what it may have said.
+        // --- Recovery from a lost disk: ask and respond ---
+        // A store is `absent` from the loss of its disk (`lost`) until it has recovered every promise and vote that may
+        // have counted (`back`). `lives` has each store's latest loss number, and `losses[0]` is the same as a list.
         durable table lives(of: store, life: Max<u64>);
         durable table lost(life: u64);
         durable table back(life: u64);
-        lost(n << 40) <= start(n), replaced();          // above the serials of ids, which earlier versions took
+        lost(n << 40) <= start(n), replaced();          // above any id serial, which data directories may hold as loss numbers
         lives(me, life) <= lost(life);
         view losses(0 => collect((s, life))) <= lives(s, life);
         view absent(life) <= lost(life), !back(life);
         view alarm(why: String);
+        // Alarm: still recovering, which needs a majority of the other stores.
         alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, nothing is appended any more: copy what `anabranch log read` shows to a new deployment")) <=
             absent(_);
         timer recall(life: u64) every 100ms..1s while absent(life);
         forgot(me, life) @ s <~ recall(life), store(s), if s != me, !heard(life, s);
+        // A peer records the loss first, and responds only to a later retry.
         lives(s, life) <= forgot(s, life);
         event asked(s, life) <= forgot(s, life), old lives(s, life), !absent(_);
         event logs(to: store => all: Vec<Known>);
@@ -437,6 +516,7 @@ anabranch::protocol! {
         recalled(life, me, logs[s].unwrap_or_default(), votes[s].unwrap_or_default(), ls) @ s <~
             asked(s, life), let ls = losses[0].unwrap_or_default();
 
+        // --- Recovery from a lost disk: merge the responses ---
         table heard(life: u64, by: store);
         table decided(log: String, upto: Max<u64>);
         heard(life, s) <= recalled(life, s, ..);
@@ -453,26 +533,33 @@ anabranch::protocol! {
         vote(log, o, b, v) <= recalled(_, _, _, vs, _), for (log, o, b, v) in vs;
         put(log, o, b, v) <= vote(log, o, b, v), !entry(log, o, _, _);
         put(log, o, b, v) <= vote(log, o, b, v), entry(log, o, c, _), if c < b;
+        // Recovery is complete (`whole`) once enough peers have responded, and no log is `short` of entries that they
+        // know to be decided.
         view short(log) <= decided(log, n), if sure[log].unwrap_or(0) < n;
         view told(life => count(s)) <= heard(life, s);
         view whole(life) <= lost(life), if told[life].unwrap_or(0) >= others(store.len()), !short(_);
         back(life) <+ new whole(life);
 
-        // Entries that stay undecided: their leader is dead, or what it said was lost with whoever heard it.
+        // --- Undecided entries ---
+        // Entries stay undecided (`loose`) if their leader died, or if its `commit` was lost with the stores that
+        // received it. Ask the leader to decide them.
         view loose(log: String, have: u64);
         loose(log, have) <= newest(log, n), let have = sure[log].unwrap_or(0), if n >= have;
         timer forgotten(log: String, have: u64) every 1s..10s jitter 200ms while loose(log, have);
         settle(log, n) @ l <~ forgotten(log, _), newest(log, n), leader(l);
-        // Whoever was sure of what lies before a turn may have lost its disk. Then only a new ballot decides that again.
+        // The store that knew the offsets below the leader's term to be decided may have lost its disk. Only a new
+        // ballot can decide them again, so force one.
         outbid(log, (r + 1, l)) @ l <~ forgotten(log, have), known(log, k), let ((r, l), low, _) = k,
             if have < low, !copying(log, _);
-        // A store that is only slow to catch up must not keep interrupting the leader.
+        // A store that is still catching up (`copying`) must not keep interrupting the leader.
         table copying(log: String => upto: u64);
         copying(log, n) <+ reach(log, n), if n > sure[log].unwrap_or(0);
         timer stalled(log: String, upto: u64) after 10s while copying(log, upto);
         copying(log, _) <- stalled(log, _);
 
-        // A trim is answered when a majority has it on the disk: it must outlive the store that was asked.
+        // --- Trimming ---
+        // Respond to a trim once it is durable on a majority, so that it survives the loss of this store. `urge` is the
+        // retry timer.
         floor(log, below.min(sure[log].unwrap_or(0))) <= trim(_, log, below);
         table trims(req: Req => log: String, below: u64);
         table discards(req: Req, by: store);
@@ -486,7 +573,7 @@ anabranch::protocol! {
             cut(log, f) <=;
             discarded(req, me, f) @ s <~;
         }
-        // A request that is repeated may come to a higher floor.
+        // A retried request may have a higher trim point, so count only acknowledgements of the current one.
         discards(req, s) <= discarded(req, s, f), trims(req, _, f);
         use module quorum(discards, store, (req), trimmed);
         on new trimmed(req), trims(req, _, f) {
@@ -496,7 +583,9 @@ anabranch::protocol! {
         }
         entry(log, o, ..) <- new floor(log, high), old oldest(log, low), for o in low..high;
 
-        // Reads: at once, or when there is something. Readers believe a majority that has nothing more, so one that has forgotten is silent.
+        // --- Reads ---
+        // Respond at once or, with `wait`, when there are new entries or the timer `enough` fires. Readers trust a
+        // majority that reports no further entries, so a recovering store must not respond.
         table readers(req: Req => log: String, from: u64);
         readers(req, log, from) <= read(req, log, from, _), !absent(_);
         on read(..), absent(_) {} // the client asks another store
@@ -518,14 +607,18 @@ anabranch::protocol! {
             let part = answer(next, shown[req].unwrap_or_default());
     }
 
+    // Stores agree on every entry below their commit indexes.
     /// All that may be read is the same everywhere.
     never disagree(log, o) <= entry(log, o, _, v) at p, sure(log, n) at p, entry(log, o, _, w) at q,
         sure(log, m) at q, if o < n && o < m && v != w;
+    // An acknowledged entry is at its acknowledged offset.
     /// What was acknowledged is where the writer was told.
     never lost(log, o) <= acked(log, o, req, _) at _, entry(log, o, _, v) at p, sure(log, n) at p,
         if o < n && !is_of(&v, req);
+    // The epochs of acknowledged entries never decrease along a log.
     /// Once a later epoch has written, no earlier one does.
     never fenced(log, a, b) <= acked(log, a, _, e) at _, acked(log, b, _, f) at _, if a < b && e > f;
+    // No request is acknowledged at two offsets.
     /// One request, one entry.
     never twice(log, a, b) <= acked(log, a, req, _) at _, acked(log, b, req, _) at _, if a < b;
     sometimes appended(log) <= acked(log, _, _, _) at _;

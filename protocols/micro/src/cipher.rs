@@ -1,16 +1,16 @@
 //! The work of the microbenchmarks: encryption, decryption and hashing of payloads.
 //!
-//! Functions named in rules must be pure, so the cipher is deterministic: ChaCha20 (RFC 8439) with a fixed key and
-//! nonce, [`ROUNDS`] times over. That is work to measure, not a way to keep a secret.
+//! Functions that rules call must be pure, so the cipher is deterministic: [`ROUNDS`] passes of ChaCha20 (RFC 8439)
+//! with fixed keys and a fixed nonce. It only generates load, and is not secure.
 
 use anabranch::Bytes;
 use chacha20::ChaCha20;
 use chacha20::cipher::{KeyIvInit, StreamCipher};
 use sha2::{Digest, Sha256};
 
-/// How often a payload is run through the cipher: as often as in the published programs, which encrypt a hundred times
-/// with AES-GCM (or once with RSA). ChaCha20 is faster; this is some 15 to 20 microseconds a message. Builds for tests, which
-/// are not optimised, measure nothing: once is enough there.
+/// The number of cipher passes per payload. It matches the published programs, which encrypt 100 times with AES-GCM (or
+/// once with RSA). ChaCha20 is faster, at about 15 to 20 microseconds per message. Debug builds are not used for
+/// measurements, and make one pass.
 pub const ROUNDS: u8 = if cfg!(debug_assertions) { 1 } else { 100 };
 
 /// Encrypts.
@@ -18,7 +18,7 @@ pub fn seal(payload: &Bytes) -> Bytes {
     run(payload, 0..ROUNDS)
 }
 
-/// Decrypts: `open(&seal(x)) == x`. Any bytes decrypt to something, so a load generator may send what it likes.
+/// Decrypts: `open(&seal(x)) == x`. Decryption never fails, so a load generator may send any bytes.
 pub fn open(sealed: &Bytes) -> Bytes {
     run(sealed, (0..ROUNDS).rev())
 }

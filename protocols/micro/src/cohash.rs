@@ -1,4 +1,4 @@
-//! Partitioning by co-hashing: a replica whose rules meet on the request.
+//! Partitioning by co-hashing: all of the replica's rules concern a single request.
 
 anabranch::protocol! {
     /// A leader has a replica encrypt and keep what clients send.

@@ -1,9 +1,10 @@
-//! Partitioning with dependencies: rows meet on a hash of what is sent.
+//! Partitioning with dependencies: rows join on the hash of the payload.
 //!
-//! The published program joins on a 32-bit hash and routes by the client's number of the value, so that values whose
-//! hashes collide are looked for in different partitions. Here what is sent is routed by the hash itself.
+//! The published program joins on a 32-bit hash but routes by the client's number for the value, so values with
+//! colliding hashes are looked up in different partitions. Here payloads are routed by the hash itself.
 
 anabranch::protocol! {
+    // The replica stores one payload per hash, and responds with the first payload that had this hash.
     /// A leader has a replica keep each value once; who sends a value again hears who was first.
     protocol dependencies;
     use crate::cipher::{digest, open, seal};

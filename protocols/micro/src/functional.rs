@@ -1,4 +1,4 @@
-//! Functional decoupling: what is answered depends on one fact at a time, once the ballot stands beside it.
+//! Functional decoupling: once the ballot is attached, each response depends on a single fact.
 
 anabranch::protocol! {
     /// A leader stores payloads and answers each with the highest ballot that it has heard of.
@@ -16,7 +16,7 @@ anabranch::protocol! {
         top(b) <= put(_, b, _);
         kept(req, payload) <= opened(req, payload);
 
-        // The ballot as of this tick goes with the answer.
+        // Attach this tick's ballot to the response.
         event accepted(req, b, payload) <= opened(req, payload), top(b);
         reply put(req, b, seal(&payload)) <~ accepted(req, b, payload);
     }

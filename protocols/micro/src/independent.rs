@@ -1,6 +1,6 @@
-//! Mutually independent decoupling: a leader that broadcasts and, with rules that share nothing, collects votes.
+//! Mutually independent decoupling: the leader's rules for broadcasting and for collecting votes share no state.
 //!
-//! Votes carry all that the collector needs, so it can live anywhere.
+//! Votes carry everything that the collector needs, so it can run on any node.
 
 anabranch::protocol! {
     /// A leader writes to all replicas and answers when all have written.

@@ -1,11 +1,11 @@
 //! The microbenchmarks of *Optimizing Distributed Protocols with Query Rewrites* (Chu et al., SIGMOD 2024, section 5.4
-//! and its technical report), one small program for each rewrite, written anew in the language.
+//! and its technical report), reimplemented in Anabranch: one small program for each rewrite.
 //!
-//! Every message costs real work, as in the paper: payloads are decrypted where they arrive and encrypted where
-//! they leave ([`cipher`]). What the paper keeps in an unread `storage` relation goes to the application as a durable event, so
-//! memory stays flat.
+//! As in the paper, every message costs real work: payloads are decrypted on arrival and encrypted on departure
+//! ([`cipher`]). The paper keeps payloads in a `storage` relation that is never read. Here they go to the application
+//! as durable events, so memory use stays constant.
 
-//! Each base stands beside its plan (`*.plan.toml`) and what the rewriter makes of it by that plan
+//! Beside each original protocol are its plan (`*.plan.toml`) and the scaled protocol that the plan produces
 //! (`*_scaled.rs`).
 
 pub mod cipher;

@@ -1,7 +1,7 @@
-//! Monotone decoupling: a collector that only accumulates what crosses to it.
+//! Monotone decoupling: a collector that only accumulates the facts that it receives from the rest of the leader.
 //!
-//! The published program drops a request's ballot together with its votes; if the ballot comes last, the reply is
-//! lost. Here an answer is a view over both, and a tombstone remembers that it was given.
+//! The published program deletes a request's ballot together with its votes, so the response is lost if the ballot
+//! arrives last. Here the response is a view over both, and a tombstone (`done`) records that it was sent.
 
 anabranch::protocol! {
     /// A leader writes to all replicas and answers with the ballot that held when the request came.
@@ -22,7 +22,7 @@ anabranch::protocol! {
         store(me, req, payload) @ r <~ opened(req, payload), replica(r);
         event asked(req, b) <= put(req, _, _), top(b);
 
-        // Votes and values are the collector's own: what it does with them hangs on nothing that crosses.
+        // Votes and values are local to the collector. These rules depend on no fact from the rest of the leader.
         table votes(req: Req, by: replica);
         table value(req: Req => payload: Bytes);
         table written(req: Req => payload: Bytes);
@@ -36,7 +36,7 @@ anabranch::protocol! {
             value(req, _) <-;
         }
 
-        // The ballot may come before the votes or after them.
+        // The ballot may arrive before or after the votes.
         table ballot_of(req: Req => ballot: u64);
         table done(req: Req);
         ballot_of(req, b) <= asked(req, b);

@@ -1,4 +1,4 @@
-//! Partial partitioning: requests meet on their key, and all of them read one ballot.
+//! Partial partitioning: requests are independent by key, but all read one shared ballot.
 
 anabranch::protocol! {
     /// A leader has a replica encrypt what clients send, and stamp it with the highest ballot announced so far.

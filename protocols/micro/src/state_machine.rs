@@ -1,4 +1,4 @@
-//! State machine decoupling: a responder whose answers hang on the order of all that came before.
+//! State machine decoupling: each response depends on the order of all earlier requests.
 
 anabranch::protocol! {
     /// A leader takes one payload per tick and answers with it and a hash over all payloads so far.
@@ -10,7 +10,7 @@ anabranch::protocol! {
     request put(sealed: Bytes) -> (sealed: Bytes, history: u64) at leader;
 
     at leader {
-        // One at a time, in some order: what came together is taken in the ticks of one macro-step.
+        // Process one request per tick, in arbitrary order. Requests that arrive together take one macro-step.
         var next(n: u64) = 0;
         table queue(n: u64 => req: Req, payload: Bytes);
         event arrived(index(), req, open(&sealed)) <= put(req, sealed);

@@ -1,4 +1,4 @@
-//! A key-value store as a deterministic machine, for replicated protocols.
+//! A key-value store as a deterministic state machine, for replicated protocols.
 
 use anabranch::Bytes;
 use anabranch::Data;
@@ -7,21 +7,22 @@ use anabranch::core::store::Map;
 use anabranch::core::wire::Reader;
 use std::sync::Arc;
 
-/// What a client asks for. Keys are byte strings, of which a message's bytes are shared and not copied.
+/// A client's command. Keys and values share the bytes of the message that carried them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Command {
     /// Reads a key.
     Get(Bytes),
     /// Writes a key.
     Put(Bytes, Bytes),
-    /// Writes a key if it has the expected value (`None`: is absent). Shared, so that commands are small: they lie in many tables.
+    /// Writes a key if it has the expected value (`None`: if it is absent). The values are in `Arc`s to keep `Command`
+    /// small, since many tables hold commands.
     CompareAndSet(Bytes, Arc<Option<Bytes>>, Arc<Bytes>),
     /// Removes a key.
     Delete(Bytes),
 }
 
 impl Command {
-    /// How many bytes of memory it takes, more or less.
+    /// The command's approximate size in memory, in bytes.
     pub fn weight(&self) -> u64 {
         let bytes = match self {
             Command::Get(key) | Command::Delete(key) => key.len(),
@@ -34,7 +35,7 @@ impl Command {
     }
 }
 
-/// What it gives.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Outcome {
     /// The value before the command.
@@ -50,7 +51,8 @@ pub struct KvStore {
 }
 
 impl KvStore {
-    /// Writes, and gives what was there. A new key is copied: a slice of a message would hold on to all of it.
+    /// Writes a key, and returns its previous value. A new key is copied, because a slice would keep its whole message
+    /// alive.
     fn put(&mut self, key: &Bytes, value: &Bytes) -> Option<Bytes> {
         match self.entries.get_mut(key) {
             Some(old) => Some(std::mem::replace(old, value.clone())),
@@ -97,7 +99,7 @@ impl Machine for KvStore {
         let mut image = Vec::new();
         let mut entries: Vec<(Bytes, Bytes)> =
             self.entries.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
-        // Equal stores have equal images.
+        // Sort, so that equal stores have equal snapshots.
         entries.sort_unstable();
         entries.encode(&mut image);
         image.into()

@@ -1,4 +1,4 @@
-//! MultiPaxos over a state machine of the user's.
+//! MultiPaxos over a user-defined state machine.
 
 include!(concat!(env!("OUT_DIR"), "/templates.rs"));
 

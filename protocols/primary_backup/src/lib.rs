@@ -1,37 +1,38 @@
-//! Primary-backup replication (Alsberg, Day: *A principle for resilient sharing of distributed resources*, ICSE 1976) of a
-//! deterministic machine, under configurations as in *Vertical Paxos and primary-backup replication* (Lamport, Malkhi, Zhou,
-//! PODC 2009).
+//! Primary-backup replication (Alsberg, Day: *A principle for resilient sharing of distributed resources*, ICSE 1976)
+//! of a deterministic state machine, with configurations as in *Vertical Paxos and primary-backup replication*
+//! (Lamport, Malkhi, Zhou, PODC 2009).
 //!
-//! The primary numbers commands. A command is carried out, and answered, once every server of the epoch has it on its disk; so any
-//! f of f+1 servers may be lost. Who serves says a keeper (the library's module `configuration`); the first of those who are whole is
-//! the primary.
+//! The primary assigns slots to commands. It executes a command and responds once the command is durable on every
+//! server of the epoch, so any f of f+1 servers may be lost.
 //!
-//! **A new primary** has all that was answered. It proposes again, in its epoch, what it has and has not carried out, and nothing
-//! in the holes. A primary that was left out and does not know it finds nobody who stores for it any more: one of its servers is
-//! whole in the later epoch. So it answers nobody, reads included, and no clock is trusted.
+//! - **Membership.** A configuration master, the *keeper*, decides which servers serve in each epoch (library module
+//!   `configuration`). The first up-to-date server is the primary.
+//! - **Failover.** A new primary has every acknowledged command. It proposes its unexecuted slots again in its own
+//!   epoch, with no-ops in the holes. A removed primary cannot commit, not even reads, so safety does not depend on
+//!   clocks.
+//! - **Retries.** A retried command may get several slots, but `Sessions` executes it once.
+//! - **Joining,** also after a lost disk. The server stores new commands at once, and is up to date when it has the
+//!   primary's snapshot. Commands wait during the transfer.
 //!
-//! **Clients** repeat a command until it is answered. It may get several numbers; `Sessions` carries it out once.
-//!
-//! **Who joins**, also after a lost disk, stores from the first moment, and is whole with the primary's image. While that travels, commands wait.
-//! If all who are whole in the latest epoch lose their disks, the service waits for ever, whatever those have who were left out. The
-//! keeper may lose his, but not together with a server: he could go back to an earlier epoch. Then, as at the first start, he waits for all
-//! servers that the deployment has room for, with an alarm: so have no spare ones.
+//! The service stops for good if all up-to-date servers of the latest epoch lose their disks. The keeper may lose its
+//! disk, but not together with a server. Do not configure spare servers: a keeper without state waits for all of them.
+//! `docs/internals/protocols.md` explains these limits, and why failover is safe.
 //!
 //! ```text
 //! anabranch deploy protocols/primary_backup/primary_backup.toml
 //! anabranch call protocols/primary_backup/primary_backup.toml submit 'Put("colour", "green")'
 //! ```
 //!
-//! Commands and their machine are what `crate::kv` has.
+//! The commands and the state machine are those of `crate::kv`.
 
 pub use anabranch_multi_paxos::kv;
 
-/// Whether a message of an epoch counts in another.
+/// Whether a server in the epoch `now` accepts a message of the epoch `said`.
 pub fn counts(said: (u64, u64), now: (u64, u64)) -> bool {
     said == now
 }
 
-/// Whether a command may be carried out that so many servers do not have.
+/// Whether a command may be executed while `without` servers have not stored it.
 pub fn safe(without: u64) -> bool {
     without == 0
 }
@@ -46,33 +47,41 @@ anabranch::protocol! {
     role server;
     require keeper.len() == 1;
     type Epoch = (u64, u64);
-    type Value = Option<(Req, Command)>;             // None fills a hole
+    type Value = Option<(Req, Command)>;             // `None` is a no-op
 
     request submit(command: Command) -> (outcome: Outcome) at server, resend;
     message store(epoch: Epoch, from: server, slot: u64, value: Value) to server;
     message stored(epoch: Epoch, slot: u64, by: server) to server;
+    // A ping that follows a `store` on the same connection, and its response. They detect lost messages.
     message poll(epoch: Epoch, slot: u64, from: server) to server;
     message polled(epoch: Epoch, slot: u64, by: server) to server;
+    // The primary has executed all slots below `upto`.
     message executed(epoch: Epoch, upto: u64) to server;
+    // A snapshot for a joining server, and that server's acknowledgement.
     message image(epoch: Epoch, upto: u64, state: Bytes) to server;
     message arrived(by: server) to server, once;
 
-    param patience: Duration = 1s; // with a silent server; more than one takes to save, or to load and sync, a copy
+    // Failure timeout for a server. It must exceed the time to save a snapshot, or to load and fsync one.
+    param patience: Duration = 1s;
+    // `config(epoch, position, server, up_to_date)` lists the servers. `wants` is a joining server's request for a
+    // snapshot.
     use module configuration(keeper, server, config, full, patience = patience, apart = patience * 5 / 2,
             wants = wants, alarm = alarm);
 
     at server {
         durable machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
-        durable table log(slot: u64 => value: Value);    // what is not executed yet, and a little more
-        durable var full(epoch: Epoch) = (0, 0);         // the last one in which this server took an image
+        durable table log(slot: u64 => value: Value);    // unexecuted slots, and a few executed ones
+        durable var full(epoch: Epoch) = (0, 0);         // the last epoch in which this server received a snapshot
         view newest(=> max(slot)) <= log(slot, _);
         view oldest(min(slot)) <= log(slot, _);
 
-        // The primary takes over what it finds in its log.
+        // --- Takeover ---
+        // `heads(e)`: this server is the primary of epoch `e`. It is `idle` until it has proposed its unexecuted slots
+        // again, and then `serves`. `turn` has the next free slot.
         view first(=> min(p => s)) <= config(_, p, s, _);
         view heads(e) <= config(e, _, s, true), first(s), if s == me;
-        var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // lost in a crash: then it takes over from itself
-        var inherited(upto: u64) = 0;                    // an earlier primary may have answered all below
+        var turn(epoch: Epoch, next: u64) = ((0, 0), 0); // volatile: a restarted primary repeats the takeover
+        var inherited(upto: u64) = 0;                    // an earlier primary may have acknowledged all lower slots
         view serves(e, n) <= heads(e), turn(e, n);
         view idle(e) <= heads(e), !turn(e, _);
         timer begin(epoch: Epoch) every 50ms while idle(epoch);
@@ -83,7 +92,7 @@ anabranch::protocol! {
             inherited(high) <+;
         }
 
-        // New commands, numbered within the tick.
+        // --- Assigning slots ---
         event taken(index(req), req, c) <= submit(req, c), serves(..);
         redirect submit(req, h) <~ submit(req, _), !serves(..), let h = first[].unwrap_or(me);
         on taken(i, req, c), serves(e, n) {
@@ -91,7 +100,9 @@ anabranch::protocol! {
             turn(e, n + count(req)) <+;
         }
 
-        // All servers of the epoch store them.
+        // --- Replication to all servers of the epoch ---
+        // A proposal stays in `open` until it is executed. `copies` holds its acknowledgements, and `push` is its retry
+        // timer.
         table open(epoch: Epoch, slot: u64 => value: Value);
         table copies(epoch: Epoch, slot: u64, by: server);
         timer push(epoch: Epoch, slot: u64) every 200ms..2s while open(epoch, slot, _);
@@ -100,7 +111,8 @@ anabranch::protocol! {
             open(e, slot, v) <=;
             store(e, me, slot, v) @ s <~ config(e, _, s, _), if s != me;
         }
-        // A value that is only late is not sent again. A poll goes the same way: if it comes back first, something was lost.
+        // A `poll` follows the value on the same connection. If its response arrives before the acknowledgement, a
+        // message was lost. Only then resend the value.
         poll(e, slot, me) @ s <~ push(e, slot), config(e, _, s, _), if s != me, !copies(e, slot, s);
         polled(e, slot, me) @ from <~ poll(e, slot, from);
         store(e, me, slot, v) @ s <~ polled(e, slot, s), open(e, slot, v), !copies(e, slot, s);
@@ -109,9 +121,12 @@ anabranch::protocol! {
             stored(f, slot, me) @ from <~;
         }
         copies(e, slot, s) <= stored(e, slot, s), open(e, slot, _);
+        // --- Commit and execution at the primary ---
+        // A slot is committed (`won`) once no server of the epoch `lacks` it.
         view lacks(e, n => count(s)) <= open(e, n, _), config(e, _, s, _), if s != me, !copies(e, n, s);
         view won(e, slot) <= open(e, slot, _), heads(e), if safe(lacks[e, slot].unwrap_or(0));
-        // In order: a slot that waited within the machine would outlast its epoch, and who joins may not have it.
+        // Pass slots to the state machine only in order (`due`). A slot that waited inside the state machine would
+        // outlast its epoch, and a joining server may not have it.
         event due(epoch: Epoch, slot: u64);
         due(e, slot) <= new won(e, slot), old kv.next(n), if slot <= n;
         due(e, later) <= due(e, slot), let later = slot + 1, won(e, later);
@@ -121,12 +136,14 @@ anabranch::protocol! {
             copies(e, slot, _) <-;
         }
         reply submit(req, out) <~ kv.done(_, Some((req, out))), heads(_);
-        on new config(e, ..) {                           // what an earlier epoch left open
+        on new config(e, ..) {                           // discard the proposals of earlier epochs
             open(o, slot, _) <- open(o, slot, _), if o < e;
             copies(o, slot, s) <- copies(o, slot, s), if o < e;
         }
 
-        // The others follow a little later. What was carried out is in the machine.
+        // --- Execution at the backups ---
+        // The primary announces its progress periodically, and up-to-date backups (`follows`) execute that far. All
+        // servers trim executed slots from the log.
         timer beat every 100ms;
         on beat(), kv.next(n) {
             executed(e, n) @ s <~ serves(e, _), config(e, _, s, _), if s != me;
@@ -138,10 +155,13 @@ anabranch::protocol! {
             kv(slot, v) <= for slot in n..high, log(slot, v);
         }
 
-        // Who joins gets an image, once all that was ever answered is in it.
-        table travels(to: server, life: u64);        // one at a time: epochs may change faster than copies arrive
+        // --- State transfer ---
+        // A joining server gets a snapshot once the primary has executed every command that may have been acknowledged.
+        // `life` is the receiver's incarnation.
+        table travels(to: server, life: u64);        // one snapshot in flight: epochs may change faster than they arrive
         travels(s, _) <- arrived(s);
         arrived(me) @ s <~ image(..), server(s), if s != me;
+        // The last epoch and incarnation for which a snapshot was sent.
         table lent(to: server, last: Max<(Epoch, u64)>);
         on wants(e, s, life), serves(e, _), !travels(s, life), if lent[s] < Some((e, life)), inherited(high),
             old kv.next(n), if n >= high {
@@ -159,6 +179,7 @@ anabranch::protocol! {
         ran(slot, out.map(|o| o.0)) <= kv.done(slot, out);
     }
 
+    // All servers execute the same request in each slot.
     /// All carry out the same.
     never disagree(slot) <= ran(slot, a) at _, ran(slot, b) at _, if a != b;
     sometimes executed_somewhere(slot) <= ran(slot, Some(_)) at _;

@@ -1,18 +1,20 @@
 //! Two-phase commit with presumed abort (Mohan, Lindsay, Obermarck: *Transaction management in the R\*
 //! distributed database management system*, ACM TODS 11(4), 1986).
 //!
-//! Only yes votes and commit decisions reach the disk. Lost messages, a dead coordinator and a dead participant
-//! all end in one of the three timers. A restarted coordinator knows only what is `owed`; everything else is
-//! answered "abort". What commits goes to the application as the durable event `applied`: it is logged with its
-//! tick, handed over once that is stable, and handed over again after a crash that may have taken it from the
-//! application. So nothing in the protocol grows with the number of transactions.
+//! Only yes votes and commit decisions are durable. A restarted coordinator knows only its unacknowledged commits
+//! (`owed`), and responds "abort" for every other transaction. Three timers handle lost messages and crashes: `overdue`
+//! and `nag` at the coordinator, and `doubt` at a participant.
+//!
+//! A committed payload reaches the application as the durable event `applied`. The event is written to the WAL with its
+//! tick, and delivered once it is durable. It is delivered again after a crash in which the application may have lost
+//! it. So the protocol's state does not grow with the number of transactions.
 
 pub mod two_pc_ender;
 pub mod two_pc_scaled;
 
 use anabranch::Bytes;
 
-/// A participant's vote: the application's hook. This one refuses payloads that begin with `no`.
+/// The application's hook that decides a participant's vote. This one rejects payloads that start with `no`.
 pub fn acceptable(payload: &Bytes) -> bool {
     !payload.starts_with(b"no")
 }
@@ -24,6 +26,7 @@ anabranch::protocol! {
 
     role coordinator;
     role participant;
+    // How long the coordinator waits for votes before it aborts.
     param patience: Duration = 500ms;
 
     request commit(payload: Bytes) -> (committed: bool) at coordinator;
@@ -31,26 +34,30 @@ anabranch::protocol! {
     message vote(txn: Id, by: participant, yes: bool) to coordinator;
     message decide(from: coordinator, txn: Id, commit: bool) to participant;
     message ack(txn: Id, by: participant) to coordinator;
+    // A prepared participant asks for the decision.
     message inquire(txn: Id, by: participant) to coordinator;
 
     at coordinator {
+        // --- Phase 1: prepare and collect votes ---
         table active(txn: Id => req: Req);            // lost in a crash: presumed aborted
         table yes(txn: Id, by: participant);
         event begin(txn: Id, req: Req, payload: Bytes);
         event end(txn: Id, ok: bool);
         timer overdue(txn: Id) after patience while active(txn, _);
 
-        // An id of our own: a second attempt must not meet the first one's decisions.
+        // Each attempt gets a fresh transaction id, so that it cannot be confused with an earlier attempt's decision.
         begin(unique(), req, payload) <= commit(req, payload);
         on begin(txn, req, payload) {
             active(txn, req) <=;
             prepare(me, txn, payload) @ p <~ participant(p);
         }
 
-        // Votes count only while active: after a crash or an abort they must not revive it.
+        // Count votes only while the transaction is active. After a crash or an abort, they must not revive it.
         yes(txn, by) <= vote(txn, by, true), active(txn, _);
         use module quorum(yes, participant, (txn), unanimous, enough = participant.len());
 
+        // --- Phase 2: decide ---
+        // Commit if all vote yes. Abort on a no vote or a timeout.
         end(txn, true) <= new unanimous(txn);
         end(txn, false) <= vote(txn, _, false), active(txn, _);
         end(txn, false) <= overdue(txn), !unanimous(txn);
@@ -66,11 +73,14 @@ anabranch::protocol! {
         ghost table refused(txn: Id);                 // for the invariant only
         refused(txn) <= end(txn, false);
 
-        // A commit is `owed`, durably, until it is acknowledged.
+        // --- Recovery ---
+        // The durable table `owed` is the commit record, with a row for each participant that has not acknowledged.
+        // `nag` is its retry timer.
         use module retry((txn: Id, to: participant), owed, nag, done = ack);
         decide(me, txn, true) @ p <~ nag(txn, p);
 
-        // Answers to those in doubt (none while it is open: they ask again).
+        // Respond to participants in doubt: without a commit record, presume abort. An inquiry about an active
+        // transaction gets no response, and the participant asks again.
         event settled(txn, p) <= inquire(txn, p), !active(txn, _);
         decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);
         decide(me, txn, false) @ p <~ settled(txn, p), !owed(txn, p);
@@ -78,24 +88,28 @@ anabranch::protocol! {
 
     at participant {
         durable table prepared(txn: Id => from: coordinator, payload: Bytes);
-        durable event applied(txn: Id, payload: Bytes); // to the application
+        durable event applied(txn: Id, payload: Bytes); // delivered to the application
+        // Fires while a prepared transaction is in doubt, to ask the coordinator.
         timer doubt(txn: Id, c: coordinator) every 500ms..10s while prepared(txn, c, _);
 
+        // --- Phase 1: vote ---
         on prepare(c, txn, payload), let ok = acceptable(&payload) {
             prepared(txn, c, payload) <= if ok;
             vote(txn, me, ok) @ c <~;
         }
 
+        // --- Phase 2: apply the decision ---
         on decide(_, txn, commit), prepared(txn, _, payload) {
             applied(txn, payload) <= if commit;
             prepared(txn, ..) <-;
         }
-        ack(txn, me) @ c <~ decide(c, txn, true);     // also when it was applied long ago
+        ack(txn, me) @ c <~ decide(c, txn, true);     // also for a transaction that was applied earlier
         inquire(txn, me) @ c <~ doubt(txn, c);
 
         ghost table done(txn: Id);                    // for the invariant only
         done(txn) <= applied(txn, _);
     }
 
+    // Atomicity: no transaction is both applied and aborted.
     never split(txn) <= done(txn) at _, refused(txn) at _;
 }

@@ -1,5 +1,5 @@
-//! Voting (Chu et al., SIGMOD 2024, section 5): a leader asks all participants and answers when all have agreed. The
-//! smallest protocol with the traffic of two-phase commit.
+//! Voting (Chu et al., SIGMOD 2024, section 5): a leader asks all participants, and responds once all have voted. This
+//! is the smallest protocol with the message pattern of two-phase commit.
 
 pub mod voting_scaled;
 
@@ -15,6 +15,7 @@ anabranch::protocol! {
     message vote(ballot: Id, req: Req, by: participant) to leader;
 
     at leader {
+        // `ballot` is a unique id for one round of voting.
         event begin(ballot: Id, req: Req, payload: Bytes);
         begin(unique(), req, payload) <= propose(req, payload);
         ask(me, ballot, req, payload) @ p <~ begin(ballot, req, payload), participant(p);
