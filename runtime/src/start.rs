@@ -1,4 +1,4 @@
-//! Bringing up one node: its socket, its recovery, its driver.
+//! Starts one node: binds its socket, recovers its state, and builds its driver.
 
 use crate::calls::{self, Calling};
 use crate::deploy::{Deployment, Durability, Syncs, directory};
@@ -20,52 +20,52 @@ use std::{fmt, io};
 
 /// Why a node or a cluster could not be started.
 pub enum StartError {
-    /// The deployment does not fit the protocol.
+    /// The deployment does not match the protocol. Has one message per problem.
     Invalid(Vec<String>),
-    /// Somebody else listens at a node's address.
+    /// The node's address is already in use.
     PortInUse {
-        /// The node.
+        /// The node's name.
         node: String,
         /// Its address.
         address: SocketAddr,
     },
-    /// The address cannot be listened at for another reason.
+    /// Binding the node's address failed for another reason.
     Bind {
-        /// The node.
+        /// The node's name.
         node: String,
         /// Its address.
         address: SocketAddr,
         /// The reason.
         error: io::Error,
     },
-    /// The node's log cannot be read or written.
+    /// The node's durable state cannot be read or written.
     Store {
-        /// The node.
+        /// The node's name.
         node: String,
         /// The reason.
         error: StoreError,
     },
     /// The node's certificate cannot be used.
     Tls {
-        /// The node.
+        /// The node's name.
         node: String,
         /// The reason.
         error: TlsError,
     },
-    /// A process ended, or said something unexpected, before it was ready.
+    /// A node's process exited, or sent unexpected output, before it was ready.
     Process {
-        /// The node.
+        /// The node's name.
         node: String,
-        /// What is known.
+        /// A description of the failure.
         reason: String,
     },
-    /// Not all nodes met each other in time.
+    /// These nodes did not connect to their peers in time.
     NotReady(Vec<String>),
-    /// The operating system failed.
+    /// An operating system error.
     Io(io::Error),
 }
 
-/// In words, too: a `main` that returns it prints this.
+/// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -100,10 +100,10 @@ impl From<io::Error> for StartError {
     }
 }
 
-/// Listens at an address; port 0 means any free one.
+/// Listens on `address`. Port 0 means any free port.
 pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
     let bound = if address.port() == 0 { bind_free(address) } else { TcpListener::bind(address) };
-    // The queue is 128 long otherwise, and who does not get into it tries again after a second.
+    // The default backlog is 128, and a client that overflows it retries only after a second.
     let bound =
         bound.and_then(|listener| socket2::SockRef::from(&listener).listen(i32::MAX).map(|()| listener));
     bound.map_err(|error| match error.kind() {
@@ -112,8 +112,8 @@ pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, Start
     })
 }
 
-/// A free port below those that the system gives to outgoing connections: a node that restarts must find
-/// its port free, and dialling it meanwhile must not connect a socket to itself.
+/// Binds a free port below the ephemeral range. A restarting node must find its port free, and connecting to that port
+/// meanwhile must not connect a socket to itself.
 fn bind_free(address: SocketAddr) -> io::Result<TcpListener> {
     const PORTS: std::ops::Range<u64> = 20_000..32_000;
     let mut draw = crate::transport::fresh_boot();
@@ -129,7 +129,7 @@ fn bind_free(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::bind(address)
 }
 
-/// Where a node is to listen: as the deployment says, or any free loopback port.
+/// A node's listen address: the one in the deployment, or else any free loopback port.
 pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, seat: Seat) -> SocketAddr {
     let role = &deployment.roles[usize::from(seat.role)];
     let first = layout.first(seat.role);
@@ -137,7 +137,7 @@ pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, seat: Seat) -
     role.addresses.get(at).copied().unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 0)))
 }
 
-/// Problems that make a deployment unfit, found before anything is started.
+/// Validates a deployment before any node starts.
 pub(crate) fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result<(), StartError> {
     let mut problems = deployment.check(protocol);
     for role in deployment.roles.iter().filter(|role| role.instances == 0) {
@@ -154,8 +154,8 @@ pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Secur
 }
 
 #[expect(clippy::too_many_arguments, reason = "each is one decision of the caller's")]
-/// Makes a node's driver: recovers it from its log where there is one. `incarnation` counts for nodes
-/// without a log.
+/// Builds a node's driver, and recovers the node from its WAL if it has one. `incarnation` is used only for nodes
+/// without a WAL.
 pub(crate) fn driver(
     protocol: &Arc<dyn Protocol>,
     deployment: &Deployment,
@@ -166,7 +166,7 @@ pub(crate) fn driver(
     shares_process: bool,
     observer: Option<Box<dyn Observer>>,
 ) -> Result<Driver, StartError> {
-    // From here on strangers may choose what goes into tables.
+    // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
     anabranch_core::store::keep_secret(RandomState::new().hash_one(0));
     let layout = deployment.layout();
     let name = deployment.seat_name(seat);
@@ -174,7 +174,7 @@ pub(crate) fn driver(
     let guests = room_for_clients(addresses.len())
         .map_err(|reason| StartError::Process { node: name.clone(), reason })?;
     let failed = |error| StartError::Store { node: name.clone(), error };
-    // The log's thread is there before the loop that it wakes.
+    // The WAL thread starts before the event loop that it wakes exists.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
     let mut untold = Directory::default();
     let mut opened = match deployment.durability {
@@ -194,7 +194,7 @@ pub(crate) fn driver(
             let to_wake = loop_to_wake.clone();
             let wake = move || to_wake.get().into_iter().for_each(Remote::wake);
             let store = Store::open(protocol.as_ref(), deployment, seat, wake).map_err(failed)?;
-            // This process may have stood still while the node was moved.
+            // Check again: this process may have stalled while the node was moved.
             untold = is_here().map_err(failed)?;
             Some(store)
         }
@@ -216,7 +216,7 @@ pub(crate) fn driver(
         let recovered = store.recover(protocol.as_ref(), seat, node.as_mut(), own).map_err(failed)?;
         let partitions = layout.roles[usize::from(seat.role)].partitions;
         store.check_routing(protocol.as_ref(), seat, partitions, node.as_ref()).map_err(failed)?;
-        // Nor can a node be asked that does not speculate any more.
+        // Fail if a record depends on a node that no longer speculates, since that node cannot confirm it.
         let records = recovered.iter().flat_map(|(past, _)| &past.records);
         if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {
             return Err(failed(StoreError::Rebuild(RebuildError::Uncertain)));
@@ -298,11 +298,11 @@ pub(crate) fn driver(
     Ok(driver)
 }
 
-/// How many clients may connect, by the limit of open files, which is raised as far as it may be. All else that others can make a node
-/// open has its share, so that its log always finds room.
+/// Raises the limit of open files to its maximum, and returns how many clients may connect. Descriptors are reserved
+/// for all other kinds of connection, so that the WAL can always open a file.
 fn room_for_clients(nodes: usize) -> Result<usize, String> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    /// For the log, the event loops and the program's own files.
+    /// Descriptors for the WAL, the event loops and the program's own files.
     const OWN: usize = 56;
     const FEWEST_CLIENTS: usize = 16;
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return Ok(usize::MAX) };

@@ -1,8 +1,8 @@
-//! A node's durable tables on files: the [log](anabranch_core::log) with a disk and threads under it.
+//! A node's write-ahead log (WAL): the core's [log](anabranch_core::log), with a disk and I/O threads.
 //!
-//! The node appends a record per tick and goes on; a thread writes and syncs everything that has come
-//! together meanwhile (group commit) and reports how far the log is stable. So the slower the disk, the
-//! larger the groups, and one sync is on its way at any time. Snapshots have a thread of their own: no group waits for one.
+//! The node appends one record per tick, and continues. The WAL thread writes and fsyncs all records that have
+//! accumulated (group commit), and reports the last durable one. At most one fsync is in flight, so a slower disk gets
+//! larger groups. Snapshots are written on another thread, and never delay a group.
 
 mod fs;
 
@@ -21,33 +21,34 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Called by the log's thread when there is news for [`Wal::poll`].
+/// Called by the WAL thread when [`Wal::poll`] has something to report.
 pub type Waker = Box<dyn Fn() + Send>;
 
-/// Log bytes after which a snapshot is due, unless another number is said.
+/// The default number of WAL bytes after which a snapshot is due.
 pub const SNAPSHOT_BYTES: u64 = 16 << 20;
-/// So much is written though nobody waits for it. Longer groups save next to nothing, and hold up whatever else needs the disk.
+/// A group of this size is written even if no output waits for it. Larger groups save almost nothing, and delay other
+/// users of the disk.
 const GROUP_BYTES: usize = 512 << 10;
-/// How long a log that is dropped waits for its disk: one that hangs must not keep the process.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long dropping a WAL waits for its disk. A hung disk must not keep the process alive.
+const DROP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A log that has nothing to write looks so often whether its folder is still there.
+/// How often an idle WAL checks that its directory still exists.
 const CHECK: Duration = Duration::from_secs(1);
 
-/// How a log is run.
+/// Options of a [`Wal`].
 #[derive(Clone, Copy, Default)]
 pub struct WalOptions {
-    /// Sizes.
+    /// Segment and preallocation sizes.
     pub log: LogOptions,
-    /// Log bytes after which [`Wal::wants_snapshot`]; 0 for [`SNAPSHOT_BYTES`].
+    /// The number of WAL bytes after which [`Wal::wants_snapshot`] holds. 0 means [`SNAPSHOT_BYTES`].
     pub snapshot_bytes: u64,
-    /// The least incarnation.
+    /// The lowest incarnation that may start.
     pub incarnation: u64,
-    /// Every group takes so much longer: for experiments.
+    /// Extra latency added to every group, for experiments.
     pub delay: Duration,
 }
 
-/// What a log has done since it was opened.
+/// A WAL's counters since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WalStats {
     /// Records appended.
@@ -56,24 +57,24 @@ pub struct WalStats {
     pub bytes: u64,
     /// Groups written: one write and one sync each.
     pub groups: u64,
-    /// Snapshots begun.
+    /// Snapshots started.
     pub snapshots: u64,
     /// Time spent writing and syncing.
     pub busy: Duration,
 }
 
-/// The log of a node that runs.
+/// The write-ahead log of a running node.
 pub struct Wal {
-    /// Records that no group holds yet.
+    /// Records that are not yet in a group.
     batch: Batch,
     spare: Option<Batch>,
     jobs: Sender<Job>,
     news: Receiver<News>,
     thread: Option<JoinHandle<()>>,
-    /// The group that is on its way to the disk: since when, and its bytes.
-    under_way: Option<(Instant, usize)>,
+    /// The group in flight: its start time and its size in bytes.
+    in_flight: Option<(Instant, usize)>,
     snapshotting: bool,
-    /// A snapshot that waits until its record is stable.
+    /// A snapshot that waits until its record is durable.
     due: Option<(u64, u64, Image)>,
     /// See [`Wal::sync_before_snapshots`].
     told: Option<Arc<File>>,
@@ -96,9 +97,10 @@ enum Job {
         image: Image,
         told: Option<Arc<File>>,
     },
-    /// From the snapshot's thread: the image's length, if it is on the disk.
+    /// From the snapshot thread: the snapshot's length, if it was written.
     Written(Snapshot, Result<u64, DiskError>),
-    /// From the same: events may be lost. Another sync would succeed without them, so the node ends, and tells them again.
+    /// From the snapshot thread: the fsync of the event file failed. A retry would succeed without the lost events, so
+    /// the node exits, and delivers them again after its restart.
     Untold(DiskError),
     Note {
         name: &'static str,
@@ -107,20 +109,20 @@ enum Job {
     End(End),
 }
 
-/// How a log ends.
+/// How a WAL is closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// As in a crash.
+    /// Without any final write, as in a crash.
     Abrupt,
-    /// It says on the disk that all its records are there.
+    /// Records on disk that the WAL is complete.
     Orderly,
-    /// The same, and the arbiter has vouched for all that counts, up to this record.
+    /// Like `Orderly`, and the arbiter has acknowledged all valid records, up to this one.
     Settled(u64),
-    /// All records after this one are gone.
+    /// Discards all records after this one.
     At(u64),
 }
 
-/// Makes a snapshot's bytes piece by piece, on its thread.
+/// Produces a snapshot's bytes in chunks, on the snapshot thread.
 type Image = Box<dyn FnOnce(&mut dyn FnMut(&[u8])) + Send>;
 
 enum News {
@@ -131,8 +133,8 @@ enum News {
 }
 
 impl Wal {
-    /// Opens or makes a node's folder. When this returns, the new incarnation is durable. `waker` is called from another
-    /// thread when there is news for [`Wal::poll`].
+    /// Opens or creates a node's WAL. The new incarnation is durable when this returns. `waker` is called from another
+    /// thread when [`Wal::poll`] has something to report.
     pub fn open(
         disk: Box<dyn Disk>,
         identity: &Identity,
@@ -152,7 +154,7 @@ impl Wal {
             jobs,
             news,
             thread: Some(thread),
-            under_way: None,
+            in_flight: None,
             snapshotting: false,
             due: None,
             told: None,
@@ -168,7 +170,8 @@ impl Wal {
         Ok((recovered, wal))
     }
 
-    /// Moves a tick's durable changes into a record, and gives its number. It is not stable yet.
+    /// Moves a tick's durable changes from `body` into a new record, and returns its number. The record is not yet
+    /// durable.
     pub fn append(&mut self, tick: u64, body: &mut Vec<u8>) -> u64 {
         let before = self.batch.bytes().len();
         let record = self.batch.push(tick, body, self.stable);
@@ -182,40 +185,40 @@ impl Wal {
         record
     }
 
-    /// The number of the last record appended: what must be stable before anything leaves that depends on
-    /// the state so far.
+    /// The number of the last appended record. It must be durable before any output that depends on the current state
+    /// is sent.
     pub fn last(&self) -> u64 {
         self.batch.next() - 1
     }
 
-    /// Bytes appended and not stable: what a slow disk makes the node wait for.
+    /// The number of bytes that are appended but not yet durable.
     pub fn unstable_bytes(&self) -> usize {
-        self.batch.bytes().len() + self.under_way.map_or(0, |(_, bytes)| bytes)
+        self.batch.bytes().len() + self.in_flight.map_or(0, |(_, bytes)| bytes)
     }
 
-    /// How long the write that is under way has taken.
+    /// How long the write in flight has taken so far.
     pub fn busy_for(&self) -> Duration {
-        self.under_way.map_or(Duration::ZERO, |(since, _)| since.elapsed())
+        self.in_flight.map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
-    /// Begins to write what was appended, unless the disk is busy: then [`Wal::poll`] begins when it is
-    /// done. What is appended later waits for another call, or goes along.
+    /// Starts writing the appended records. If the disk is busy, [`Wal::poll`] starts the write once it is free.
+    /// Records that are appended later may join that write, or else need another call.
     pub fn sync(&mut self) {
         self.wanted = self.last();
         self.begin_group();
     }
 
-    /// Writes a small file beside the log, when the disk has time.
+    /// Queues the write of a small file next to the WAL.
     pub(crate) fn note(&mut self, name: &'static str, text: String) {
         self.give(Job::Note { name, text });
     }
 
     fn begin_group(&mut self) {
-        if self.failed.is_some() || self.under_way.is_some() || self.wanted <= self.stable {
+        if self.failed.is_some() || self.in_flight.is_some() || self.wanted <= self.stable {
             return;
         }
         let batch = self.batch.take(self.spare.take());
-        self.under_way = Some((Instant::now(), batch.bytes().len()));
+        self.in_flight = Some((Instant::now(), batch.bytes().len()));
         self.stats.groups += 1;
         self.give(Job::Group(batch));
     }
@@ -230,7 +233,7 @@ impl Wal {
         match news {
             News::Group { batch, stable, took } => {
                 self.stats.busy += took;
-                (self.under_way, self.spare) = (None, Some(batch));
+                (self.in_flight, self.spare) = (None, Some(batch));
                 match stable {
                     Ok(stable) => self.stable = stable,
                     Err(error) => self.failed = Some(error),
@@ -248,7 +251,7 @@ impl Wal {
         }
     }
 
-    /// The last stable record. Takes news from the thread and gives it what has come together meanwhile.
+    /// Returns the last durable record. Handles the WAL thread's reports, and passes it the next group.
     pub fn poll(&mut self) -> Result<u64, LogError> {
         loop {
             match self.news.try_recv() {
@@ -266,7 +269,7 @@ impl Wal {
         }
     }
 
-    /// Waits until all that was appended is stable.
+    /// Waits until all appended records are durable.
     pub fn flush(&mut self) -> Result<(), LogError> {
         self.sync();
         while self.poll()? < self.last() {
@@ -276,24 +279,29 @@ impl Wal {
         Ok(())
     }
 
-    /// Whether the log has grown enough since the last snapshot to be worth another: by that one's length. A start takes
-    /// longer over a log than over an image, and has both in memory. Bytes that are `coming` do not count.
+    /// Whether a snapshot is due: the WAL has grown by more than both the configured size and the last snapshot's
+    /// length.
+    ///
+    /// Recovery is slower from the WAL than from a snapshot, and holds both in memory. The `coming` bytes, which a
+    /// snapshot would only write again, do not count.
     pub fn wants_snapshot(&self, coming: u64) -> bool {
         !self.snapshotting
             && self.since_snapshot.saturating_sub(coming) > self.snapshot_bytes.max(self.last_image)
     }
 
-    /// What a start would read: the last image, and the log since. The next image is no longer than that.
+    /// The bytes that recovery would read: the last snapshot, and the WAL since. This bounds the next snapshot's
+    /// length.
     pub fn replayed_bytes(&self) -> u64 {
         self.last_image + self.since_snapshot
     }
 
-    /// Why the last snapshot was not written, if it was not.
+    /// The error of the last snapshot, if it failed.
     pub fn no_snapshot(&self) -> Option<&DiskError> {
         self.no_snapshot.as_ref()
     }
 
-    /// Has records stay until what was written of them to this file is on its disk. The log fails if that cannot be.
+    /// Makes each snapshot fsync the event file `told` before it replaces any records. The WAL fails if that fsync
+    /// fails.
     pub(crate) fn sync_before_snapshots(&mut self, told: Arc<File>) {
         self.told = Some(told);
     }
@@ -303,9 +311,10 @@ impl Wal {
         self.since_snapshot = u64::MAX / 2;
     }
 
-    /// Replaces all records up to this one, of this tick, by an image of the durable state after them, which another thread makes
-    /// and writes once they are stable. Groups go on meanwhile. If the disk does not take it, the records stay, and another one is
-    /// due later.
+    /// Replaces all records up to `record`, which belongs to `tick`, with a snapshot of the durable state after them.
+    ///
+    /// Another thread builds and writes the snapshot once those records are durable, while group commit continues. If
+    /// the write fails, the records stay, and another snapshot becomes due later.
     pub fn snapshot(&mut self, record: u64, tick: u64, image: Image) {
         assert!(!self.snapshotting, "one at a time");
         (self.since_snapshot, self.snapshotting) = (0, true);
@@ -320,18 +329,18 @@ impl Wal {
         }
     }
 
-    /// Counters.
+    /// The WAL's counters.
     pub fn stats(&self) -> WalStats {
         self.stats
     }
 
-    /// Writes everything, says on the disk that it is all there, and ends the threads.
+    /// Flushes all records, marks the WAL as complete, and stops its threads.
     pub fn close(mut self) -> Result<(), LogError> {
         self.flush()?;
         self.end(End::Orderly)
     }
 
-    /// Ends the log in this way, once a write that is under way is done.
+    /// Closes the WAL as `end` specifies, after any write in flight.
     pub fn end(mut self, end: End) -> Result<(), LogError> {
         self.give(Job::End(end));
         loop {
@@ -343,11 +352,11 @@ impl Wal {
     }
 }
 
-/// Dropped without [`Wal::close`], as in a crash: the thread ends after the group that it is writing.
+/// Without [`Wal::close`], this acts like a crash: the thread exits after the group that it is writing.
 impl Drop for Wal {
     fn drop(&mut self) {
         let _ = self.jobs.send(Job::End(End::Abrupt));
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + DROP_TIMEOUT;
         loop {
             match self.news.recv_timeout(until.saturating_duration_since(Instant::now())) {
                 Ok(_) => {}
@@ -359,10 +368,10 @@ impl Drop for Wal {
     }
 }
 
-/// The log's thread.
+/// The WAL thread.
 struct Server {
     log: Log<Box<dyn Disk>>,
-    /// For the snapshot's thread to answer.
+    /// For the snapshot thread to report its result.
     jobs: Sender<Job>,
     report: Sender<News>,
     waker: Waker,
@@ -373,7 +382,7 @@ struct Server {
 impl Server {
     fn serve(mut self, queue: &Receiver<Job>) {
         loop {
-            // It can send to itself, so the queue does not end.
+            // This thread holds a sender, so the only possible error is a timeout.
             let Ok(job) = queue.recv_timeout(CHECK) else {
                 if let Err(error) = self.log.check() {
                     self.tell(News::Failed(error));
@@ -388,7 +397,7 @@ impl Server {
                         std::thread::sleep(self.delay);
                     }
                     self.tell(News::Group { batch, stable, took: begun.elapsed() });
-                    // Nobody waits for it.
+                    // Mark after reporting, since no output waits for the mark.
                     self.log.mark();
                 }
                 Job::Snapshot { record, tick, image, told } => {
@@ -417,7 +426,7 @@ impl Server {
                     }
                 }
                 Job::End(end) => {
-                    // The folder is free when nobody writes there.
+                    // Release the directory only after the snapshot thread has stopped writing.
                     let _ = self.snapshot.take().map(JoinHandle::join);
                     let Server { mut log, report, waker, .. } = self;
                     let ended = match end {
@@ -464,7 +473,7 @@ fn write_beside(
             }
             Err(error) => Job::Untold(fs::fault("sync its file in", "events_dir", &error)),
         };
-        // The folder's lock goes with the handle.
+        // The handle holds the directory's lock.
         drop(disk);
         let _ = jobs.send(done);
     };
@@ -472,7 +481,7 @@ fn write_beside(
     thread.map_err(|error| fs::fault("start", "the snapshot's thread", &error))
 }
 
-/// Syncs a file, unless nobody could open it any more.
+/// Fsyncs a file. Fails if the file has been deleted.
 fn sync_linked(file: &File) -> io::Result<()> {
     match file.metadata()?.nlink() {
         0 => Err(io::Error::other(
@@ -482,7 +491,7 @@ fn sync_linked(file: &File) -> io::Result<()> {
     }
 }
 
-/// A small file beside the log.
+/// Reads a small file next to the WAL.
 pub(crate) fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<String>, DiskError> {
     match disk.read(name) {
         Err(DiskError { kind: DiskErrorKind::NotFound, .. }) => Ok(None),
@@ -490,7 +499,7 @@ pub(crate) fn read_note(disk: &mut Box<dyn Disk>, name: &str) -> Result<Option<S
     }
 }
 
-/// Writes one, whole or not at all.
+/// Atomically writes a small file next to the WAL.
 pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Result<(), DiskError> {
     let new = format!("{name}.tmp");
     disk.create(&new)?;
@@ -500,7 +509,7 @@ pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Re
     disk.sync_dir()
 }
 
-/// Writes a file that no log owns: whole or not at all, and on the disk when this returns.
+/// Atomically and durably writes a file that belongs to no WAL.
 pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
     let path = file.with_added_extension("new");
     let mut new = File::create(&path)?;
@@ -510,13 +519,13 @@ pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }
 
-/// Names the file: its disk may be another than that of the log.
+/// Adds the path to a write error, since the file may be on another disk than the WAL.
 pub(crate) fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()))
 }
 
-/// Opens a file of lines for appending, and makes it if it is not there. What a crash has left of a last line goes: the next one would
-/// become a part of it.
+/// Opens or creates a file of lines for appending. Removes a last line that a crash has torn, which the next line would
+/// otherwise extend.
 pub(crate) fn open_lines(path: &Path) -> io::Result<File> {
     std::fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
     let file = File::options().create(true).append(true).open(path)?;
@@ -537,17 +546,17 @@ pub(crate) fn open_lines(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// A text behind a line with its checksum: for files of which a wrong line would have healthy nodes refused.
+/// Prefixes `text` with a checksum line. For files in which a corrupt line would get healthy nodes rejected.
 pub(crate) fn summed(text: &str) -> String {
     format!("# {:016x}\n{text}", anabranch_core::data::StableHasher::of_text(4, text))
 }
 
-/// The text of such a file, unless it is damaged.
+/// The inverse of [`summed`]. Returns `None` if the checksum does not match.
 pub(crate) fn unsummed(file: &str) -> Option<&str> {
     file.split_once('\n').map(|(_, text)| text).filter(|text| summed(text) == file)
 }
 
-/// The disk of a folder, made if it is not there.
+/// Opens a directory as a [`Disk`], and creates it if necessary.
 pub(crate) fn open_disk(folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
     #[cfg(test)]
     if let Some(disk) = simulated::disk(folder) {
@@ -556,22 +565,23 @@ pub(crate) fn open_disk(folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
     Ok(Box::new(FsDisk::open(folder)?))
 }
 
-/// Opens a node's folder that lies in a log. Given are the deployment file of the logs, the log's name, and the folder on this
-/// machine, for a copy.
+/// Opens a node's data directory in the log service. The arguments are the service's deployment file, the log's name,
+/// and a local directory for the copy.
 pub type OpenInLog = fn(&Path, &str, FsDisk) -> Result<Box<dyn Disk>, DiskError>;
 
 static IN_LOGS: OnceLock<OpenInLog> = OnceLock::new();
 
-/// Says how nodes of this process keep their folders in logs. The crate `anabranch-log` does so, which is built on this one.
+/// Registers how this process's nodes keep their data directories in the log service. The crate `anabranch-log`, which
+/// depends on this one, calls it.
 pub fn provide_logs(open: OpenInLog) {
-    // The first one stays.
+    // The first registration wins.
     let _ = IN_LOGS.set(open);
 }
 
-/// How the names of logs begin that are folders of nodes.
+/// The name prefix of the logs that hold nodes' data directories.
 pub const DISKS: &str = "disks/";
 
-/// The disk of a folder that lies in a log.
+/// Opens a data directory in the log service as a [`Disk`].
 pub(crate) fn open_in_log(logs: &Path, name: &str, folder: &Path) -> Result<Box<dyn Disk>, DiskError> {
     let name = &format!("{DISKS}{name}");
     let open = IN_LOGS.get().ok_or_else(|| DiskError {

@@ -1,4 +1,4 @@
-//! The runtime with hand-written nodes: what only the driver is responsible for.
+//! Tests of the driver's own responsibilities, with nodes that are written directly in Rust.
 
 mod calls;
 mod durable;

@@ -1,7 +1,7 @@
-//! Traces of single requests: a file a node, in the JSON form of OpenTelemetry's protocol.
+//! Request traces, written to one file per node in OpenTelemetry's JSON format.
 //!
-//! Each line is a whole export request, which collectors take over HTTP as it is. A thread of its own writes: a slow or a
-//! full disk costs lines, and never holds a node up. Two files of [`MOST`] bytes are kept.
+//! Each line is a complete export request, which a collector accepts over HTTP unchanged. A separate thread writes the
+//! lines, so a slow or full disk drops lines but never blocks a node. Two files of [`MOST`] bytes are kept.
 
 use anabranch_core::host::{Input, Span};
 use anabranch_core::node::Protocol;
@@ -14,23 +14,23 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Lines that wait at most for the disk.
+/// The capacity of the queue, in lines.
 const LINES: usize = 1024;
-/// A file that is longer makes room for the next one.
+/// A file is rotated when it exceeds this size.
 const MOST: u64 = 64 << 20;
 
-/// What a node says of traced requests.
+/// Writes a node's trace spans.
 pub(crate) struct Traces {
     lines: SyncSender<String>,
     protocol: Arc<dyn Protocol>,
     deployment: String,
     node: String,
-    /// Of messages and requests, by tag.
+    /// The names of messages and requests, by tag.
     names: BTreeMap<u16, &'static str>,
 }
 
 impl Traces {
-    /// For a node, in a folder.
+    /// Starts a writer for `node`, with its file in `folder`.
     pub fn new(
         protocol: &Arc<dyn Protocol>,
         deployment: &str,
@@ -46,15 +46,15 @@ impl Traces {
         Ok(Traces { lines, protocol: protocol.clone(), deployment, node, names })
     }
 
-    /// Tells a step whose outputs leave now.
+    /// Records the span of a macro-step whose outputs are being released.
     pub fn tell(&self, span: &Span) {
         let line = self.request(span, clock()).to_string();
-        // Whoever is behind misses some.
+        // Drop the span if the writer is behind.
         let _ = self.lines.try_send(line + "\n");
     }
 
     fn request(&self, span: &Span, left: Duration) -> Value {
-        // Kinds of spans: 2 is a server's, 5 a consumer's.
+        // OpenTelemetry span kinds: 2 is `SERVER`, and 5 is `CONSUMER`.
         let (kind, tag, count) = match span.input {
             Input::Requests(tag, count) => (2, tag, count),
             Input::Messages(tag, count) => (5, tag, count),
@@ -76,7 +76,7 @@ impl Traces {
                 { "key": "anabranch.rules", "value": { "arrayValue": { "values": rules } } },
                 { "key": "anabranch.answers", "value": { "intValue": span.answers.to_string() } },
             ],
-            // What follows until the end is the wait for the disk.
+            // The rest of the span is the wait for the disk.
             "events": [{ "name": "worked", "timeUnixNano": nanos(span.worked) }],
         });
         if span.parent != 0 {
@@ -88,7 +88,7 @@ impl Traces {
     }
 }
 
-/// The time since 1970.
+/// The time since the Unix epoch.
 pub(crate) fn clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -106,7 +106,7 @@ fn write(path: &Path, lines: &Receiver<String>) {
     }
 }
 
-/// Appends a line to a file that is opened if it is not; with it goes its length.
+/// Appends a line, and opens or rotates the file as needed. `open` holds the open file and its length.
 fn append(path: &Path, open: &mut Option<(File, u64)>, line: &str) -> io::Result<()> {
     if open.as_ref().is_some_and(|(_, length)| *length > MOST) {
         std::fs::rename(path, path.with_extension("before.jsonl"))?;
@@ -125,11 +125,11 @@ fn append(path: &Path, open: &mut Option<(File, u64)>, line: &str) -> io::Result
     Ok(())
 }
 
-/// Which requests of a deployment are traced, and where nodes write what came of them.
+/// Which requests of a deployment are traced, and where nodes write the traces.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct TraceOptions {
-    /// One request in so many; 0: only those that somebody wants to have traced.
+    /// Traces one in this many requests. With 0, only explicitly requested traces are recorded.
     pub one_in: u64,
-    /// A folder, with a file a node.
+    /// The directory for the traces, with one file per node.
     pub dir: PathBuf,
 }

@@ -1,8 +1,8 @@
-//! Tests of protocols as transcripts: a commented script of requests, deliveries, losses, timers and crashes,
-//! with the recorded behaviour below each step, for a reviewer to read.
+//! Transcript tests: a commented script of requests, deliveries, message losses, timers and crashes, with the nodes'
+//! recorded behaviour below each step.
 //!
 //! ```text
-//! # One participant never hears of the transaction.
+//! # One participant never receives the transaction.
 //! > deploy coordinator=1 participant=2 patience=500ms
 //!
 //! > request commit("pay") at coordinator.0
@@ -15,11 +15,12 @@
 //! …
 //! ```
 //!
-//! Lines that begin with `> ` are steps, with `#` comments; what stands below a step is what the nodes did.
-//! [`check`] runs the steps and compares; with `ANABRANCH_UPDATE=1` in the environment it records instead.
-//! Compiled nodes run without network, disk or clock, so a transcript is the same on every machine. Ids,
-//! requests and messages are named by order of appearance (`id1`, `r1`, `m1`), and what one tick sends is
-//! sorted, since its order means nothing.
+//! Lines that start with `> ` are steps, and lines that start with `#` are comments. The lines below a step record what
+//! the nodes did. [`check`] runs the steps and compares the output, or records it if `ANABRANCH_UPDATE=1` is set.
+//!
+//! The compiled nodes run without a network, disk or clock, so a transcript is the same on every machine. Ids, requests
+//! and messages are named in order of appearance (`id1`, `r1`, `m1`). The messages of one tick are sorted, since their
+//! order has no meaning.
 //!
 //! ```
 //! anabranch::protocol! {
@@ -39,25 +40,25 @@
 //! }
 //! ```
 //!
-//! | step | what it does |
+//! | Step | Effect |
 //! |---|---|
-//! | `deploy role=3 … param=value …` | begins: makes all nodes; parameters in the notation of deployment files |
-//! | `request name(args) at node` | a client's request |
-//! | `request r1 at node` | the first request once more |
-//! | `deliver` | all messages under way, one at a time and oldest first, until there are none |
-//! | `deliver m1 m2 …` | these, one at a time |
-//! | `deliver name`, `deliver to node`, `deliver from node` | those under way now that fit, one at a time |
-//! | `together …` | the same, but what goes to one node is taken in one tick |
-//! | `drop …` | loses messages, chosen as for `deliver` (all, if nothing is said) |
-//! | `answer c1 (args)`, `answer c1` | the function that was called gives this result; what its model says |
-//! | `fail c1 "why"` | it gives none |
-//! | `pass 500ms` | time passes; whatever timer rows are due fire, node by node |
-//! | `fire node timer` | all waiting rows of one timer fire, due or not |
-//! | `crash node`, `restart node` | the node loses all that is not durable; what is under way stays so |
-//! | `replace node` | it restarts without its disk |
-//! | `show node table` | a table or view |
-//! | `waiting node` | timer rows that wait |
-//! | `pending` | messages under way |
+//! | `deploy role=3 … param=value …` | Creates all nodes. Parameters are written as in deployment files. |
+//! | `request name(args) at node` | Sends a client request. |
+//! | `request r1 at node` | Retries the request `r1`. |
+//! | `deliver` | Delivers messages one at a time, oldest first, until none is in flight. |
+//! | `deliver m1 m2 …` | Delivers these messages, one at a time. |
+//! | `deliver name`, `deliver to node`, `deliver from node` | Delivers the matching messages now in flight, one at a time. |
+//! | `together …` | Like `deliver`, but each node receives its messages in one tick. |
+//! | `drop …` | Loses messages, selected as for `deliver` (by default, all). |
+//! | `answer c1 (args)`, `answer c1` | Completes the call `c1` with this result, or with its model's. |
+//! | `fail c1 "why"` | Fails the call `c1`. |
+//! | `pass 500ms` | Advances time, and fires the timer rows that are due, node by node. |
+//! | `fire node timer` | Fires all pending rows of one timer, due or not. |
+//! | `crash node`, `restart node` | The node loses its volatile state. Messages in flight stay in flight. |
+//! | `replace node` | Restarts the node without its durable state. |
+//! | `show node table` | Prints a table or view. |
+//! | `waiting node` | Prints the pending timer rows. |
+//! | `pending` | Prints the messages in flight. |
 
 mod script;
 mod text;
@@ -70,12 +71,12 @@ use std::fmt;
 use std::path::Path;
 use world::World;
 
-/// A step that cannot be carried out.
+/// A step that cannot be executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TranscriptError {
-    /// Its line, from 1.
+    /// The step's line number, starting at 1.
     pub line: usize,
-    /// What is wrong.
+    /// A description of the error.
     pub message: String,
 }
 
@@ -86,7 +87,7 @@ impl fmt::Display for TranscriptError {
 }
 impl std::error::Error for TranscriptError {}
 
-/// Runs a script and gives it back with what the nodes did below each step. What stood there is replaced.
+/// Runs a script, and returns it with the nodes' behaviour below each step. Any previously recorded output is replaced.
 pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, TranscriptError> {
     let script = &saved::normalize(script);
     let shown = split(script).filter_map(|(_, line)| match line {
@@ -112,8 +113,8 @@ pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, Tran
     Ok(out)
 }
 
-/// Runs the script in a file (relative to the package) and panics if the nodes do something else than it
-/// says. With `ANABRANCH_UPDATE` set, writes down what they do.
+/// Runs the transcript at `path`, relative to the package, and panics if the nodes' behaviour differs from it. If
+/// `ANABRANCH_UPDATE` is set, updates the file instead.
 pub fn check(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
     let path = path.as_ref();
     let shown = path.display();
@@ -141,7 +142,7 @@ pub fn check(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
     );
 }
 
-/// The first lines that differ, with those around them.
+/// The first lines that differ, with context.
 fn difference(expected: &str, got: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), got.lines().collect());
     let same = old.iter().zip(&new).take_while(|(a, b)| a == b).count();

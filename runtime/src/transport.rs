@@ -1,5 +1,5 @@
-//! Sockets as a [host](anabranch_core::host) wants them, and the clock that makes incarnations' numbers. What travels over them,
-//! and how streams survive broken ones, is in core's [`session`](anabranch_core::session).
+//! TCP sockets for the [host](anabranch_core::host), and the generator of boot ids. The core's
+//! [`session`](anabranch_core::session) defines what is sent, and how streams survive broken connections.
 
 pub(crate) mod channel;
 #[cfg_attr(not(feature = "tls"), path = "transport/plain.rs")]
@@ -29,7 +29,7 @@ impl Sock for Tcp {
     fn connected(&mut self) -> io::Result<bool> {
         let up = connected(self.0.take_error()?, self.0.peer_addr())?;
         if up {
-            // Without it the connection works, only slower.
+            // Without `TCP_NODELAY` the connection still works, only more slowly.
             let _ = self.0.set_nodelay(true);
         }
         Ok(up)
@@ -39,7 +39,7 @@ impl Sock for Tcp {
     }
 }
 
-/// Whether a connect that was begun has succeeded, by the socket's pending error and its other end.
+/// Whether a non-blocking connect has succeeded, given the socket's pending error and its peer address.
 pub(crate) fn connected(
     error: Option<io::Error>,
     peer: io::Result<std::net::SocketAddr>,
@@ -52,7 +52,7 @@ pub(crate) fn connected(
     }
 }
 
-/// A number that no other incarnation has: time and process, mixed.
+/// A boot id that no other incarnation has: a hash of the time and the process.
 pub(crate) fn fresh_boot() -> u64 {
     use anabranch_core::data::StableHasher;
     use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,10 +1,10 @@
-//! What generated typed clients call.
+//! Support code for generated typed clients.
 
 use crate::client::CallError;
 use anabranch_core::data::{Bytes, Data};
 use anabranch_core::wire::{Reader, WireError};
 
-/// Decodes an answer or a refusal.
+/// Decodes a response or a refusal.
 pub fn answer<T, E: Data>(
     outcome: Result<Bytes, CallError<Bytes>>,
     decode: impl FnOnce(&mut Reader<'_>) -> Result<T, WireError>,

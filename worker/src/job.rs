@@ -1,4 +1,4 @@
-//! What `scale` asks of a worker, and what the worker answers.
+//! The jobs that `scale` sends to a worker, and the worker's responses.
 
 use crate::Profiled;
 use anabranch::core::node::Protocol;
@@ -48,7 +48,7 @@ pub struct Measuring {
 /// A line of a worker's output.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Said {
-    /// What it is doing. Any other line is the last.
+    /// A progress message. Any other variant is the last line.
     Progress(String),
     /// Why the job failed.
     Failed(String),

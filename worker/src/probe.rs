@@ -23,11 +23,11 @@ const FREQUENT: usize = 8;
 static IS_TIMING: AtomicBool = AtomicBool::new(false);
 static IS_SAMPLING: AtomicBool = AtomicBool::new(false);
 static FIRINGS: [AtomicU64; MOST_RULES] = [const { AtomicU64::new(0) }; MOST_RULES];
-/// By the rules that were timed together: the number of intervals, and their sum.
+/// For each set of rules that is timed together: the number of intervals, and their sum.
 static TIMES: Mutex<BTreeMap<&'static [usize], (u32, Duration)>> = Mutex::new(BTreeMap::new());
 static SAMPLES: Mutex<BTreeMap<&'static str, Sample>> = Mutex::new(BTreeMap::new());
 
-/// What one node counted.
+/// One node's counts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Counts {
     pub firings: BTreeMap<usize, u64>,

@@ -14,18 +14,18 @@ use std::time::Duration;
 
 /// The entry of [`Profiled::columns`] for [`Profiled::command_keys`]. No event can have this name.
 const COMMAND_KEYS: &str = "Machine::key";
-/// The requests whose keys are counted.
+/// The number of requests whose keys are sampled.
 const KEYS_SAMPLED: u64 = 20_000;
 const TIMED_RUN: Duration = Duration::from_millis(1500);
 
-/// What a protocol does for one operation.
+/// A protocol's profile, per operation.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Profiled {
     /// The requests that were sent, with their weights.
     pub mix: Vec<(String, u32)>,
     /// Every node.
     pub nodes: Vec<NodeProfile>,
-    /// By event, over all nodes.
+    /// The columns of each event, over all nodes.
     pub columns: BTreeMap<String, Vec<Column>>,
 }
 
@@ -41,7 +41,7 @@ impl Profiled {
     }
 }
 
-/// What one node does for one operation of the whole deployment.
+/// One node's work per operation of the whole deployment.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodeProfile {
     /// Its role.
@@ -50,7 +50,7 @@ pub struct NodeProfile {
     pub instance: usize,
     /// Its CPU time.
     pub cpu_ns: f64,
-    /// By rule.
+    /// Firings, by rule.
     pub firings: BTreeMap<usize, f64>,
     /// Rules that were timed together, and their nanoseconds.
     pub times: Vec<(Vec<usize>, f64)>,

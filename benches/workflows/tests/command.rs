@@ -1,4 +1,4 @@
-//! The command does what its page says, with few runs.
+//! Runs each documented mode of the command briefly.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! What docs/client.md says, over real connections.
+//! Runs the examples of docs/client.md over real connections.
 
 use anabranch::core::value::Value;
 use anabranch_docs::client::{by_name, insist, patient, theatre_in_a_test};

@@ -1,13 +1,13 @@
-//! What stands below a program on a page is what its nodes do. `ANABRANCH_UPDATE=1` writes it anew.
+//! Checks that the transcripts in the manual match their programs. `ANABRANCH_UPDATE=1` updates them.
 
 use anabranch::core::node::Protocol;
 use anabranch::transcript;
 use anabranch_docs::PROGRAMS;
 use anabranch_docs::blocks::blocks;
 
-/// Carries out the transcripts of a page, each by the program above it; gives the page with what the nodes did, what is wrong, and
-/// how many programs have a transcript.
-fn carried_out(page: &str, text: &str) -> (String, Vec<String>, usize) {
+/// Runs each transcript of a page with the program above it. Returns the updated page, the problems, and the number of
+/// programs that have a transcript.
+fn run_transcripts(page: &str, text: &str) -> (String, Vec<String>, usize) {
     let (mut out, mut problems, mut tried) = (String::new(), Vec::new(), Vec::new());
     let (mut program, mut at) = (None::<(usize, &'static dyn Protocol)>, 0);
     for block in blocks(text) {
@@ -48,10 +48,10 @@ fn programs_do_what_the_pages_say() {
     for page in ["tutorial", "cookbook"] {
         let path = format!("{}/../{page}.md", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).expect("the page is there");
-        let (new, wrong, tried) = carried_out(page, &text);
+        let (new, wrong, tried) = run_transcripts(page, &text);
         if std::env::var_os("ANABRANCH_UPDATE").is_some_and(|value| !value.is_empty()) {
             std::fs::write(&path, new).expect("the page can be written");
-            // What could not be carried out remains wrong.
+            // Updating does not fix a step that could not be executed.
             problems.extend(wrong.into_iter().filter(|text| !text.contains("the nodes do something else")));
         } else {
             problems.extend(wrong);

@@ -16,10 +16,10 @@ use mio::{Events, Interest, Poll, Token};
 use std::io;
 use std::time::{Duration, Instant};
 
-/// How a load client behaves.
+/// The timeouts of a [`LoadClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct LoadOptions {
-    /// How long to wait for an answer.
+    /// How long to wait for a response.
     pub timeout: Duration,
     /// How long to try to connect.
     pub connect_timeout: Duration,
@@ -31,7 +31,7 @@ impl Default for LoadOptions {
     }
 }
 
-/// A client for many requests at once.
+/// A single-threaded client for load generators, which keeps many requests in flight without an async runtime.
 pub struct LoadClient {
     core: Core<Tcp>,
     poll: Poll,
@@ -42,7 +42,8 @@ pub struct LoadClient {
 }
 
 impl LoadClient {
-    /// Connects to all nodes that take or answer requests; every role must have one that can be reached.
+    /// Connects to all nodes that receive or respond to requests. At least one node of each such role must be
+    /// reachable.
     pub fn connect(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -69,13 +70,13 @@ impl LoadClient {
         self.core.client.session()
     }
 
-    /// Requests that have not ended.
+    /// The number of requests in flight.
     pub fn open(&self) -> usize {
         self.core.client.open()
     }
 
-    /// Whether no more should be submitted until some have ended: too much waits to be written, or the repeat of an old request would not be
-    /// recognised any more.
+    /// Whether the caller should stop submitting until some requests complete: too much data waits to be written, or a
+    /// retry of an old request would no longer be recognised as a duplicate.
     pub fn clogged(&self) -> bool {
         self.core.client.clogged()
     }
@@ -83,16 +84,16 @@ impl LoadClient {
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named
     /// by `by`, for requests that have one. The timeouts of all requests between two polls start with the first of them.
     ///
-    /// Unlike a [`Client`](super::Client) it holds nothing back: where machines remember sessions
-    /// ([`Sessions`](anabranch_core::sessions::Sessions)), no more than [`REMEMBERED`](anabranch_core::sessions::REMEMBERED)
-    /// requests should be open at once.
+    /// Unlike [`Client`](super::Client), this client never holds a request back. If state machines deduplicate requests
+    /// with [`Sessions`](anabranch_core::sessions::Sessions), keep at most
+    /// [`REMEMBERED`](anabranch_core::sessions::REMEMBERED) requests in flight.
     pub fn submit(&mut self, tag: u16, args: &[u8], route: Option<u64>, token: u64) {
         let now = *self.batch_at.get_or_insert_with(|| self.core.now());
         self.core.client.submit(tag, args, route, token, self.options.timeout, now);
     }
 
-    /// Writes what was submitted, waits for answers, and appends the requests that ended. Returns at once
-    /// if some have ended already.
+    /// Writes the submitted requests, waits up to `timeout` for responses, and appends the completed requests to
+    /// `done`. Returns immediately if some have already completed.
     pub fn poll(&mut self, timeout: Duration, done: &mut Vec<Completion>) -> io::Result<()> {
         let until = Instant::now() + timeout;
         loop {

@@ -1,31 +1,32 @@
-//! Programs with state of their own that speculate: their state goes back with what it rests on.
+//! Speculative clients with their own state, which is rolled back when a write that it depends on is lost.
 //!
-//! A program brings a [`State`], which can keep versions of itself, and changes it in [actions](Participant::act). Every action ends with a
-//! version, which is kept with what it rests on. If that is lost, the state is again the last version that stands.
+//! A program implements [`State`], which stores versions of itself, and changes it in [actions](Participant::act). Each
+//! action ends by persisting a version with its dependencies. If a dependency is lost, the state returns to the last
+//! valid version.
 //!
-//! Others do not wait for this program's disk: it is a client to them, and what it asks for is not undone if it dies. So what an action asks for
-//! may rest on versions, and not on what the same action has changed.
+//! Nodes do not wait for this program's disk: it is a client, and its requests are not rolled back if it crashes. So an
+//! action's requests may depend on persisted versions, but not on changes made in the same action.
 
 use super::{Client, ConnectError, Thread, Undone, Unsure};
 use anabranch_core::session::points::Points;
 use anabranch_core::wire::Reader;
 use std::fmt;
 
-/// State that can keep versions of itself, such as a database with savepoints.
+/// State that can store versions of itself, such as a database with savepoints.
 pub trait State {
-    /// Why it cannot.
+    /// The error of a failed operation.
     type Error;
-    /// Keeps the present state under a number, and beside it what it rests on. Both are on the disk when this returns.
+    /// Stores the current state as `version`, with its encoded dependencies `rests_on`. Both must be durable on return.
     fn persist(&mut self, version: u64, rests_on: &[u8]) -> Result<(), Self::Error>;
-    /// Is again what it was at a version. Later ones are forgotten.
+    /// Rolls the state back to `version`, and discards later versions.
     fn restore(&mut self, version: u64) -> Result<(), Self::Error>;
-    /// Forgets versions before this one: nobody will go back to them.
+    /// Discards the versions before `before`, which will never be restored.
     fn prune(&mut self, before: u64) -> Result<(), Self::Error>;
-    /// All versions that there are, in order, with what they rest on.
+    /// All stored versions in ascending order, each with its encoded dependencies.
     fn versions(&self) -> Result<Vec<(u64, Vec<u8>)>, Self::Error>;
 }
 
-/// A program's state, and its thread of requests.
+/// A client's own [`State`], with the speculative session whose responses the state depends on.
 pub struct Participant<S> {
     client: Client,
     thread: Thread,
@@ -33,14 +34,15 @@ pub struct Participant<S> {
     version: u64,
 }
 
-/// Why a participant cannot go on.
+/// Why a participant cannot continue.
 #[derive(Debug)]
 pub enum ParticipantError<E> {
-    /// It has no connection to the deployment.
+    /// The connection to the deployment failed.
     Client(ConnectError),
-    /// Its state cannot be kept, or brought back.
+    /// The state cannot be persisted or restored.
     State(E),
-    /// None of its versions stands, though the oldest that is kept rests on nothing: [`State::versions`] does not give what was persisted.
+    /// No version is valid, although the oldest always has no dependencies: [`State::versions`] does not return what
+    /// was persisted.
     Nothing,
 }
 
@@ -65,22 +67,25 @@ impl<E> From<ConnectError> for ParticipantError<E> {
 }
 
 impl<S: State> Participant<S> {
-    /// Goes on with the last version that stands; an empty state becomes the first one. Waits until that is known.
+    /// Restores the last valid version of `state`, and waits until the nodes have confirmed it. A state without
+    /// versions is persisted as the first version.
     pub async fn open(client: &Client, mut state: S) -> Result<Participant<S>, ParticipantError<S::Error>> {
         if state.versions().map_err(ParticipantError::State)?.is_empty() {
             state.persist(1, &encode(&Points::default(), [0; 2])).map_err(ParticipantError::State)?;
         }
-        let (thread, version) = go_back(client, &mut state).await?;
+        let (thread, version) = roll_back(client, &mut state).await?;
         Ok(Participant { client: client.clone(), thread, state, version })
     }
 
-    /// The state. What it holds may be taken back.
+    /// The current state, which may still be rolled back.
     pub fn state(&self) -> &S {
         &self.state
     }
 
-    /// Asks what it wants, hears answers at once, and changes the state, which is then kept. If this fails, or is dropped before it ends, the
-    /// state is undefined until it is opened again.
+    /// Runs an action: `work` sends requests, gets speculative responses and changes the state, which is then
+    /// persisted. Pass the result to [`Participant::settle`].
+    ///
+    /// If this call fails or is cancelled, the state is undefined until it is opened again.
     pub async fn act<T>(
         &mut self,
         work: impl AsyncFnOnce(Client, &mut S) -> T,
@@ -94,25 +99,26 @@ impl<S: State> Participant<S> {
         Ok(Unsure { value, thread: self.thread.clone() })
     }
 
-    /// Waits until it is known whether what an action gave stands. If not, the state goes back to the last version that does.
+    /// Waits until an action's result is committed or rolled back. After a rollback, restores the last valid version of
+    /// the state, and returns [`Undone`].
     pub async fn settle<T>(
         &mut self,
         unsure: Unsure<T>,
     ) -> Result<Result<T, Undone>, ParticipantError<S::Error>> {
         if unsure.thread.0.session() != self.thread.0.session() {
-            return Ok(Err(Undone)); // it has gone back since
+            return Ok(Err(Undone)); // the state was rolled back since
         }
         if self.thread.0.barrier().await? {
             self.version = make_certain(&mut self.state, self.version).map_err(ParticipantError::State)?;
             return Ok(Ok(unsure.value));
         }
-        (self.thread, self.version) = go_back(&self.client, &mut self.state).await?;
+        (self.thread, self.version) = roll_back(&self.client, &mut self.state).await?;
         Ok(Err(Undone))
     }
 }
 
-/// Brings the last version back that stands, and begins a thread there.
-async fn go_back<S: State>(
+/// Restores the last valid version, and starts a speculative session from it.
+async fn roll_back<S: State>(
     client: &Client,
     state: &mut S,
 ) -> Result<(Thread, u64), ParticipantError<S::Error>> {
@@ -128,21 +134,22 @@ async fn go_back<S: State>(
     Err(ParticipantError::Nothing)
 }
 
-/// Goes on from a version that stands, and keeps it as one that rests on nothing: nodes may not be able to say so again, after a lost disk or
-/// a change of durability. Gives its number.
+/// Persists a committed version again as a new version without dependencies, and returns its number. After a lost disk
+/// or a change of durability, the nodes may be unable to confirm the dependencies again.
 fn make_certain<S: State>(state: &mut S, version: u64) -> Result<u64, S::Error> {
-    // An action that was dropped may have changed the state since.
+    // A cancelled action may have changed the state since.
     state.restore(version)?;
     state.persist(version + 1, &encode(&Points::default(), [0; 2]))?;
     state.prune(version + 1)?;
     Ok(version + 1)
 }
 
-/// What a version rests on, if nodes with this numbering can judge it: after `rescale`, or with roles in another order, the same numbers are those of other nodes.
+/// Decodes a version's dependencies, unless they use another node numbering. After `rescale` or a reordering of roles,
+/// the same numbers name other nodes.
 fn decode(bytes: &[u8], numbering: [u64; 2]) -> Option<Points> {
     let mut input = Reader::new(bytes);
     let on = Points::decode(&mut input).ok()?;
-    // Earlier versions wrote less of it.
+    // Older encodings have only a prefix of the numbering.
     (on.is_empty() || numbering.map(u64::to_le_bytes).as_flattened().starts_with(input.rest())).then_some(on)
 }
 

@@ -1,7 +1,7 @@
 //! The asynchronous client: a task on the caller's tokio runtime, and handles to it.
 //!
-//! On a current-thread runtime a call costs no wake-up of another thread. The task ends when the last handle
-//! is dropped and its requests have ended.
+//! On a current-thread runtime, a call wakes no other thread. The task exits when the last handle is dropped and all
+//! requests have completed.
 
 use super::{CallError, Completion, ConnectError, Core};
 use crate::deploy::Deployment;
@@ -25,9 +25,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-/// Calls that may wait for the task; further callers wait before they are queued.
+/// The capacity of the task's queue. Further callers wait for space.
 const QUEUE: usize = 1024;
-/// How long calls wait for an answer, if nobody says otherwise.
+/// The default response timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client of a running deployment. Clones share its session and connections.
@@ -36,25 +36,26 @@ pub struct Client {
     calls: mpsc::Sender<Ask>,
     requests: Arc<Vec<RequestInfo>>,
     timeout: Duration,
-    /// Whom it asks where no key says so.
+    /// The target of requests that have no key.
     to: To,
     session: u64,
-    /// Stands for how the nodes are numbered: hashes of the layout and of their names.
+    /// Identifies the node numbering: hashes of the layout and of the node names.
     pub(super) numbering: [u64; 2],
-    /// If it hears answers at once: for as long as this lives it may ask. So none of them gets past a barrier by a handle that was kept.
+    /// Set on a speculative handle, which may send requests only while the lease is alive. So a retained handle cannot
+    /// get a speculative response past a barrier.
     pub(super) lease: Option<Weak<()>>,
 }
 
-/// What handles want of the task.
+/// A command from a handle to the task.
 enum Ask {
     Call(Call),
-    /// Somebody waits no longer for a call whose node wants to know that.
+    /// A caller has dropped a call whose node must be notified of that.
     Dropped,
-    /// Whether all answers so far are certain, once that is known.
+    /// Reports, once it is known, whether all responses so far are committed.
     Barrier(oneshot::Sender<bool>),
-    /// To rest on these, too, and what it rests on then.
+    /// Adds these dependencies, and reports all of the session's dependencies.
     Rest(Points, oneshot::Sender<Points>),
-    /// A client like it, which speculates.
+    /// Creates a speculative client of the same deployment.
     Speculate(oneshot::Sender<Result<Core<Tokio>, ConnectError>>),
 }
 
@@ -66,7 +67,7 @@ struct Call {
     answer: oneshot::Sender<Result<Bytes, CallError<Bytes>>>,
 }
 
-/// The wait for an answer.
+/// A pending response.
 struct Awaited<'c> {
     client: &'c Client,
     tag: u16,
@@ -78,21 +79,21 @@ impl Drop for Awaited<'_> {
         let watched = |r: &RequestInfo| r.tag == self.tag && r.gone.is_some();
         if !self.answer.is_terminated() && self.client.requests.iter().any(watched) {
             self.answer.close();
-            // With a full queue the node hears of it when the call's time is over.
+            // If the queue is full, the node is notified when the call times out.
             let _ = self.client.calls.try_send(Ask::Dropped);
         }
     }
 }
 
 impl Client {
-    /// Connects to all nodes that take or answer requests; of every role one must be reached within ten
-    /// seconds. Must be called within a tokio runtime with I/O and time enabled.
+    /// Connects to all nodes that receive or respond to requests. At least one node of each such role must be reachable
+    /// within ten seconds. Must be called within a tokio runtime with I/O and time enabled.
     pub async fn connect(protocol: &dyn Protocol, deployment: &Deployment) -> Result<Client, ConnectError> {
         Client::connect_at(protocol, deployment, 0).await
     }
 
-    /// The same, for a client that first turns to the instance with this number, counted round: so several clients share the work
-    /// among instances that can all do it.
+    /// Like [`Client::connect`], but starts with the instance `first`, modulo each role's number of instances. Use it
+    /// to spread several clients over equivalent instances.
     pub async fn connect_at(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -104,7 +105,8 @@ impl Client {
         Client::connected(protocol, core).await
     }
 
-    /// As [`Client::connect`], with another time limit. Nodes that are silent are waited for during a second, or half of it.
+    /// Like [`Client::connect`], with `patience` as the timeout. Waits for unresponsive nodes that are not essential
+    /// for one second, or half of `patience` if that is shorter.
     pub async fn connect_within(
         protocol: &dyn Protocol,
         deployment: &Deployment,
@@ -120,7 +122,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Without `ready` it takes requests at once, which wait until their nodes are reached.
+    /// Spawns the task. Without `ready`, it accepts requests immediately, and holds them until their nodes are
+    /// connected.
     fn begin(
         core: Core<Tokio>,
         requests: Arc<Vec<RequestInfo>>,
@@ -145,7 +148,7 @@ impl Client {
         Client { calls, requests, timeout, to: To::Any, session, numbering, lease: None }
     }
 
-    /// Another client, with a session of its own, which hears answers at once though they may be taken back.
+    /// Creates a speculative client with its own session, whose responses arrive immediately but may be rolled back.
     pub(super) async fn quick(&self) -> Result<Client, ConnectError> {
         if self.lease.is_some() {
             return Err(
@@ -156,18 +159,18 @@ impl Client {
         Ok(Client { to: self.to, ..Client::begin(core, self.requests.clone(), self.timeout, None) })
     }
 
-    /// Has work ask through a handle that is good until the work is done.
+    /// Runs `work` with a handle that is valid only until `work` finishes.
     pub(super) async fn lend<W: Future>(&self, work: impl FnOnce(Client) -> W) -> W::Output {
         let lease = Arc::new(());
         work(Client { lease: Some(Arc::downgrade(&lease)), ..self.clone() }).await
     }
 
-    /// Waits until it is known whether all that it was answered so far stands.
+    /// Waits until all responses so far are committed (`true`), or one is rolled back (`false`).
     pub(super) async fn barrier(&self) -> Result<bool, ConnectError> {
         self.ask(Ask::Barrier).await
     }
 
-    /// Rests on these, too, as if it had been told, and gives all that it rests on.
+    /// Adds `on` to the session's dependencies, as a response would, and returns all of them.
     pub(super) async fn rest_on(&self, on: Points) -> Result<Points, ConnectError> {
         self.ask(|answer| Ask::Rest(on, answer)).await
     }
@@ -179,20 +182,21 @@ impl Client {
         answered.await.map_err(|_| gone())
     }
 
-    /// How long calls wait for an answer before they end as [`CallError::Unknown`]; ten seconds unless set.
+    /// Sets how long calls wait for a response before they fail with [`CallError::Unknown`]. The default is ten
+    /// seconds.
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
         self.timeout = timeout;
         self
     }
 
-    /// Has calls go to the instance with this number, and wait for it if it is down. A request `by` a key still goes to the key's instance, and
-    /// redirects are followed.
+    /// Pins calls to `instance`; they wait for it if it is down. A request `by` a key still goes to the key's instance,
+    /// and redirects are still followed.
     pub fn at(mut self, instance: u32) -> Client {
         self.to = To::Instance(instance);
         self
     }
 
-    /// The same client, which stays with the instance that it is redirected to while that answers, and does not ask all in turn.
+    /// Makes calls stay with the target of the last redirect for as long as it responds, instead of going round robin.
     pub fn at_leader(mut self) -> Client {
         self.to = To::Leader;
         self
@@ -204,7 +208,7 @@ impl Client {
         self.session
     }
 
-    /// A request by tag with encoded arguments; gives the encoded reply columns. `route` is the route
+    /// Sends a request by tag with encoded arguments, and returns the encoded reply columns. `route` is the route
     /// ([`Data::route`](anabranch_core::data::Data::route)) of the argument named by `by`, for requests that have one.
     pub async fn call_raw(
         &self,
@@ -225,7 +229,7 @@ impl Client {
         }
         let mut awaited = Awaited { client: self, tag, answer: answered };
         match (&mut awaited.answer).await {
-            // The thread's barrier has not waited for it, so it may still be undone.
+            // The session's barrier has not waited for this response, so it may still be rolled back.
             Ok(Ok(_) | Err(CallError::Refused(_))) if ended() => {
                 Err(CallError::Unknown("the thread's work ended before a response arrived".into()))
             }
@@ -234,8 +238,9 @@ impl Client {
         }
     }
 
-    /// A request by name over erased values; gives the reply columns as a tuple. Panics if there is no such
-    /// request or the arguments do not fit: ask [`Client::request`] first.
+    /// Sends a request by name with dynamically typed arguments, and returns the reply columns as a tuple.
+    ///
+    /// Panics if there is no such request, or if the arguments do not match it. Check with [`Client::request`] first.
     pub async fn call(&self, name: &str, args: &[Value]) -> Result<Value, CallError<Value>> {
         let info = self.request(name).unwrap_or_else(|| panic!("there is no request `{name}`"));
         assert_eq!(args.len(), info.args.len(), "number of arguments of `{name}`");
@@ -248,7 +253,7 @@ impl Client {
         let route = info.by.map(|by| u64::from(args[by].route()));
         match self.call_raw(info.tag, bytes.into(), route).await {
             Ok(reply) => {
-                // Column by column: an answer without columns has no bytes, unlike an empty tuple.
+                // Decode column by column: a response without columns has no bytes, unlike an empty tuple.
                 let mut input = Reader::new(&reply);
                 let columns = info.reply.iter().map(|(_, schema)| schema.decode(&mut input));
                 let columns: Result<Vec<Value>, _> = columns.collect();
@@ -302,7 +307,8 @@ struct Task {
     queue: mpsc::Receiver<Ask>,
     ready: Option<oneshot::Sender<Result<(), ConnectError>>>,
     waiting: FxHashMap<u64, oneshot::Sender<Result<Bytes, CallError<Bytes>>>>,
-    /// By window: calls that wait while it [is full](anabranch_core::host::client::Client::is_window_full), and until when.
+    /// For each window, the calls that wait while it [is full](anabranch_core::host::client::Client::is_window_full),
+    /// with their deadlines.
     held: Vec<VecDeque<(Duration, Call)>>,
     expire_at: Duration,
     barriers: FxHashMap<u64, oneshot::Sender<bool>>,
@@ -326,7 +332,7 @@ impl Task {
             }
             for Completion { token, outcome } in std::mem::take(&mut self.core.client.done) {
                 if let Some(answer) = self.waiting.remove(&token) {
-                    // A caller that went away does not care.
+                    // The caller may have dropped the call.
                     let _ = answer.send(outcome);
                 }
             }
@@ -376,8 +382,8 @@ impl Task {
         }
     }
 
-    /// Submits a window's calls in the order in which they came. Whether there were any. Each has all of its time again: in a long queue none would have
-    /// enough left for an answer.
+    /// Submits a window's held calls in arrival order, and returns whether there were any. Each gets its full timeout
+    /// again: after a long queue, too little would be left for a response.
     fn submit(&mut self, window: usize, now: Duration) -> bool {
         let before = self.token;
         while !self.core.client.is_window_full(window)
@@ -394,7 +400,7 @@ impl Task {
         self.core.client.abandon(|token| self.waiting.get(&token).is_some_and(|answer| answer.is_closed()));
     }
 
-    /// Takes calls and lets sockets work; ready if anything happened.
+    /// Accepts calls and services the sockets. Returns `Ready` if anything happened.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let now = self.core.now();
         let (mut busy, mut dropped) = (false, false);
@@ -404,7 +410,7 @@ impl Task {
         while !self.closed && self.ready.is_none() {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
-                    // Whoever asked may have gone.
+                    // The caller may be gone.
                     let _ = answer.send(self.core.another());
                 }
                 Poll::Ready(Some(Ask::Rest(on, answer))) => {
@@ -449,10 +455,10 @@ impl Task {
     }
 }
 
-/// Begins to connect without waiting for the outcome.
+/// Starts a non-blocking connect.
 fn begin_connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {
     let socket = mio::net::TcpStream::connect(address)?;
-    // Without it the connection works, only slower.
+    // Without `TCP_NODELAY` the connection still works, only more slowly.
     let _ = socket.set_nodelay(true);
     TcpStream::from_std(std::net::TcpStream::from(socket))
 }

@@ -1,7 +1,7 @@
-//! Answers at once, which may be taken back.
+//! Speculative sessions, whose responses arrive immediately but may be rolled back.
 //!
-//! Under speculative durability a client waits for its answers until they are certain. A program that has several things to ask, one after the
-//! other, can ask them all first and wait once:
+//! Under speculative durability, a normal client waits until each response is committed. A program with a sequence of
+//! requests can instead send them all, and wait once:
 //!
 //! ```no_run
 //! # async fn order(client: &anabranch::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -17,25 +17,30 @@
 //! # }
 //! ```
 //!
-//! What `run` gives is wrapped: only [`Unsure::barrier`] opens it.
+//! `run` returns an [`Unsure`], which only [`Unsure::barrier`] unwraps.
 
 use super::{Client, ConnectError};
 use std::fmt;
 
-/// Work whose answers come at once. What they rest on goes with the next requests, to whichever node: if an answer is taken back, so is all that
-/// was asked for because of it. Clones are the same thread.
+/// A speculative session, whose responses arrive immediately but may be rolled back. Clones share the session.
+///
+/// Each request carries the dependencies of the earlier responses, whichever node it goes to. If a response is rolled
+/// back, so is every request that followed from it.
 #[derive(Clone)]
 pub struct Thread(pub(super) Client);
 
-/// Something that rests on answers which may be taken back. It says nothing about itself, so that it reaches nobody by accident.
+/// A value that depends on responses which may be rolled back. It cannot be printed or compared, so it cannot leak by
+/// accident.
 #[must_use = "the response may be rolled back until `barrier` confirms it"]
 pub struct Unsure<T> {
     pub(super) value: T,
     pub(super) thread: Thread,
 }
 
-/// An answer was taken back, since a node has lost what it rested on. What was asked in this thread may have been done all the same, as after
-/// [`CallError::Unknown`](super::CallError::Unknown). Nothing more is asked in it: begin another.
+/// A response was rolled back, because a node lost writes that it depended on.
+///
+/// The session's requests may still have taken effect, as after [`CallError::Unknown`](super::CallError::Unknown). The
+/// session sends no more requests: start a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Undone;
 
@@ -47,33 +52,34 @@ impl fmt::Display for Undone {
 impl std::error::Error for Undone {}
 
 impl Client {
-    /// Begins a thread of work whose answers come at once, with connections of its own. Where nodes do not speculate, answers are certain when
-    /// they come. Within a thread's work it gives that same thread.
+    /// Starts a speculative session, with its own connections. Responses from nodes that do not speculate are committed
+    /// when they arrive. Called within [`Thread::run`], it returns that same session.
     pub async fn speculate(&self) -> Result<Thread, ConnectError> {
         Ok(Thread(if self.lease.is_some() { self.clone() } else { self.quick().await? }))
     }
 }
 
 impl Thread {
-    /// Lets work ask what it wants. It must not tell anybody what it hears. The client that it is given asks nothing once it is done.
+    /// Runs `work` in this session. `work` must have no external side effects, since its responses may be rolled back.
+    /// The client that it receives stops working when `work` finishes.
     pub async fn run<W: Future>(&self, work: impl FnOnce(Client) -> W) -> Unsure<W::Output> {
         Unsure { value: self.0.lend(work).await, thread: self.clone() }
     }
 }
 
 impl<T> Unsure<T> {
-    /// Goes on with what there is.
+    /// Runs more work on the uncommitted value, in the same session.
     pub async fn then<W: Future>(self, work: impl FnOnce(Client, T) -> W) -> Unsure<W::Output> {
         let Unsure { value, thread } = self;
         Unsure { value: thread.0.lend(|client| work(client, value)).await, thread }
     }
 
-    /// Waits until everything that was answered so far in this thread is certain, and gives the value; or says that something was taken back. That
-    /// takes as long as a node is away on whose log it rests.
+    /// Waits until all of the session's responses so far are committed, and returns the value. Returns [`Undone`] if
+    /// one was rolled back. Keeps waiting while a node that the session depends on is down.
     pub async fn barrier(self) -> Result<T, Undone> {
         match self.thread.0.barrier().await {
             Ok(true) => Ok(self.value),
-            // Nobody is left who could say.
+            // After an error, the client's task is gone and cannot confirm the responses.
             Ok(false) | Err(_) => Err(Undone),
         }
     }

@@ -1,8 +1,8 @@
-//! Which nodes there are now: what the deployment file says, and what nodes of this machine have heard since.
+//! The current membership: the deployment file, merged with the changes that this machine's nodes have learned since.
 //!
-//! A node keeps what it knows of the [directory](anabranch_core::session::directory) in a file `NODE.directory` of the data
-//! folder, so that after a restart it finds those that have moved meanwhile, and lets nobody in who has left. Nodes stand there
-//! by name: their numbers are others when the deployment has grown.
+//! Each node stores its view of the [directory](anabranch_core::session::directory) as `NODE.directory` in `data_dir`.
+//! After a restart it can then find peers that have moved, and reject those that have left. The file identifies nodes
+//! by name, because their numbers change when the deployment grows.
 
 use super::{Deployment, Durability};
 use crate::storage::{summed, unsummed, write_whole};
@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 impl Deployment {
-    /// Whether the deployment begins without this node: it joins later (`anabranch member add`).
+    /// Whether `node`'s member slot starts empty. Such a node joins with `anabranch member add`.
     pub fn is_spare(&self, node: NodeIndex) -> bool {
         self.layout().seat(node).is_some_and(|seat| {
             let role = &self.roles[usize::from(seat.role)];
@@ -23,17 +23,17 @@ impl Deployment {
         })
     }
 
-    /// The nodes that there are, as far as this machine knows: at first those that are not spare.
+    /// The current members, as far as this machine knows. Initially these are all nodes that are not spare.
     pub fn present_nodes(&self) -> Vec<NodeIndex> {
-        // What cannot be read is told by the nodes that keep it.
+        // The nodes that own an unreadable file report the error.
         let known = self.directory().ok();
         let absent =
             |node: NodeIndex| known.as_ref().map_or(self.is_spare(node), |known| known.is_absent(node.0));
         (0..self.layout().nodes()).map(NodeIndex).filter(|&node| !absent(node)).collect()
     }
 
-    /// What is known on this machine of the [directory](anabranch_core::session::directory). Fails if the data folder cannot be
-    /// read.
+    /// This machine's view of the membership [directory](anabranch_core::session::directory). Fails if `data_dir`
+    /// cannot be read.
     pub fn directory(&self) -> io::Result<Directory> {
         let spares = (0..self.layout().nodes()).filter(|&node| self.is_spare(NodeIndex(node)));
         let mut known = Directory::without(spares);
@@ -51,14 +51,15 @@ impl Deployment {
             }
             match self.read_directory(&path) {
                 Ok(heard) => _ = known.merge(&heard),
-                // All nodes and clients of a machine read it: damage must not stop them, and others say again what it said.
+                // All nodes and clients of a machine read this file, so damage must not stop them. Peers resend its
+                // contents.
                 Err(why) => tracing::warn!("{} is ignored, and may be deleted: {why}", path.display()),
             }
         }
         Ok(known)
     }
 
-    /// Takes over where nodes have moved.
+    /// Updates the addresses of the nodes that have moved according to `directory`.
     pub fn follow(&mut self, directory: &Directory) {
         if let Some(mut addresses) = self.addresses() {
             move_to(directory, &mut addresses);
@@ -66,7 +67,8 @@ impl Deployment {
         }
     }
 
-    /// Notes in the data folder that nodes which have joined or moved on this machine are at the addresses of this deployment. None may run.
+    /// Resets the recorded addresses of nodes that joined or moved on loopback to this deployment's addresses. No node
+    /// may be running.
     pub fn undo_moves(&self) -> io::Result<()> {
         let mut directory = self.directory()?;
         for (node, address) in (0..).zip(self.addresses().unwrap_or_default()) {
@@ -83,7 +85,7 @@ impl Deployment {
 
     fn read_directory(&self, path: &Path) -> io::Result<Directory> {
         let text = fs::read_to_string(path)?;
-        // Earlier versions wrote no sum.
+        // Older files have no checksum.
         if text.starts_with('#') && unsummed(&text).is_none() {
             return Err(io::Error::other("it is damaged"));
         }
@@ -95,7 +97,7 @@ impl Deployment {
         numbered.collect::<String>().parse().map_err(io::Error::other)
     }
 
-    /// Where a node keeps what it knows of it, if it keeps anything.
+    /// The file in which a node stores its view of the membership, unless durability is off.
     pub(crate) fn directory_file(&self, seat: Seat) -> Option<DirectoryFile> {
         let path = self.data_dir.join(format!("{}.directory", self.seat_name(seat)));
         (self.durability != Durability::Off).then(|| DirectoryFile { path, names: self.node_names() })
@@ -107,15 +109,15 @@ impl Deployment {
     }
 }
 
-/// A node's file.
+/// A node's `NODE.directory` file.
 pub(crate) struct DirectoryFile {
     path: PathBuf,
-    /// Of all nodes, by number.
+    /// All node names, by node number.
     names: Vec<String>,
 }
 
 impl DirectoryFile {
-    /// Writes it, durably when this returns. Readers see the old one or the new one.
+    /// Writes the file atomically and durably.
     pub fn keep(&self, directory: &Directory) -> io::Result<()> {
         self.write(directory).map_err(crate::storage::unwritten(&self.path))
     }
@@ -131,7 +133,7 @@ impl DirectoryFile {
     }
 }
 
-/// Puts nodes where the directory says that they are, in a list of addresses by number.
+/// Updates `addresses`, which is indexed by node number, from `directory`.
 pub(crate) fn move_to(directory: &Directory, addresses: &mut [SocketAddr]) {
     for (node, address) in addresses.iter_mut().enumerate() {
         *address = directory.address(node as u32).unwrap_or(*address);

@@ -1,14 +1,14 @@
-//! Deployment files: TOML with places, every problem reported at once with its line and a way out.
+//! Parses deployment files, and reports all problems at once, each with its line and a suggested fix.
 //!
 //! ```toml
 //! protocol = "two_pc"
-//! name = "orders"                      # the deployment's, which its data folder bears; else `installation`, or this file's
+//! name = "orders"                      # recorded in data directories; defaults to `installation`, or the file's name
 //! installation = "orders"              # names units, containers and Kubernetes objects
 //! durability = "group-commit"          # or "speculative", or "off"
 //! data_dir = "data"                    # relative to this file
-//! storage = "log://logs.toml"          # nodes keep their folders in logs of that deployment; `data_dir` has copies
-//! events_dir = "events"                # durable events as text, a file per node; may be left out
-//! compatible = ["0123456789abcdef"]    # another version that may take part, for the time of an upgrade
+//! storage = "log://logs.toml"          # keeps nodes' state in that log service; `data_dir` then has copies
+//! events_dir = "events"                # optional: durable events as text, one file per node
+//! compatible = ["0123456789abcdef"]    # other versions that may connect during an upgrade
 //! tls = "tls"                          # certificates of `anabranch certify`; or `insecure = true`, or loopback only
 //!
 //! [roles.coordinator]
@@ -16,12 +16,12 @@
 //!
 //! [roles.participant]
 //! instances = 3
-//! addresses = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]   # or left out: free ports
+//! addresses = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]   # default: free ports
 //! durability = "group-commit"          # under speculative durability, if this role should not speculate
-//! spare = 1                            # the last instance is not there yet: `anabranch member add` lets it join
+//! spare = 1                            # the last instance joins later, with `anabranch member add`
 //!
-//! [roles.ender]                        # a part of `coordinator`: it has its instances; may be left out
-//! partitions = 5                       # of each instance, where the role is partitioned; 1 if left out
+//! [roles.ender]                        # optional: a part of `coordinator`, with the same instances
+//! partitions = 5                       # per instance, if the role is partitioned; default 1
 //!
 //! [params]
 //! patience = "500ms"
@@ -29,17 +29,17 @@
 //! [limits]
 //! frame_bytes = 16_777_216
 //!
-//! [syncs]                              # of logs
-//! every = "10ms"                       # under speculative durability, what nobody waits for
-//! cut_off = "5s"                       # and who is silent for so long is cut off
-//! delay = "10ms"                       # for experiments: each takes so much longer; 0 if left out
+//! [syncs]                              # fsyncs of the WALs
+//! every = "10ms"                       # under speculative durability, for records that no output waits for
+//! cut_off = "5s"                       # under speculative durability, fences a node that is silent this long
+//! delay = "10ms"                       # extra latency per fsync, for experiments; default 0
 //!
-//! [traces]                             # of single requests, from node to node; none if left out
-//! one_in = 1000                        # or left out: only what somebody wants to have traced
-//! dir = "traces"                       # a file a node
+//! [traces]                             # optional: traces requests across nodes
+//! one_in = 1000                        # default: only explicitly requested traces
+//! dir = "traces"                       # one file per node
 //!
-//! [monitor]                            # metrics and health over HTTP; none if left out
-//! listen = "127.0.0.1:9100"            # the first node of a host; the others of that host take the next ports
+//! [monitor]                            # optional: metrics and health checks over HTTP
+//! listen = "127.0.0.1:9100"            # for the first node of a host; the others use the next ports
 //! ```
 
 mod installation;
@@ -61,13 +61,13 @@ use toml::de::{DeTable, DeValue};
 /// One problem with a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeployError {
-    /// Line in the file, from 1; 0 if it concerns the file as a whole.
+    /// The line number, starting at 1, or 0 if the problem concerns the whole file.
     pub line: usize,
-    /// Column, from 1.
+    /// The column, starting at 1.
     pub column: usize,
-    /// What is wrong.
+    /// A description of the problem.
     pub message: String,
-    /// What to do.
+    /// A suggested fix.
     pub help: Option<String>,
 }
 
@@ -76,7 +76,7 @@ pub struct DeployError {
 pub struct DeployErrors {
     /// The file.
     pub path: PathBuf,
-    /// Its problems, in order of place.
+    /// The problems, ordered by position.
     pub errors: Vec<DeployError>,
 }
 
@@ -99,7 +99,7 @@ impl fmt::Display for DeployErrors {
 }
 impl std::error::Error for DeployErrors {}
 
-/// In words, too: a `main` that returns it prints this.
+/// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for DeployErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -122,7 +122,7 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
     for error in syntax {
         parser.error(error.span().unwrap_or(0..0), error.message(), None);
     }
-    // All else that could be said of it would be about the wrong protocol.
+    // Stop here if the file is for another protocol: any further errors would mislead.
     if let Some(name) = document.get_ref().get("protocol")
         && let Some(other) = name.get_ref().as_str().filter(|name| *name != protocol.name())
     {
@@ -150,7 +150,7 @@ struct Parser<'t> {
     errors: Vec<DeployError>,
 }
 
-/// The most instances of a role, and the most partitions of an instance.
+/// The maximum number of instances of a role, and of partitions of an instance.
 const MAX_COUNT: u64 = 10_000;
 
 const KEYS: &[&str] = &[
@@ -200,7 +200,7 @@ impl Parser<'_> {
         ];
         let durability = self.durability(top, &all).unwrap_or(Durability::GroupCommit);
         let installation = self.installation(top);
-        // Two installations must not share their streams in log storage, which go by this name.
+        // Two installations must not share their streams in log storage, which are named after the deployment.
         let name = top.get("name").and_then(|found| self.string(found)).or(installation.name.as_deref());
         let name = name.or(path.file_stem().and_then(|stem| stem.to_str())).unwrap_or(protocol.name());
         let data_dir = top.get("data_dir").and_then(|found| self.string(found)).unwrap_or("data");
@@ -259,7 +259,7 @@ impl Parser<'_> {
         deployment
     }
 
-    /// The key `durability`, one of these.
+    /// Parses the key `durability`, which must be one of `all`.
     fn durability(&mut self, table: Table<'_, '_>, all: &[(&str, Durability)]) -> Option<Durability> {
         let found = table.get("durability")?;
         let text = self.string(found)?;
@@ -294,7 +294,7 @@ impl Parser<'_> {
             spare: 0,
         };
         let mut roles: Vec<RoleDeployment> = names.iter().map(empty).collect();
-        // Parts have the instances of their wholes, which therefore come first.
+        // A part has the instances of the role that it was split from, so parse those roles first.
         let mut order: Vec<usize> = (0..names.len()).collect();
         order.sort_by_key(|&i| infos[i].whole.is_some());
         for i in order {
@@ -323,7 +323,7 @@ impl Parser<'_> {
         roles
     }
 
-    /// `instances` of a role that is no part.
+    /// Parses `instances` of a role that is not a part.
     fn instances(
         &mut self,
         key: &Spanned<std::borrow::Cow<'_, str>>,
@@ -348,7 +348,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `partitions` of a role.
+    /// Parses `partitions` of a role.
     fn partitions(&mut self, table: Table<'_, '_>, role: &mut RoleDeployment, partitioned: bool) {
         let Some(found) = table.get("partitions") else { return };
         match self.integer(found) {
@@ -517,7 +517,7 @@ impl Parser<'_> {
                 _ => {}
             }
         }
-        // Or a few requests would have this node give up all that it sends to, however quick they are.
+        // Otherwise a few requests would make this node evict all its peers, however fast they are.
         let least = limits.frame_bytes.max(limits.pressure_bytes).max(limits.batch_bytes).saturating_mul(4);
         if let Some(found) = top.get("limits").filter(|_| limits.queue_bytes < least) {
             let help = format!(
@@ -618,7 +618,7 @@ impl Parser<'_> {
         text
     }
 
-    /// `log://FILE`. Logs are on disks: else a log could need itself to start.
+    /// Parses `log://FILE`. The log service itself must use local disks, or it could depend on itself to start.
     fn storage<'a>(
         &mut self,
         found: &'a Spanned<DeValue<'_>>,
@@ -680,7 +680,7 @@ fn table_of<'a, 't>(top: &'a DeTable<'t>, name: &str) -> Option<&'a DeTable<'t>>
     top.get(name).and_then(|found| found.get_ref().as_table())
 }
 
-/// All addresses as they are written.
+/// All addresses in the file, as text with their spans.
 fn addresses<'a>(top: &'a DeTable<'_>) -> impl Iterator<Item = (Range<usize>, &'a str)> {
     let roles = table_of(top, "roles").into_iter().flat_map(|roles| roles.values());
     let listed = roles.filter_map(|role| role.get_ref().as_table()?.get("addresses")?.get_ref().as_array());

@@ -1,18 +1,18 @@
-//! Parameter values in deployment files: TOML to [`Value`], by the parameter's shape.
+//! Converts parameter values in deployment files from TOML to [`Value`], according to the parameter's schema.
 
 use anabranch_core::data::Schema;
 use anabranch_core::node::{ParamInfo, Protocol};
 use anabranch_core::value::Value;
 use toml::de::DeValue;
 
-/// Reads a duration such as `500ms`, `2s`, `1.5s`, `3min`, `1h`; gives milliseconds.
+/// Parses a duration such as `500ms`, `2s`, `1.5s`, `3min` or `1h`, and returns it in milliseconds.
 pub fn parse_duration(text: &str) -> Option<u64> {
     let duration = anabranch_core::data::parse_duration(text)?;
     let whole = duration.subsec_nanos().is_multiple_of(1_000_000);
     u64::try_from(duration.as_millis()).ok().filter(|_| whole)
 }
 
-/// Writes a duration of milliseconds so that [`parse_duration`] reads it.
+/// Formats milliseconds in the syntax that [`parse_duration`] accepts.
 pub fn duration_text(ms: u64) -> String {
     if ms > 0 && ms.is_multiple_of(1000) { format!("{}s", ms / 1000) } else { format!("{ms}ms") }
 }
@@ -46,7 +46,7 @@ pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, Mi
     })
 }
 
-/// A TOML value as that of a parameter.
+/// Converts a TOML value to a parameter's type.
 pub(super) fn typed(info: &ParamInfo, found: &DeValue<'_>) -> Result<Value, Mismatch> {
     value(found, &info.schema, info.ty.trim() == "Duration").map_err(|wrong| Mismatch {
         message: format!("param `{}: {}`: {}", info.name, info.ty, wrong.message),
@@ -54,13 +54,13 @@ pub(super) fn typed(info: &ParamInfo, found: &DeValue<'_>) -> Result<Value, Mism
     })
 }
 
-/// What is wrong with a value.
+/// Why a value does not match its parameter.
 pub(super) struct Mismatch {
     pub message: String,
     pub help: Option<String>,
 }
 
-/// Converts a TOML value to the parameter's shape. `duration`: the shape is a number of milliseconds.
+/// Converts a TOML value to `schema`. If `duration` is set, the result is a number of milliseconds.
 fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, Mismatch> {
     if duration {
         let text = found
@@ -163,7 +163,7 @@ fn expected(what: &str, found: &DeValue<'_>, help: Option<&str>) -> Mismatch {
     Mismatch { message: format!("expected {what}, found {}", kind(found)), help: help.map(str::to_string) }
 }
 
-/// What a TOML value is, in words.
+/// The type of a TOML value, for messages.
 pub(super) fn kind(found: &DeValue<'_>) -> &'static str {
     match found {
         DeValue::String(_) => "a string",

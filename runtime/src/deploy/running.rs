@@ -1,8 +1,8 @@
-//! Running files: where a launched deployment's nodes listen, and which of them are down, for `call`, `status` and
-//! the like.
+//! Running files, which tell tools such as `call` and `status` where a deployment's nodes listen and which are down.
 //!
-//! A launcher writes `NAME.running.toml` beside `NAME.toml` once all nodes have addresses, again when a node ends or
-//! is back, and removes it at the end. A file left by a launcher that was killed is overwritten by the next one.
+//! The supervisor writes `NAME.running.toml` next to `NAME.toml` once all nodes have addresses. It rewrites the file
+//! when a node exits or is ready again, and removes it on shutdown. If a supervisor is killed, the next one overwrites
+//! its file.
 
 use super::{DeployErrors, Deployment};
 use anabranch_core::node::Protocol;
@@ -12,41 +12,42 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// What a launcher says of the nodes that it keeps running.
+/// The contents of a running file: a supervisor's report on its nodes.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Running {
-    /// Its process.
+    /// The supervisor's process id.
     pub launcher_pid: u32,
     /// Where nodes listen, by [`NodeIndex`](anabranch_core::node::NodeIndex).
     pub addresses: Vec<SocketAddr>,
-    /// How those nodes ended that are not ready again, by name.
+    /// The exit reason of each node that is not ready again, by node name.
     #[serde(default)]
     pub down: BTreeMap<String, String>,
 }
 
 impl Running {
-    /// Where the running file of a deployment file is.
+    /// The path of the running file for a deployment file.
     pub fn path(deployment_file: &Path) -> PathBuf {
         deployment_file.with_extension("running.toml")
     }
 
-    /// What stands for the deployment file where a launcher runs some nodes only, of which this is the first. Several may.
+    /// The path to use in place of the deployment file when a supervisor runs only some nodes, of which `node` is the
+    /// first. Several such supervisors can then run side by side.
     pub fn of_some(deployment_file: &Path, node: &str) -> PathBuf {
         deployment_file.with_extension(format!("{node}.toml"))
     }
 
-    /// Reads it; `None` if there is none that can be read.
+    /// Reads the running file, or returns `None` if it is missing or unreadable.
     pub fn read(deployment_file: &Path) -> Option<Running> {
         toml::from_str(&std::fs::read_to_string(Running::path(deployment_file)).ok()?).ok()
     }
 
-    /// Whether the launcher is still there: one that was killed has left its file.
+    /// Whether the supervisor is still running. A killed supervisor leaves its file behind.
     pub fn is_live(&self) -> bool {
-        let launcher = nix::unistd::Pid::from_raw(self.launcher_pid as i32);
-        nix::sys::signal::kill(launcher, None) != Err(nix::errno::Errno::ESRCH)
+        let supervisor = nix::unistd::Pid::from_raw(self.launcher_pid as i32);
+        nix::sys::signal::kill(supervisor, None) != Err(nix::errno::Errno::ESRCH)
     }
 
-    /// Writes it. Readers see the old one or the new one.
+    /// Writes the running file atomically.
     pub fn write(&self, deployment_file: &Path) -> io::Result<()> {
         let path = Running::path(deployment_file);
         let text = toml::to_string(self).map_err(io::Error::other)?;
@@ -55,9 +56,9 @@ impl Running {
         std::fs::rename(new, path)
     }
 
-    /// Removes it.
+    /// Removes the running file.
     pub fn remove(deployment_file: &Path) {
-        // Nothing depends on it being gone.
+        // A leftover file is harmless.
         let _ = std::fs::remove_file(Running::path(deployment_file));
     }
 }
@@ -84,7 +85,7 @@ impl Deployment {
         }
     }
 
-    /// Like [`Deployment::load`], with addresses that the file leaves open taken from the running file.
+    /// Like [`Deployment::load`], but takes any missing addresses from the running file.
     pub fn load_running(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         let mut deployment = Deployment::load(path, protocol)?;
         let known = deployment.addresses().is_some_and(|all| all.iter().all(|a| a.port() != 0));
@@ -94,7 +95,7 @@ impl Deployment {
         {
             deployment.set_addresses(&running.addresses);
         }
-        // Some may have moved since. What cannot be read is told by the nodes that keep it.
+        // Nodes may have moved since. The nodes that own an unreadable membership file report the error.
         deployment.follow(&deployment.directory().unwrap_or_default());
         Ok(deployment)
     }

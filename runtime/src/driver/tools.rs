@@ -1,8 +1,8 @@
-//! Questions from tools: counters, the contents of a table, which nodes there are.
+//! Handles queries from tools: statistics, the contents of a table, and the membership.
 //!
-//! An answer is a frame whose first byte says what follows: 0 all there is, 1 some of the rows that were asked for, 2 an
-//! error message. Whoever reads a large table asks again for the rows after those he has: between two portions the node
-//! does its work, and the table may change.
+//! The first byte of a response says what follows: 0 for a complete result, 1 for a chunk of the requested rows, 2 for
+//! an error message. A tool reads a large table by requesting the rows after those that it has. The node keeps working
+//! between chunks, so the table may change.
 
 use super::Driver;
 use crate::calls::Calling;
@@ -13,13 +13,13 @@ use anabranch_core::host::Seen;
 use anabranch_core::value::Value;
 use std::time::Duration;
 
-/// Rows of an answer: some milliseconds of work.
+/// The maximum number of rows per response: a few milliseconds of work.
 const PORTION: usize = 4096;
-/// Bytes of an answer, unless one row has more.
+/// The maximum size of a response, unless a single row is larger.
 const PORTION_BYTES: usize = 1 << 20;
-/// More rows of `alarm` would help nobody.
+/// The maximum number of rows of `alarm` or `warning` that are reported.
 const ALARMS: usize = 8;
-/// Of a byte string in brief.
+/// The length to which byte strings are truncated in brief output.
 const BEGINNING: usize = 64;
 
 impl Driver {
@@ -183,7 +183,7 @@ fn peer(seen: &Seen<'_>) -> PeerStats {
     }
 }
 
-/// Arguments and results of functions, say, may have many megabytes.
+/// Truncates byte strings, which can have many megabytes, as in the arguments and results of functions.
 fn shortened(value: &Value) -> Value {
     let each = |items: &[Value]| items.iter().map(shortened).collect();
     match value {

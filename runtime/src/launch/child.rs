@@ -1,4 +1,4 @@
-//! The node process: under a launcher, or by itself.
+//! The node process, which runs under a supervisor or by itself.
 
 use super::incarnations::{Handle, Incarnations};
 use super::spec::Spec;
@@ -13,8 +13,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Runs one node under a launcher, which speaks over standard input and output; gives the exit code.
-/// `find` knows the protocols of this program by name.
+/// Runs one node under a supervisor, which controls it over standard input and output. Returns the exit code. `find`
+/// looks up this program's protocols by name.
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
     let why = match launched(&find) {
         Ok(Exit::Stopped) => return 0,
@@ -45,13 +45,13 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     let address = start::address_of(&deployment, &deployment.layout(), seat);
     let patience = Duration::from_secs(if spec.has_run { 5 } else { 0 });
     logs::name(&spec.seat);
-    // What `top` shows, where the system lets a process choose.
+    // Set the name that `top` shows, where the system allows it.
     let _ = std::fs::write("/proc/self/comm", &spec.seat);
     let board = monitor::start(spec.monitor).map_err(|error| error.to_string())?;
     let listener = bind_patiently(&spec.seat, address, patience).map_err(|e| without_name(&e, &spec.seat))?;
     let at = listener.local_addr().map_err(|e| e.to_string())?;
     say(&format!("listening {at}"));
-    // It may be told to end while another node keeps it waiting.
+    // The supervisor may stop this node while it waits for another node's address.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
     let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
@@ -70,7 +70,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     };
     let driver = node.start().map_err(|e| without_name(&e, &spec.seat))?;
     say("runs");
-    // Nothing more is said on standard input: its end means the node's.
+    // The supervisor sends no more lines. The end of standard input stops the node.
     let stopper = handle.clone();
     std::thread::spawn(move || {
         lines.for_each(drop);
@@ -80,10 +80,10 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     node.run(driver, || say("reset")).map_err(|e| without_name(&e, &spec.seat))
 }
 
-/// Tells when a node has met all others, or is ready without some.
+/// Calls `tell` once the node has connected to all its peers, or is ready without some of them.
 fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 'static) {
     std::thread::spawn(move || {
-        // Usually that is soon; if most nodes are down, it may be never.
+        // This is usually quick, but may never happen if most nodes are down.
         let mut pause = Duration::from_millis(1);
         while !handle.is_ready() && !board.is_ready() {
             std::thread::sleep(pause);
@@ -93,8 +93,10 @@ fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 's
     });
 }
 
-/// Runs one node of a deployment whose addresses are all known, until SIGINT or SIGTERM. It listens at its address,
-/// unless `listen` says where what is sent there arrives. `incarnation` of a node without a log is taken from the clock.
+/// Runs one node until SIGINT or SIGTERM. The deployment must have all addresses.
+///
+/// The node binds its address in the deployment, or `listen` if traffic to that address arrives elsewhere. A node
+/// without a WAL takes its incarnation from the clock.
 pub fn run_node(
     protocol: Arc<dyn Protocol>,
     deployment: &Deployment,
@@ -145,7 +147,8 @@ fn stop_on_signals(handle: Handle) -> io::Result<()> {
                     _ = interrupt.recv() => {}
                     _ = terminate.recv() => {}
                 }
-                // A disk that hangs, or a log that is gone, would hold it for ever. Nothing that counts is lost, as in a crash.
+                // Exit on the second signal: a hung disk or a lost log service would block forever. As in a crash, no
+                // acknowledged write is lost.
                 if asked {
                     std::process::exit(3);
                 }
@@ -157,8 +160,8 @@ fn stop_on_signals(handle: Handle) -> io::Result<()> {
     Ok(())
 }
 
-/// Seconds since 2025, for a node without a log. Ids have only the lowest 24 bits of it, but others refuse a life that is not later
-/// than the last.
+/// The incarnation of a node without a WAL: the seconds since the start of 2025. Ids keep only its lowest 24 bits, but
+/// peers reject an incarnation that is not higher than the last.
 pub(super) fn clock_incarnation() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     now.as_secs().saturating_sub(1_735_689_600).max(1)
@@ -177,7 +180,7 @@ fn bind_patiently(node: &str, address: SocketAddr, patience: Duration) -> Result
     }
 }
 
-/// The launcher knows which node it is.
+/// Strips the node's name from an error message, since the supervisor adds it.
 fn without_name(error: &StartError, name: &str) -> String {
     let text = error.to_string();
     text.strip_prefix(&format!("{name}: ")).map(str::to_string).unwrap_or(text)
@@ -189,6 +192,6 @@ fn one_line(text: &str) -> String {
 
 fn say(line: &str) {
     let mut out = io::stdout().lock();
-    // If nobody listens, standard input has ended too.
+    // If the supervisor is gone, standard input has closed too, which stops the node.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

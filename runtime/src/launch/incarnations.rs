@@ -31,7 +31,7 @@ impl Handle {
         current.remote.iter().for_each(Remote::stop);
     }
 
-    /// Whether the node has met all others.
+    /// Whether the node has connected to all its peers.
     pub fn is_ready(&self) -> bool {
         self.lock().remote.as_ref().is_some_and(Remote::ready)
     }
@@ -49,7 +49,7 @@ impl Handle {
     }
 }
 
-/// What all incarnations of a process have in common.
+/// The state that all incarnations in a process share.
 pub(super) struct Incarnations<'a> {
     pub protocol: &'a Arc<dyn Protocol>,
     pub deployment: &'a Deployment,

@@ -1,26 +1,26 @@
-//! One node's process, as the launcher has it.
+//! The supervisor's handle to one node's process.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::Sender;
 
-/// What a process says; nothing when its output has ended, which is when the process has.
+/// A line of a process's output. `line` is `None` when the output closes, which means that the process has exited.
 pub(super) struct Said {
     pub node: usize,
-    /// Of which incarnation, since the words of a killed one may still be under way.
+    /// The process's incarnation, since lines from a killed process may still be in flight.
     pub incarnation: u64,
     pub line: Option<String>,
 }
 
-/// How far a process is.
+/// A process's progress through startup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Stage {
     Started,
     Listens,
-    /// It knows the other nodes' addresses.
+    /// The process has been sent the other nodes' addresses.
     Introduced,
-    /// It has recovered and met all others.
+    /// The node has recovered, and has connected to all its peers.
     Ready,
 }
 
@@ -28,12 +28,12 @@ pub(super) struct Process {
     child: Child,
     input: Option<ChildStdin>,
     pub stage: Stage,
-    /// Why it fails, in its own words.
+    /// The failure reason that the process reported.
     pub reason: Option<String>,
 }
 
 impl Process {
-    /// Starts a process, whose first line of input is given. What it says goes to `heard`.
+    /// Starts a process, and sends it the line `first`. Its output goes to `heard`.
     pub fn start(
         mut command: Command,
         first: &str,
@@ -41,7 +41,7 @@ impl Process {
         incarnation: u64,
         heard: Sender<Said>,
     ) -> io::Result<Process> {
-        // In a group of its own, so that Ctrl-C reaches the launcher only.
+        // Use a separate process group, so that Ctrl-C reaches only the supervisor.
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
         let output = child.stdout.take().expect("standard output is piped");
         let mut process = Process { input: child.stdin.take(), child, stage: Stage::Started, reason: None };
@@ -50,7 +50,7 @@ impl Process {
             let lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
             let lines = lines.map(|line| Some(String::from_utf8_lossy(&line).into_owned()));
             for line in lines.chain([None]) {
-                // If nobody listens any more, the output is still read: a full pipe would stop the node.
+                // Keep reading even without a receiver: a full pipe would block the node.
                 let _ = heard.send(Said { node, incarnation, line });
             }
         });
@@ -59,7 +59,7 @@ impl Process {
             let _ = process.child.wait();
             return Err(error);
         }
-        // If it does not take it, it has ended, which its output tells.
+        // If the write fails, the process has exited, and the end of its output reports that.
         let _ = process.say(first);
         Ok(process)
     }
@@ -68,24 +68,24 @@ impl Process {
         self.child.id()
     }
 
-    /// Gives it a line.
+    /// Writes a line to the process's standard input.
     pub fn say(&mut self, line: &str) -> io::Result<()> {
         let Some(input) = &mut self.input else { return Ok(()) };
         input.write_all(format!("{line}\n").as_bytes()).and_then(|()| input.flush())
     }
 
-    /// Asks for an orderly end.
+    /// Requests a graceful shutdown, by closing standard input.
     pub fn stop(&mut self) {
         self.input = None;
     }
 
-    /// Ends it as `kill -9` does. That takes a moment, or long if the system is in the middle of something for it.
+    /// Sends SIGKILL. The process may take long to exit if it is blocked in the kernel.
     pub fn kill(&mut self) {
-        // Fails only if it has ended.
+        // Fails only if the process has exited.
         let _ = self.child.kill();
     }
 
-    /// Waits for its end; says whether it was an orderly one, and what is known.
+    /// Waits for the process to exit. Returns whether it exited gracefully, and a description.
     pub fn end(mut self) -> (bool, String) {
         self.input = None;
         let status = match self.child.wait() {

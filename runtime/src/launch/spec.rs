@@ -1,4 +1,4 @@
-//! What a launcher tells a node process: a line of JSON.
+//! The configuration that a supervisor sends to a node process, as one line of JSON.
 
 use crate::deploy::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
 use anabranch_core::node::Protocol;
@@ -11,18 +11,18 @@ use std::path::PathBuf;
 /// Instances, partitions, addresses, durability and spare instances of a role.
 type Role = (u32, u32, Vec<SocketAddr>, Option<Durability>, u32);
 
-/// A deployment and a seat in it.
+/// A deployment, and the node's member slot in it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Spec {
     name: String,
     pub protocol: String,
     pub seat: String,
     pub incarnation: u64,
-    /// Whether the launcher has seen the node run.
+    /// Whether the supervisor has seen the node run.
     #[serde(default)]
     pub has_run: bool,
     roles: Vec<Role>,
-    /// Encoded by their shapes.
+    /// Parameter values, encoded by their schemas.
     params: BTreeMap<String, Vec<u8>>,
     durability: Durability,
     data_dir: PathBuf,
@@ -87,7 +87,7 @@ impl Spec {
         }
     }
 
-    /// The inverse; `None` if it does not fit the protocol.
+    /// The inverse of [`Spec::new`]. Returns `None` if the spec does not match the protocol.
     pub fn deployment(&self, protocol: &dyn Protocol) -> Option<Deployment> {
         if self.roles.len() != protocol.roles().len() {
             return None;

@@ -10,27 +10,28 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What happens to nodes that are kept running.
+/// An event of a supervised node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// One gets on.
+    /// A node has made progress in starting.
     Progress(Progress),
-    /// One has ended, and what follows; nothing if that was said when another node of its group ended.
+    /// A node has exited, with its planned restart. That is `None` if it was reported when another node of the group
+    /// exited.
     Ended(Ended, Option<Restart>),
 }
 
-/// Nodes as processes of this machine, each started again whenever it ends. No end of one ends another, unless the
-/// two share fate.
+/// Runs nodes as processes on this machine, and restarts each whenever it exits. One node's exit stops another only if
+/// the two share fate.
 pub struct Supervised {
     cluster: Cluster,
     supervisor: Supervisor,
     began: Instant,
-    /// Nodes that were stopped because another of their group ended.
+    /// Nodes that were stopped because another node of their group exited.
     stopped: Vec<NodeIndex>,
 }
 
 impl Supervised {
-    /// Checks the deployment; [`Supervised::watch`] starts the nodes, but for those that join later.
+    /// Checks the deployment. [`Supervised::watch`] then starts all nodes that are members.
     pub fn new(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -41,7 +42,7 @@ impl Supervised {
         Ok(Supervised::of(&all, cluster))
     }
 
-    /// The same for some of the nodes: others start the rest, here or on other hosts.
+    /// Like [`Supervised::new`], for `nodes` only. Other supervisors start the rest, on this host or others.
     pub fn some(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
@@ -66,7 +67,7 @@ impl Supervised {
         Supervised { cluster, supervisor, began: Instant::now(), stopped: Vec::new() }
     }
 
-    /// Does what is due and tells what happens, for at most so long.
+    /// Starts and stops the nodes that are due, then waits up to `patience` for events, and passes them to `tell`.
     pub fn watch(&mut self, patience: Duration, tell: &mut dyn FnMut(Event)) {
         for order in self.supervisor.orders(self.began.elapsed()) {
             match order {
@@ -92,12 +93,12 @@ impl Supervised {
         }
     }
 
-    /// The deployment, with all addresses once all nodes have listened.
+    /// The deployment, which has all addresses once every node is listening.
     pub fn deployment(&self) -> &Deployment {
         self.cluster.deployment()
     }
 
-    /// Stops all nodes in good order; those that do not end within the grace time are killed.
+    /// Stops all nodes gracefully, and kills those that have not exited after `grace`.
     pub fn stop(self, grace: Duration) -> Vec<Ended> {
         self.cluster.stop(grace)
     }

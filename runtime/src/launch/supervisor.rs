@@ -1,24 +1,23 @@
-//! When nodes are started, stopped and started again: decisions, without processes and clocks.
+//! The restart policy: decides when nodes are started and stopped, without touching processes or clocks.
 //!
-//! - A node that has ended is started again, whatever the reason: a full disk gets room, a port becomes free, and
-//!   nobody but the next attempt can tell.
-//! - The first time at once; if that does not help, after pauses that double. A node that has run well for a while
-//!   begins anew, and so does one that others have given up: during a pause it would fall behind again.
+//! - A node that exits is always restarted: a full disk or a busy port may clear, and only another attempt can tell.
+//! - The first restart is immediate, and further ones back off exponentially. The backoff resets after a node has run
+//!   for a while. It also resets after an eviction, since the node would fall behind again during a pause.
 //! - Local nodes that share fate are stopped and started together. The restart barrier does not depend on that, but it
 //!   unlocks their data directories for `anabranch replace` while one of them cannot start.
-//! - What happens to one group touches no other.
+//! - Groups do not affect each other.
 //!
-//! Times are counted from any moment that the caller likes.
+//! Times are relative to any origin that the caller chooses.
 
 use anabranch_core::node::NodeIndex;
 use std::time::Duration;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(30);
-/// A node that ran for so long did not end because of how it was started.
+/// A node that ran this long had started successfully, so its backoff is reset.
 const RUNS_WELL: Duration = Duration::from_secs(60);
 
-/// Decides for all nodes of a deployment.
+/// The restart policy's state for all nodes of a deployment.
 pub(crate) struct Supervisor {
     groups: Vec<Group>,
 }
@@ -26,9 +25,9 @@ pub(crate) struct Supervisor {
 struct Group {
     nodes: Vec<(NodeIndex, Life)>,
     state: State,
-    /// How often it ended in a row without having run well.
+    /// The number of consecutive exits within [`RUNS_WELL`] of a start.
     failures: u32,
-    /// Whether it was given up when it last ended. Once is no failure of its own.
+    /// Whether the last exit was an eviction. A single eviction does not count as a failure.
     given_up: bool,
 }
 
@@ -36,36 +35,36 @@ struct Group {
 enum Life {
     Ended,
     Runs,
-    /// It was told to stop.
+    /// The node was ordered to stop.
     Stops,
 }
 
 #[derive(Clone, Copy)]
 enum State {
-    /// Started then.
+    /// The group was started at `since`.
     Up { since: Duration },
-    /// To be started then, when all of it has ended.
+    /// The group is to be started at `until`, once all its nodes have exited.
     Down { until: Duration },
 }
 
-/// What to do with a node.
+/// An action on a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
     Start(NodeIndex),
     Stop(NodeIndex),
 }
 
-/// What follows from a node's end.
+/// The restart that is planned after a node exits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restart {
-    /// How long to wait before it is started again.
+    /// The delay before the restart.
     pub after: Duration,
-    /// The nodes that share its fate: they are stopped and start with it.
+    /// The nodes that share its fate, which are stopped and restarted with it.
     pub with: Vec<NodeIndex>,
 }
 
 impl Supervisor {
-    /// For nodes in groups that share fate, a node alone being a group too. All are to be started at once.
+    /// Each of `groups` is a set of nodes that share fate, or a single node. All are due to start immediately.
     pub fn new(groups: impl IntoIterator<Item = Vec<NodeIndex>>) -> Supervisor {
         let group = |nodes: Vec<NodeIndex>| Group {
             nodes: nodes.into_iter().map(|node| (node, Life::Ended)).collect(),
@@ -76,7 +75,7 @@ impl Supervisor {
         Supervisor { groups: groups.into_iter().map(group).collect() }
     }
 
-    /// What is to be done now. Each order is given once.
+    /// The actions that are due. Each is returned only once.
     pub fn orders(&mut self, now: Duration) -> Vec<Order> {
         let mut orders = Vec::new();
         for group in &mut self.groups {
@@ -105,7 +104,8 @@ impl Supervisor {
         self.groups.push(alone);
     }
 
-    /// A node has ended, or could not be started. Says what follows, unless that was said of its group before.
+    /// Records that a node exited or failed to start. Returns the planned restart, unless one is already planned for
+    /// its group.
     pub fn ended(&mut self, node: NodeIndex, given_up: bool, now: Duration) -> Option<Restart> {
         let group = self.groups.iter_mut().find(|group| group.nodes.iter().any(|(n, _)| *n == node))?;
         group.nodes.iter_mut().filter(|(n, _)| *n == node).for_each(|(_, life)| *life = Life::Ended);
@@ -121,7 +121,7 @@ impl Supervisor {
     }
 }
 
-/// The pause after so many failures in a row before this one.
+/// The backoff after `failures` earlier consecutive failures.
 fn pause(failures: u32) -> Duration {
     match failures {
         0 => Duration::ZERO,
@@ -153,7 +153,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// What follows from a node's end: the pause in seconds.
+    /// Reports a node's exit, and returns the backoff in seconds.
     fn ends(supervisor: &mut Supervisor, node: NodeIndex, now: u64) -> Option<u64> {
         supervisor.ended(node, false, at(now)).map(|restart| restart.after.as_secs())
     }
@@ -163,7 +163,7 @@ mod tests {
         let mut s = Supervisor::new([vec![A], vec![B], vec![C]]);
         assert_eq!(s.orders(at(0)), [Start(A), Start(B), Start(C)]);
         assert_eq!(s.orders(at(1)), []);
-        // Two at once.
+        // Two nodes exit at once.
         assert_eq!((ends(&mut s, A, 5), ends(&mut s, C, 5)), (Some(0), Some(0)));
         assert_eq!(s.orders(at(5)), [Start(A), Start(C)]);
         assert_eq!(s.orders(at(5)), []);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_given_up_does_not_pause_the_first_time() {
+    fn a_first_eviction_has_no_backoff() {
         let mut s = Supervisor::new([vec![A]]);
         for (given_up, pause) in [(false, 0), (false, 1), (true, 0), (true, 1), (true, 2)] {
             s.orders(at(u64::MAX / 2));
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(s.orders(at(99)), [], "one of the old ones still runs");
         assert_eq!(s.ended(A, false, at(99)), None, "it was told to");
         assert_eq!(s.orders(at(99)), [Start(A), Start(C)]);
-        // Both die by themselves: one restart, one failure.
+        // Both exit on their own: that counts as one restart and one failure.
         assert_eq!((ends(&mut s, A, 100), ends(&mut s, C, 100)), (Some(1), None));
         assert_eq!(s.orders(at(100)), []);
         assert_eq!(s.orders(at(101)), [Start(A), Start(C)]);

@@ -1,4 +1,5 @@
-//! As much of HTTP as probes and scrapers need: one small request without a body, one answer, and the end.
+//! A minimal HTTP server for probes and scrapers: each connection has one small request without a body, and one
+//! response.
 
 use super::{Board, Look};
 use std::collections::VecDeque;
@@ -10,37 +11,37 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// The longest head of a request.
+/// The maximum size of a request's head.
 const HEAD: usize = 8 << 10;
-/// How long a request and its answer may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Connections at a time. The next one ends the oldest, so that no crowd of slow ones keeps a probe out.
+/// The timeout for a request and its response.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of connections. A new one evicts the oldest, so that slow clients cannot lock out a probe.
 pub(crate) const CONNECTIONS: usize = 32;
 
 pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
     let listener = listen(address).await;
-    let mut under_way: VecDeque<JoinHandle<_>> = VecDeque::new();
+    let mut in_flight: VecDeque<JoinHandle<_>> = VecDeque::new();
     loop {
         let Ok((socket, _)) = listener.accept().await else {
-            // Out of descriptors, say.
+            // For example, the process is out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        under_way.retain(|task| !task.is_finished());
-        let full = under_way.len() + 1 == CONNECTIONS;
-        if let Some(oldest) = under_way.pop_front_if(|_| full) {
+        in_flight.retain(|task| !task.is_finished());
+        let full = in_flight.len() + 1 == CONNECTIONS;
+        if let Some(oldest) = in_flight.pop_front_if(|_| full) {
             oldest.abort();
-            // Only then is its socket closed.
+            // The socket closes only when the task has finished.
             let _ = oldest.await;
         }
         let board = board.clone();
         let task =
-            tokio::spawn(async move { tokio::time::timeout(PATIENCE, converse(socket, &board)).await });
-        under_way.push_back(task);
+            tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &board)).await });
+        in_flight.push_back(task);
     }
 }
 
-/// A node whose figures cannot be had works all the same: it says so, and tries again.
+/// Binds `address`, retrying forever. The node works without its metrics, so a failure is only logged, once.
 async fn listen(address: SocketAddr) -> TcpListener {
     let mut said = false;
     loop {
@@ -72,7 +73,7 @@ fn complete(input: &[u8]) -> bool {
     input.windows(4).any(|end| end == b"\r\n\r\n")
 }
 
-/// The answer to the head of a request.
+/// Builds the response to a request's head.
 fn answer(input: &[u8], look: &Look) -> String {
     let request = std::str::from_utf8(input).ok().filter(|_| complete(input));
     let words: Vec<&str> = request.and_then(|r| r.lines().next()).unwrap_or("").split(' ').collect();

@@ -1,4 +1,4 @@
-//! A folder of the file system as a disk.
+//! Implements [`Disk`] on a directory of the file system.
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::machine::PIECE;
@@ -13,30 +13,31 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file by which a folder is locked.
+/// The name of a directory's lock file.
 pub(crate) const LOCK: &str = "lock";
 
-/// A folder. Locked, so that two nodes never share one.
+/// A [`Disk`] backed by a directory, which is locked so that two nodes never share it.
 #[derive(Debug)]
 pub struct FsDisk {
     path: PathBuf,
     folder: Arc<Folder>,
     current: Option<Current>,
-    /// Held as long as any handle is.
+    /// The lock, which is held while any handle exists.
     lock: Arc<File>,
     lock_id: FileId,
 }
 
-/// A file's device, and its number there.
+/// A file's device and inode numbers.
 type FileId = (u64, u64);
 
 fn id(file: &fs::Metadata) -> FileId {
     (file.dev(), file.ino())
 }
 
-/// Which file a path leads to, and its length.
+/// The identity and length of the file at `path`.
 fn look_up(path: &Path) -> io::Result<(FileId, u64)> {
-    // Without its times: once somebody has read those, Linux notes the next write's exactly, and the sync may write the inode, too.
+    // Do not read timestamps: Linux would then record the next write's time exactly, and the fsync might write the
+    // inode too.
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
@@ -70,8 +71,8 @@ pub fn sync_directories(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// An open folder. Files are found through it, not by their paths: if another folder is mounted or renamed into its place, that
-/// one stays untouched.
+/// An open directory. Files are opened relative to this handle, not by path, so a directory that is mounted or renamed
+/// into its place stays untouched.
 #[derive(Debug)]
 struct Folder(File);
 
@@ -105,9 +106,9 @@ impl Folder {
         let mut names = Vec::new();
         for entry in Dir::from_fd(self.open(".", OFlag::O_RDONLY)?.into())? {
             let entry = entry?;
-            // Names that are not text are not ours.
+            // The runtime creates only UTF-8 names.
             let Ok(name) = entry.file_name().to_str() else { continue };
-            // Not every file system tells the type.
+            // Not every file system reports the entry's type.
             let no_folder =
                 || self.open(name, OFlag::O_DIRECTORY).is_err_and(|e| e.kind() == ErrorKind::NotADirectory);
             if entry.file_type().map_or_else(no_folder, |kind| kind == Type::File) {
@@ -119,13 +120,13 @@ impl Folder {
     }
 }
 
-/// The file that was used last, open for writing.
+/// The most recently used file, open for writing.
 #[derive(Debug)]
 struct Current {
     name: String,
     file: File,
     id: FileId,
-    /// How long it is, unless somebody else has changed it.
+    /// The expected length, unless another process has changed the file.
     length: u64,
 }
 
@@ -137,14 +138,14 @@ impl Current {
 }
 
 impl FsDisk {
-    /// Opens a folder, making it if it is not there.
+    /// Opens and locks a directory, and creates it if necessary.
     pub fn open(path: &Path) -> Result<FsDisk, DiskError> {
         let shown = path.display().to_string();
         let dangles =
             io::Error::other("it is a link to something that is not there: mount that, or remove the link");
         let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { fs::create_dir_all(path) };
         made.map_err(|error| fault("create the directory", &shown, &error))?;
-        // Else a power failure could take the folder with the first commits in it.
+        // Otherwise a power failure could lose the directory, with the first commits in it.
         sync_directories(path).map_err(|error| fault("sync the parent of", &shown, &error))?;
         let folder = Arc::new(Folder(File::open(path).map_err(|error| fault("open", &shown, &error))?));
         let lock = folder.open(LOCK, OFlag::O_CREAT | OFlag::O_WRONLY);
@@ -162,7 +163,7 @@ impl FsDisk {
             },
             fs::TryLockError::Error(error) => fault("lock", &shown, &error),
         })?;
-        // For whoever finds it locked; nothing depends on it.
+        // Record the process id for the error message above. Nothing else depends on it.
         let _ =
             lock.set_len(0).and_then(|()| lock.write_all_at(std::process::id().to_string().as_bytes(), 0));
         let file = lock.metadata().map_err(|error| fault("look at the lock of", &shown, &error))?;
@@ -185,7 +186,7 @@ impl FsDisk {
     }
 }
 
-/// A system's error in the log's terms.
+/// Converts an I/O error to a [`DiskError`].
 pub(super) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => DiskErrorKind::Full,
@@ -219,7 +220,7 @@ impl Disk for FsDisk {
     }
     fn write(&mut self, name: &str, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let (current, end) = (self.file("write", name)?, at + bytes.len() as u64);
-        // This write would hide that the file was cut short.
+        // This write would hide that the file was truncated.
         if end >= current.length && current.file.seek(SeekFrom::End(0)).is_ok_and(|is| is < current.length) {
             return Err(self.changed());
         }
@@ -231,10 +232,10 @@ impl Disk for FsDisk {
         self.file("sync", name)?.file.sync_data().map_err(|error| fault("sync", name, &error))?;
         self.check()
     }
-    /// A file that is open takes writes and syncs, whatever has become of its name.
+    /// Detects removed, replaced or truncated files. Writes and fsyncs to an open file would succeed regardless.
     fn check(&mut self) -> Result<(), DiskError> {
         let is_there = |name: &str, id: FileId, least: u64| match look_up(&self.path.join(name)) {
-            // Nothing here makes a file shorter; `logrotate` does.
+            // The runtime never truncates a file, but `logrotate` does.
             Ok((found, length)) => found == id && length >= least,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
@@ -260,7 +261,7 @@ impl Disk for FsDisk {
         Ok(Box::new(FsDisk { path, folder, current: None, lock, ..*self }))
     }
     fn nonce(&mut self) -> u64 {
-        // Each of these hashers has keys from the system's source of random numbers.
+        // `RandomState` is seeded from the system's random number generator.
         RandomState::new().build_hasher().finish()
     }
 }

@@ -1,4 +1,4 @@
-//! For tests of whole nodes: folders that are simulated disks.
+//! Replaces data directories with simulated disks, for tests of whole nodes.
 
 use anabranch_core::disk::{Disk, DiskError, SimDisk};
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use std::time::Duration;
 
 static FOLDERS: Mutex<BTreeMap<PathBuf, SimDisk>> = Mutex::new(BTreeMap::new());
 
-/// Makes a folder a simulated disk in this process, and gives a handle on it.
+/// Mounts a simulated disk at `folder` within this process, and returns a handle to it.
 pub(crate) fn mount(folder: &Path) -> SimDisk {
     let disk = SimDisk::new();
     FOLDERS.lock().expect("no test panics here").insert(folder.to_owned(), disk.clone());
     disk
 }
 
-/// The disk of a mounted folder.
+/// The simulated disk that is mounted at `folder`, if any.
 pub(super) fn disk(folder: &Path) -> Option<Box<dyn Disk>> {
     let folders = FOLDERS.lock().expect("no test panics here");
     folders.get(folder).map(|disk| Box::new(Slow(disk.clone())) as Box<dyn Disk>)
 }
 
-/// Takes its time to sync, so that there is something to lose.
+/// Delays fsyncs, so that a crash has unsynced writes to lose.
 struct Slow(SimDisk);
 
 impl Disk for Slow {

@@ -1,4 +1,4 @@
-//! The log on real files, with its threads, and on a disk that fails.
+//! Tests the WAL and its threads, on real files and on a failing disk.
 
 use super::*;
 use anabranch_core::disk::{DiskErrorKind, SimDisk};
@@ -8,7 +8,7 @@ fn identity() -> Identity {
     Identity { protocol: "test".into(), node: "a.1".into(), ..Identity::default() }
 }
 
-/// A folder that goes with the test.
+/// A temporary directory, removed on drop.
 struct Folder(PathBuf);
 impl Folder {
     fn new(name: &str) -> Folder {
@@ -33,7 +33,7 @@ fn open(disk: Box<dyn Disk>) -> Result<(Recovered, Wal), OpenError> {
 }
 
 #[test]
-fn records_return() {
+fn records_are_recovered() {
     let folder = Folder::new("return");
     let mut expected = Vec::new();
     for life in 1..=3u64 {
@@ -88,7 +88,7 @@ fn groups_do_not_wait_for_a_snapshot() {
     wal.append(1, &mut b"before".to_vec());
     let (go, wait) = channel();
     let image = move |put: &mut dyn FnMut(&[u8])| {
-        // The state is large, and this takes long.
+        // Simulates a large state, whose snapshot takes long.
         wait.recv().expect("the test goes on");
         put(b"before");
     };
@@ -105,7 +105,7 @@ fn groups_do_not_wait_for_a_snapshot() {
 }
 
 #[test]
-fn a_folder_has_one_user() {
+fn a_data_directory_is_locked() {
     let folder = Folder::new("lock");
     let (_, wal) = folder.open().expect("opens");
     let error = folder.open().err().expect("locked").to_string();
@@ -128,18 +128,19 @@ fn a_full_disk_is_reported_and_stays() {
     assert!(wal.poll().is_err());
 }
 
-/// It would go on to acknowledge writes, and never start again. A write at the end gives the file its length back.
+/// Otherwise the node would keep acknowledging writes, and could never restart. A write at the end restores the file's
+/// length.
 #[test]
-fn a_file_that_is_cut_short_takes_no_more_syncs() {
+fn a_truncated_file_fails_the_next_fsync() {
     for at in [100, 4090, 4096] {
         let error = write_after(Folder::new("cut"), at, |log| std::fs::write(log, []));
         assert!(error.to_string().contains("truncated"), "{error}");
     }
 }
 
-/// As `rsync` does it. Later writes would go to a file without a name.
+/// `rsync` replaces files in this way. Later writes would go to an unlinked file.
 #[test]
-fn a_file_that_a_copy_has_replaced_takes_no_more_syncs() {
+fn a_replaced_file_fails_the_next_fsync() {
     let error = write_after(Folder::new("copied"), 100, |log| {
         let copy = log.with_extension("copy");
         std::fs::copy(log, &copy).and_then(|_| std::fs::rename(copy, log))
@@ -147,7 +148,7 @@ fn a_file_that_a_copy_has_replaced_takes_no_more_syncs() {
     assert!(error.to_string().contains("replaced"), "{error}");
 }
 
-/// Why a record is not synced after somebody has changed its file of 4096 bytes.
+/// Applies `change` to a 4096-byte file, and returns the error of the next write and fsync.
 fn write_after(folder: Folder, at: u64, change: fn(&Path) -> std::io::Result<()>) -> DiskError {
     let mut disk = FsDisk::open(&folder.0).expect("a folder");
     disk.create("log")
@@ -159,7 +160,7 @@ fn write_after(folder: Folder, at: u64, change: fn(&Path) -> std::io::Result<()>
 }
 
 #[test]
-fn a_long_group_is_written_unasked() {
+fn a_large_group_is_written_without_a_sync_call() {
     let (_, mut wal) = open(Box::new(SimDisk::new())).expect("opens");
     for (tick, groups) in [(1, 0), (2, 1)] {
         wal.append(tick, &mut vec![0; GROUP_BYTES / 2]);
@@ -167,9 +168,9 @@ fn a_long_group_is_written_unasked() {
     }
 }
 
-/// A volume is mounted late, or a copy is renamed into place.
+/// This happens when a volume is mounted late, or a copy is renamed into place.
 #[test]
-fn a_folder_that_takes_the_place_of_an_open_one_stays_untouched() {
+fn a_directory_that_replaces_an_open_one_stays_untouched() {
     let path = std::env::temp_dir().join(format!("anabranch-swapped-{}", std::process::id()));
     let aside = path.with_extension("aside");
     let mut disk = FsDisk::open(&path).expect("a folder");

@@ -101,7 +101,7 @@ fn refusals_carry_the_error() {
     assert_eq!(outcome, Err(CallError::Refused(Value::str("no"))));
 }
 
-/// Instance 0 sends everybody to instance 1.
+/// All other instances redirect to instance 1.
 #[derive(Clone)]
 struct Redirector;
 impl Behaviour for Redirector {
@@ -133,7 +133,7 @@ fn redirects_are_followed() {
     assert_eq!(stats.counters.requests_in, 1, "the client remembers who is in charge");
 }
 
-/// Counts what it takes. Everyone but the last instance redirects there, several times over.
+/// The last instance counts requests and replies. The others redirect to it, five times per request.
 #[derive(Clone)]
 struct Insistent(Arc<AtomicU64>);
 impl Behaviour for Insistent {
@@ -164,7 +164,7 @@ fn a_redirect_is_followed_once_however_often_it_comes() {
     assert_eq!(count.load(Ordering::SeqCst), 9);
 }
 
-/// Redirects to itself so many times; then counts, and answers if it is told to.
+/// Redirects to itself `times` times. Then counts requests, and replies if `answers` is set.
 #[derive(Clone)]
 struct Undecided {
     times: u64,
@@ -184,7 +184,7 @@ impl Behaviour for Undecided {
     }
 }
 
-/// The outcome of one call, and how often it was taken.
+/// The outcome of one call, and how often the request was executed.
 fn undecided(times: u64, answers: bool, patience_ms: u64) -> (Result<Value, CallError<Value>>, u64) {
     let taken = Arc::new(AtomicU64::new(0));
     let protocol = Mock::new(Undecided { times, answers, taken: taken.clone() }, &["server"]).shared();
@@ -205,13 +205,13 @@ fn an_only_instance_that_redirects_to_itself_is_asked_again() {
 }
 
 #[test]
-fn what_may_not_be_repeated_is_not_after_redirects_either() {
+fn redirects_do_not_retry_a_request_without_resend() {
     let (outcome, taken) = undecided(6, false, 2500);
     assert!(matches!(outcome, Err(CallError::Unknown(_))), "{outcome:?}");
     assert_eq!(taken, 1);
 }
 
-/// Never answers, but counts.
+/// Counts requests. Only instance 1 replies.
 #[derive(Clone)]
 struct Silent(Arc<AtomicU64>);
 impl Behaviour for Silent {
@@ -258,13 +258,13 @@ fn a_repeatable_request_finds_another_instance() {
     let cluster = cluster(&shared, &[2]);
     runtime().block_on(async {
         let client = Client::connect(protocol.as_ref(), cluster.deployment()).await.expect("connect");
-        // Instance 0 takes it and says nothing.
+        // Instance 0 receives the request, and does not reply.
         assert_eq!(client.call("ask", &[text("x")]).await, Ok(Value::tuple([text("x")])));
     });
     assert_eq!(count.load(Ordering::SeqCst), 2);
 }
 
-/// Answers whoever asks twice.
+/// Replies only to a retry.
 #[derive(Clone)]
 struct Deaf(BTreeSet<Req>);
 impl Behaviour for Deaf {
@@ -276,7 +276,7 @@ impl Behaviour for Deaf {
 }
 
 #[test]
-fn a_repeat_reaches_the_node_that_has_taken_the_request_before() {
+fn a_retry_reaches_the_same_node_again() {
     let protocol = Arc::new(Mock { resend: true, ..Mock::new(Deaf(BTreeSet::new()), &["server"]) });
     let shared: Arc<dyn Protocol> = protocol.clone();
     let cluster = cluster(&shared, &[1]);
@@ -334,7 +334,7 @@ fn other_programs_are_refused() {
         }
         other => panic!("{:?}", other.err()),
     }
-    // Both know the same requests, which is enough where a deployment says so.
+    // Both versions have the same requests, which suffices if the deployment lists them as compatible.
     let mut deployment = Deployment::local(protocol.as_ref(), &[1]);
     deployment.compatible = vec![43, 44];
     let mixed = LocalCluster::start(protocol.clone(), deployment).expect("start");
@@ -360,7 +360,7 @@ fn other_programs_are_refused() {
         .and_then(|mut c| c.stats())
         .expect("stats");
     assert!(stats.counters.refused >= 2);
-    // Tools of other versions are told what they can understand.
+    // Tools of other versions can read the data whose schema they share.
     let mut tool = Control::connect(&other, cluster.deployment(), NodeIndex(0)).expect("a tool");
     assert_eq!(tool.stats().expect("stats").version, "000000000000002a");
     assert!(tool.rows("state").expect("the same columns").is_empty());

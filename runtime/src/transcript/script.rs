@@ -1,6 +1,6 @@
-//! Reading scripts: lines, words, arguments between commas.
+//! Splits transcript scripts into lines, words and arguments.
 
-/// A line of a script that stays.
+/// A line of a script, other than recorded output.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line<'a> {
     /// A comment or empty line.
@@ -9,7 +9,7 @@ pub(super) enum Line<'a> {
     Step(&'a str),
 }
 
-/// The lines that stay, numbered from 1. Recorded lines, below steps, are left out.
+/// A script's lines with their numbers, starting at 1. Omits the recorded output below steps.
 pub(super) fn split(script: &str) -> impl Iterator<Item = (usize, Line<'_>)> {
     script.lines().enumerate().filter_map(|(i, line)| {
         let kept = match line.strip_prefix('>') {
@@ -38,7 +38,7 @@ pub(super) fn single_spaced(line: &str) -> String {
     out
 }
 
-/// A name and the arguments in parentheses behind it, and what follows.
+/// Splits `name(args) rest` into its three parts.
 pub(super) fn call(text: &str) -> Option<(&str, Vec<&str>, &str)> {
     let open = text.find('(')?;
     let inside = &text[open..];
@@ -46,7 +46,7 @@ pub(super) fn call(text: &str) -> Option<(&str, Vec<&str>, &str)> {
     Some((text[..open].trim(), commas(&inside[1..close]), inside[close + 1..].trim()))
 }
 
-/// What stands before the first `and` outside of parentheses, and what behind it.
+/// Splits `text` at the first `and` outside parentheses.
 pub(super) fn before_and(text: &str) -> (&str, &str) {
     let outside = |at: &usize| !text[..*at].contains('(') || call(&text[..*at]).is_some();
     match text.match_indices(" and ").map(|(at, _)| at).find(outside) {
@@ -77,7 +77,7 @@ fn end_of_group(text: &str) -> Option<usize> {
     None
 }
 
-/// Parts between commas outside of brackets and quotes.
+/// Splits `text` at the commas outside brackets and quotes.
 fn commas(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let (mut depth, mut quoted, mut from) = (0_i32, false, 0);

@@ -1,11 +1,11 @@
-//! Values in transcripts: ids and requests by short names.
+//! Prints and parses values in transcripts, with short names for ids and requests.
 
 use anabranch_core::data::Schema;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 
-/// Names given so far.
+/// The short names assigned so far.
 pub(super) struct Names {
     ids: BTreeMap<Id, usize>,
     /// The protocol's roles.
@@ -13,13 +13,13 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// No names yet.
+    /// An empty set of names.
     pub fn new(roles: &'static [&'static str]) -> Names {
         Names { ids: BTreeMap::new(), roles }
     }
 }
 
-/// The request with this number of the transcript's one client.
+/// The `Req` with this number in the session of the transcript's only client.
 pub(super) fn request(number: u64) -> Req {
     Req { session: 1, number }
 }
@@ -77,11 +77,11 @@ impl Names {
         format!("{name} {{ {} }}", parts.join(", "))
     }
 
-    /// A value from text, where `id1` stands for the id of that name.
+    /// Parses a value, in which names such as `id1` stand for ids.
     pub fn parse(&self, schema: &Schema, text: &str) -> Result<Value, String> {
         let mut spelled = text.to_owned();
         loop {
-            // The parser stops at each name; what only looks like one, in a string, it passes.
+            // The parser fails at each short name, but not at similar text inside a string.
             let error = match schema.parse(&spelled, self.roles) {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
@@ -107,7 +107,7 @@ mod tests {
     use anabranch_core::data::Data;
 
     #[test]
-    fn what_is_printed_is_read_again() {
+    fn printed_values_parse_back() {
         type Row = (String, Option<Id>, Vec<Id>);
         let id = |serial| Id { route: 3, node: 1, serial };
         let row: Row = ("id1".into(), Some(id(7)), vec![id(8), id(7)]);

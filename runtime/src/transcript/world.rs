@@ -1,4 +1,4 @@
-//! The nodes, what is under way between them, and the steps.
+//! Executes a transcript's steps on its nodes and the messages in flight between them.
 
 use super::script::{before_and, call};
 use super::text::{Names, request};
@@ -11,9 +11,9 @@ use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 use std::path::Path;
 
-/// So many deliveries in one step are taken for a loop.
+/// A step with more deliveries than this is assumed to loop forever.
 const LIMIT: usize = 10_000;
-/// So many ticks of one macro-step are taken for one that never ends.
+/// A macro-step with more ticks than this is assumed to loop forever.
 const DEFERRED: usize = 1_000;
 
 type Step<T = Vec<String>> = Result<T, String>;
@@ -22,14 +22,14 @@ pub(super) struct World {
     protocol: &'static dyn Protocol,
     deployment: Option<Deployment>,
     seats: Vec<Place>,
-    /// Messages under way, oldest first.
+    /// Messages in flight, oldest first.
     pending: Vec<Message>,
-    /// Functions outside that were called and have not answered.
+    /// External calls that have no result yet.
     called: Vec<Called>,
     calls: usize,
     names: Names,
     messages: usize,
-    /// Tag, arguments, and the node that took it first.
+    /// Each request's tag, its arguments, and the node that first received it.
     requests: Vec<(u16, Vec<u8>, usize)>,
     now_ms: u64,
     ticks: u64,
@@ -41,9 +41,9 @@ struct Place {
     name: String,
     node: Option<Box<dyn Node>>,
     incarnation: u64,
-    /// Everything that it logged.
+    /// The node's WAL records.
     log: Vec<Vec<u8>>,
-    /// It has lost an earlier log.
+    /// Whether the node has lost an earlier WAL.
     replaced: bool,
 }
 
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// As if from a deployment file, so that parameters are written and checked as there.
+    /// Builds a deployment file, so that parameters have the same syntax and checks.
     fn deploy(&mut self, rest: &str) -> Step {
         let mut file = format!("protocol = {:?}\n", self.protocol.name());
         let mut params = String::from("[params]\n");
@@ -158,7 +158,7 @@ impl World {
         Ok(lines)
     }
 
-    /// Makes a node out of what it logged.
+    /// Starts a node from its WAL.
     fn start(&mut self, i: usize) -> Step {
         let deployment = self.deployment.as_ref().expect("deployed before nodes start");
         let layout = deployment.layout();
@@ -195,7 +195,7 @@ impl World {
         place.node.as_mut().ok_or_else(|| format!("{} has crashed", place.name))
     }
 
-    /// Ticks until nothing is deferred; what came of it, under the node's name.
+    /// Runs ticks until none is deferred. Returns their output, under the node's name.
     fn macro_step(&mut self, i: usize) -> Step {
         let mut lines = Vec::new();
         for deferred in 0.. {
@@ -225,7 +225,7 @@ impl World {
         Ok(lines)
     }
 
-    /// Takes over what a tick wants to leave, sorted.
+    /// Collects a tick's outputs, sorted.
     fn take(&mut self, from: usize, out: &Outbox) -> Step {
         let infos = self.protocol.messages();
         let mut sent = Vec::new();
@@ -280,7 +280,7 @@ impl World {
         Ok(lines)
     }
 
-    /// Calls of functions outside.
+    /// Calls of external functions.
     fn made(&mut self, from: usize, out: &Outbox) -> Step {
         let infos = self.protocol.calls();
         let mut made = Vec::new();
@@ -373,7 +373,7 @@ impl World {
         })
     }
 
-    /// Requests, between `and`: a node takes those for it in one tick.
+    /// Sends requests that are separated by `and`. Each node receives its requests in one tick.
     fn request(&mut self, mut rest: &str) -> Step {
         let mut nodes = Vec::new();
         while !rest.is_empty() {
@@ -390,7 +390,7 @@ impl World {
         Ok(nodes.into_iter().map(|node| self.macro_step(node)).collect::<Step<Vec<_>>>()?.concat())
     }
 
-    /// Tells a node that a request's client has gone, and says which node.
+    /// Notifies a node that a request's client has gone, and returns that node.
     fn gone(&mut self, rest: &str) -> Step<usize> {
         let number: u64 = rest.strip_prefix('r').and_then(|n| n.parse().ok()).ok_or("expected `gone r1`")?;
         let (tag, args, at) =
@@ -402,7 +402,7 @@ impl World {
         Ok(at)
     }
 
-    /// Puts a request into the inbox of a node, and says of which.
+    /// Puts a request into a node's inbox, and returns that node.
     fn one_request(&mut self, rest: &str) -> Step<usize> {
         let again = rest.strip_prefix('r').and_then(|r| r.split_once(" at "));
         if let Some((number, at)) = again.and_then(|(n, at)| Some((n.trim().parse::<u64>().ok()?, at))) {
@@ -427,7 +427,7 @@ impl World {
         }
         let number = self.requests.len() as u64 + 1;
         let at = match info.route {
-            // An instance of several nodes: clients choose the one that takes it.
+            // For a partitioned instance, pick the partition as a client would.
             Some(by) if !self.seats.iter().any(|s| s.name == place) => {
                 let role = usize::from(info.role);
                 let deployed = &self.deployment.as_ref().expect("deployed before requests").roles[role];
@@ -448,7 +448,7 @@ impl World {
         Ok(at)
     }
 
-    /// Numbers of the messages that a choice means.
+    /// The numbers of the messages that the selector `rest` matches.
     fn choose(&self, rest: &str) -> Step<Vec<usize>> {
         let words: Vec<&str> = rest.split_whitespace().collect();
         let fits: Box<dyn Fn(&Message) -> bool> = match words[..] {
@@ -489,7 +489,7 @@ impl World {
     fn deliver(&mut self, rest: &str, together: bool) -> Step {
         let mut lines = Vec::new();
         for round in 0.. {
-            // Without a choice, also what comes of it is delivered.
+            // Without a selector, the resulting messages are delivered too.
             if round > 0 && !rest.is_empty() {
                 return Ok(lines);
             }
@@ -574,12 +574,12 @@ impl World {
         let group = self.fate(i);
         group.iter().for_each(|&i| self.seats[i].node = None);
         self.pending.retain(|m| group.len() == 1 || !(group.contains(&m.from) && group.contains(&m.to)));
-        // What they give does not reach the next incarnation.
+        // Results of pending calls do not reach the next incarnation.
         self.called.retain(|called| !group.contains(&called.from));
         Ok(Vec::new())
     }
 
-    /// A node and those that share its fate.
+    /// A node and the nodes that share its fate.
     fn fate(&self, i: usize) -> Vec<usize> {
         let layout = self.deployment.as_ref().expect("there are nodes").layout();
         let group = fate_of(&self.protocol.role_infos(), &layout, NodeIndex(i as u32));
@@ -637,7 +637,7 @@ impl World {
     }
 }
 
-/// A row; without columns it has no bytes, unlike an empty tuple.
+/// Decodes a row. A row without columns has no bytes, unlike an empty tuple.
 fn columns(columns: &[(&'static str, Schema)], input: &mut Reader<'_>) -> Result<Value, WireError> {
     let items: Result<Vec<Value>, WireError> =
         columns.iter().map(|(_, schema)| schema.decode(input)).collect();

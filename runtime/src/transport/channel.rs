@@ -1,4 +1,4 @@
-//! Channels: sockets that encrypt, or do not, as the deployment says. Whoever uses one need not know.
+//! Channels: sockets that use TLS if the deployment requires it, transparently to their users.
 
 use super::tls::{Credentials, Session};
 use crate::deploy::Deployment;
@@ -13,9 +13,9 @@ use std::sync::Arc;
 /// Why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError {
-    /// Its file.
+    /// The certificate's file.
     pub path: PathBuf,
-    /// What is wrong, and what to do.
+    /// A description of the problem, with advice.
     pub reason: String,
 }
 
@@ -32,35 +32,35 @@ impl fmt::Display for TlsError {
 }
 impl std::error::Error for TlsError {}
 
-/// What a process opens channels with: its certificate, or nothing where nothing is encrypted.
+/// A process's TLS credentials, or none if the deployment is unencrypted.
 #[derive(Clone)]
 pub(crate) struct Security(Option<Arc<Credentials>>);
 
 impl Security {
-    /// What a deployment asks of one of its nodes, its clients or its operators.
+    /// Loads the credentials that the deployment requires of `holder`: a node, a client or an operator.
     pub fn new(deployment: &Deployment, holder: Who) -> Result<Security, TlsError> {
         let credentials = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
         Ok(Security(credentials.transpose()?.map(Arc::new)))
     }
 
-    /// What has to be seen to before long.
+    /// A warning if the certificate expires soon.
     pub fn warning(&self) -> Option<String> {
         self.0.as_ref()?.warning()
     }
 
-    /// A channel to whoever has connected.
+    /// Wraps an accepted connection.
     pub fn accepted<S>(&self, socket: S) -> io::Result<Channel<S>> {
         let session = self.0.as_ref().map(Session::accepted).transpose()?;
         Ok(Channel { socket, session: session.map(Box::new) })
     }
 
-    /// A channel to a node that was dialled.
+    /// Wraps an outgoing connection to `node`.
     pub fn dialled<S>(&self, socket: S, node: u32) -> io::Result<Channel<S>> {
         let session = self.0.as_ref().map(|own| Session::dialled(own, node)).transpose()?;
         Ok(Channel { socket, session: session.map(Box::new) })
     }
 
-    /// The same for tools, which wait for the socket.
+    /// Like [`Security::dialled`], with a blocking socket for tools.
     pub fn blocking(&self, socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
         match &self.0 {
             Some(own) => own.blocking(socket, node),
@@ -73,7 +73,7 @@ impl Security {
 pub(crate) trait ReadWrite: Read + Write + Send {}
 impl<T: Read + Write + Send> ReadWrite for T {}
 
-/// A socket that encrypts, or does not.
+/// A socket, with optional TLS.
 pub(crate) struct Channel<S> {
     pub socket: S,
     session: Option<Box<Session>>,

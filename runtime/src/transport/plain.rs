@@ -1,4 +1,4 @@
-//! Stands in for `tls.rs` in programs without it: nobody has credentials, so there are no encrypted sessions.
+//! Replaces `tls.rs` when the feature `tls` is off. Credentials cannot be loaded, so no TLS session can exist.
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::Deployment;

@@ -1,11 +1,12 @@
-//! Encryption, and who the other side is: TLS with a certificate on each side, over any non-blocking socket.
+//! Mutual TLS over any non-blocking socket, for encryption and peer authentication.
 //!
-//! A certificate names its holder, such as `participant.2.anabranch`. Whoever dials a node asks for that node's name; whoever
-//! accepts compares the name with what the greeting claims ([`Session::permits`]). The handshake is nobody's business
-//! but this file's: what is written before its end waits, and reading drives it.
+//! A certificate names its holder, such as `participant.2.anabranch`. The connecting side verifies the name of the node
+//! that it dialled. The accepting side compares the certificate's name with the identity in the peer's `Hello`
+//! ([`Session::permits`]). The TLS handshake is internal to this file: reads drive it, and earlier writes wait for it.
 //!
-//! Not here: an announced end (`close_notify`), since frames say where a stream is and nobody can cut it unnoticed; and
-//! resumed sessions, so that every connection shows a certificate that is valid now.
+//! Two TLS features are unused:
+//! - `close_notify`, because frames carry the stream position, so a truncation is always detected.
+//! - Session resumption, so that every connection presents a currently valid certificate.
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
@@ -24,38 +25,38 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Named here, since another library in the same program may have rustls built with older ones.
+/// Listed explicitly, since another library in the same program may enable older versions in rustls.
 const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
-/// Read from the socket at once, at first and when it is busy.
+/// The size of the read buffer: initially, and at most.
 const FIRST_BUFFER: usize = 16 << 10;
 const BUSY_BUFFER: usize = 256 << 10;
-/// Encrypted ahead of what the socket takes.
+/// The most bytes that are encrypted before the socket accepts them.
 const AHEAD: usize = 256 << 10;
-/// Certificates that end within this time are complained of.
+/// A certificate that expires within this time causes a warning.
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
 const NOT_ENCRYPTED: &str =
     "the other side does not encrypt: if it belongs here, give it the same deployment file, with its `tls`";
 const CLOSED_EARLY: &str = "the other side closed the connection before it was encrypted: it stops, has too many \
                             connections, or its deployment file lacks `tls`";
 
-/// The cryptography: that of *ring*, which compiles in a fraction of the time that AWS-LC takes.
+/// Uses *ring*, which compiles in a fraction of the time that AWS-LC takes.
 #[expect(deprecated, reason = "no key exchange that withstands quantum computers")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A holder's certificate, and the authority that it takes others' from.
+/// A holder's certificate, and the authority that it trusts.
 pub(super) struct Credentials {
     accepts: Arc<ServerConfig>,
     dials: Arc<ClientConfig>,
-    /// The names in certificates, as [`Deployment::holders`] has them.
+    /// The certificate names, in the order of [`Deployment::holders`].
     names: Vec<ServerName<'static>>,
-    /// When its own certificate ends, to a day, since 1970.
+    /// When the holder's certificate expires, since the Unix epoch and accurate to a day.
     ends: Duration,
 }
 
 impl Credentials {
-    /// What there is to say if the certificate ends soon.
+    /// A warning if the certificate expires soon.
     pub fn warning(&self) -> Option<String> {
         (Duration::from_secs(UnixTime::now().as_secs()) + SOON > self.ends).then(|| {
             "its certificate expires within 30 days, or has expired: run `anabranch certify` again, and \
@@ -64,7 +65,7 @@ impl Credentials {
         })
     }
 
-    /// Reads a holder's files, and judges them as others will.
+    /// Reads a holder's files, and verifies them as its peers will.
     pub fn open(deployment: &Deployment, folder: &Path, holder: Who) -> Result<Credentials, TlsError> {
         let holders = deployment.holders();
         let name = |holder: &String| {
@@ -96,7 +97,7 @@ impl Credentials {
         valid(now).map_err(failed)?;
         verify_server_name(&ParsedCertificate::try_from(&own[0]).map_err(failed)?, &names[place(holder)])
             .map_err(failed)?;
-        // The library says whether it is valid at a time, and not until when.
+        // The library checks validity at a given time but does not expose the expiry, so search for it.
         let mut ends = Duration::from_secs(now.as_secs());
         for days in (0..12).rev().map(|bit| Duration::from_hours(24 << bit)) {
             if valid(UnixTime::since_unix_epoch(ends + days)).is_ok() {
@@ -118,10 +119,10 @@ impl Credentials {
             .with_client_auth_cert(own, key)
             .map_err(failed)?;
         dials.resumption = Resumption::disabled();
-        // It would tell listeners who is who.
+        // SNI would reveal node names to eavesdroppers.
         dials.enable_sni = false;
         let own = Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names, ends };
-        // A node says it for as long as it lasts.
+        // A node reports this warning continuously, in its statistics.
         if let (Some(warning), Who::Client(_) | Who::Tool) = (own.warning(), holder) {
             tracing::warn!("{}: {warning}", path.display());
         }
@@ -146,7 +147,7 @@ impl Credentials {
     }
 }
 
-/// Where a holder is among [`Deployment::holders`].
+/// A holder's index in [`Deployment::holders`].
 fn place(holder: Who) -> usize {
     match holder {
         Who::Client(_) => 0,
@@ -172,7 +173,7 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>
 pub(super) struct Session {
     tls: Connection,
     own: Arc<Credentials>,
-    /// What was read from the socket; `start..end` has not been decrypted.
+    /// Bytes read from the socket, of which `start..end` are not yet decrypted.
     input: Vec<u8>,
     start: usize,
     end: usize,
@@ -193,14 +194,14 @@ impl Session {
         Session { tls, own: own.clone(), input: vec![0; FIRST_BUFFER], start: 0, end: 0 }
     }
 
-    /// Like that of any socket: fewer bytes than asked for mean that nothing more is there.
+    /// As with any [`Sock`], a short read means that no more data is available.
     pub fn read(&mut self, socket: &mut impl Sock, into: &mut [u8]) -> io::Result<usize> {
         let (mut got, mut emptied) = (0, false);
         loop {
             match self.decrypt(&mut into[got..]) {
                 Ok(n) => got += n,
                 Err(error) => {
-                    // The other side is told why, if it listens.
+                    // Send the TLS alert to the peer, if possible.
                     let _ = self.flush(socket);
                     return Err(explained(error));
                 }
@@ -212,7 +213,7 @@ impl Session {
                 return Err(ErrorKind::WouldBlock.into());
             }
             match socket.read(&mut self.input) {
-                // Whoever was dialled should know better. Strangers come and go.
+                // Report an early close only by a node that was dialled. Unknown clients may disconnect at any time.
                 Ok(0) if self.tls.is_handshaking() && matches!(self.tls, Connection::Client(_)) => {
                     return Err(io::Error::new(ErrorKind::InvalidData, CLOSED_EARLY));
                 }
@@ -230,7 +231,7 @@ impl Session {
         }
     }
 
-    /// Decrypts what was read, as far as there is room for it.
+    /// Decrypts as much buffered input as fits in `into`.
     fn decrypt(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let mut got = 0;
         loop {
@@ -243,7 +244,7 @@ impl Session {
                 return Ok(got);
             }
             match self.tls.read_tls(&mut &self.input[self.start..self.end])? {
-                // Nothing counts after an announced end.
+                // Ignore data after `close_notify`.
                 0 => self.start = self.end,
                 n => self.start += n,
             }
@@ -251,7 +252,7 @@ impl Session {
         }
     }
 
-    /// Takes no more than a bound ahead of the socket.
+    /// Encrypts and writes, at most [`AHEAD`] bytes ahead of the socket.
     pub fn write(&mut self, socket: &mut impl Sock, from: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut taken = 0;
         for slice in from {
@@ -268,7 +269,7 @@ impl Session {
         Ok(taken)
     }
 
-    /// Writes what is encrypted; whether nothing is left.
+    /// Writes the pending ciphertext. Returns whether all of it was written.
     pub fn flush(&mut self, socket: &mut impl Sock) -> io::Result<bool> {
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut Output(socket)) {
@@ -282,7 +283,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Whether the other side's certificate names whom its greeting speaks for.
+    /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
     pub fn permits(&self, who: Who) -> Result<(), Refusal> {
         let shown = self.tls.peer_certificates().and_then(<[_]>::first);
         let named = shown.zip(self.own.names.get(place(who))).is_some_and(|(shown, name)| {
@@ -292,7 +293,7 @@ impl Session {
     }
 }
 
-/// A socket as rustls wants it.
+/// Adapts a [`Sock`] to the `Write` trait that rustls needs.
 struct Output<'a, S>(&'a mut S);
 
 impl<S: Sock> Write for Output<'_, S> {
@@ -313,7 +314,7 @@ struct Blocking(StreamOwned<ClientConnection, TcpStream>);
 impl Read for Blocking {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self.0.read(into) {
-            // The end need not be announced.
+            // Peers do not send `close_notify`.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
             other => other.map_err(explained),
         }
@@ -329,7 +330,7 @@ impl Write for Blocking {
     }
 }
 
-/// What rustls found, in words that say what to do; other errors as they are.
+/// Rewrites a rustls error as a message that says what to do. Returns other errors unchanged.
 fn explained(error: io::Error) -> io::Error {
     let why = error.get_ref().and_then(|inner| inner.downcast_ref()).map(explain);
     why.map_or(error, |why| io::Error::new(ErrorKind::InvalidData, why))
