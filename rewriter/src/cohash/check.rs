@@ -16,7 +16,7 @@ use anabranch_lang::ir::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The items, named for reports.
+/// The precondition item with this name.
 pub(crate) fn item(name: &'static str) -> Item {
     Item { rewrite: "cohash", name }
 }
@@ -25,7 +25,7 @@ pub(crate) fn refuse(name: &'static str, place: Place, message: String) -> Refus
     Refusing { item: item(name), diagnostic: Diagnostic::error("cohash", place.0, message) }
 }
 
-/// A refusal in the making.
+/// A builder for a refusal.
 pub(crate) struct Refusing {
     item: Item,
     diagnostic: Diagnostic,
@@ -46,27 +46,27 @@ impl Refusing {
     }
 }
 
-/// Where the rows of a scope meet, as terms: equal terms mean one partition.
+/// The partition in which the rows of a scope meet, as a term. Equal terms mean the same partition.
 struct Meeting {
     at: Term,
     /// The variable that holds the key, where one does.
     key: Option<String>,
-    /// What the term is, for reports.
+    /// A description of the term, for reports.
     text: String,
     place: Place,
 }
 
-/// What the check has gathered.
+/// The evidence that the check has collected.
 #[derive(Default)]
 struct Grounds {
     rules: BTreeMap<&'static str, BTreeSet<RuleId>>,
     reasons: BTreeSet<String>,
     assumptions: BTreeSet<Assumption>,
-    /// What may hold in every partition.
+    /// The relations whose rows may be derived in every partition.
     everywhere: BTreeSet<RelId>,
 }
 
-/// Checks what no key can help. Gives the role as its obligations see it.
+/// Checks the preconditions that do not depend on the key. Returns the role in the form that the obligations use.
 pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     let run = Run { node: Node::Partition, ticks: Ticks::Own };
     let cutting = Cutting { assume: uses.assume, ..Cutting::running(uses.p, uses.role, |_| run) };
@@ -80,7 +80,7 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
         return Err(refuse("divided", role.place, message)
             .help("partition the role before it is split, or do not assume `crashes`"));
     }
-    // What all partitions do together needs the steps that `partial` makes.
+    // Sealed messages and edges of replicated tables involve all partitions, and need the steps that `partial` adds.
     for scope in &uses.scopes {
         let sent = scope
             .rule
@@ -101,7 +101,7 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
     Ok(cutting)
 }
 
-/// Checks every other item, and says what establishes them all.
+/// Checks the remaining items, and returns the evidence for all items.
 pub(crate) fn check(
     uses: &mut Uses<'_>,
     cutting: &Cutting<'_>,
@@ -122,17 +122,17 @@ pub(crate) fn check(
     Ok(justification)
 }
 
-/// Whether rows of a relation are handed to something outside the protocol: calls, and durable events.
+/// Whether a relation's rows leave the protocol: calls, and durable events.
 pub(super) fn acts_outside(r: &Relation) -> bool {
     r.call == Some(Call::Made) || r.is_event() && r.durable
 }
 
-/// Checks that what meets lies together.
+/// Checks that joined rows are in the same partition.
 pub(crate) fn meet(uses: &mut Uses<'_>, routings: &Routings) -> Result<Justification, Box<Refusal>> {
     whole(uses)?;
     let mut grounds = rules(uses, routings)?;
     grounds.assumptions.extend(super::ordered::check(uses, routings)?);
-    // The outside takes these from each node, and joins them with no row that has a place.
+    // These rows leave each node directly, so no join with a routed row removes the extra ones.
     let leaves = |r: &&Relation| r.is_alarm() || acts_outside(r);
     if let Some(told) = grounds.everywhere.iter().map(|rel| uses.p.relation(*rel)).find(leaves) {
         return Err(refuse("same", told.place, format!("`{}` may get a row in every partition", told.name))
@@ -152,7 +152,7 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     let everywhere = &grounds.everywhere;
     strays(uses, everywhere)?;
     for guard in &mut uses.guards {
-        // A row that is not here only takes matches away. What is absent here may add some.
+        // A missing row only removes matches of a positive atom, but may add matches of a negation.
         let adds = |read: &Read| read.mode != Mode::Positive || everywhere.contains(&read.rel);
         let mut reads = guard.closure.reads.clone();
         reads.retain(|read| {
@@ -179,10 +179,11 @@ fn rules(uses: &mut Uses<'_>, routings: &Routings) -> Result<Grounds, Box<Refusa
     Ok(grounds)
 }
 
-/// What rests on an absence goes on in partitions that lack its key, and would meet copies there that the original never has beside it. Nobody
-/// hears of that, but it may stop the node: by two rows for a key, by a panic, or without an end.
+/// A rule that depends on an absence also fires in partitions that lack its key. There it may join replicated rows that
+/// it never sees together in the original. No client observes that, but it may stop the node by a key violation, a
+/// panic or an endless loop.
 fn strays(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refusal>> {
-    // Copies, and what follows from them alone.
+    // Replicated relations, and those derived only from them.
     let mut copies: BTreeSet<RelId> = uses.own().filter(|rel| uses.p.relation(*rel).replicated).collect();
     loop {
         let before = copies.len();
@@ -208,7 +209,8 @@ fn strays(uses: &Uses<'_>, everywhere: &BTreeSet<RelId>) -> Result<(), Box<Refus
     }
 }
 
-/// The routings, of these and others that follow, by which a role works on each key by itself. One that is partitioned by hand need not.
+/// Completes `given` to routings under which a role processes each key independently. A role that is partitioned by
+/// hand may have none.
 pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option<Routings> {
     let mut undivided = p.clone();
     undivided.roles[role.index()].partitioned = false;
@@ -216,7 +218,7 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
     let judge = |uses: &mut Uses<'_>, routings: &Routings| {
         rules(uses, routings).ok().filter(|grounds| grounds.assumptions.is_empty()).map(drop).ok_or(())
     };
-    // A `forget` rule may see an event under another key, or none.
+    // A `forget` rule may see an event with another key, or miss it.
     if uses.scopes.iter().any(Scope::forgets) {
         return None;
     }
@@ -226,7 +228,7 @@ pub(super) fn keeps_apart(p: &Protocol, role: RoleId, given: Routings) -> Option
     verdict.ok().map(|()| proposal.routings)
 }
 
-/// What no key can help.
+/// Checks the items that concern the whole role, whatever the key.
 fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let role = p.role(uses.role);
@@ -254,7 +256,7 @@ fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
     }
     for scope in &uses.scopes {
         for read in &scope.closure.reads {
-            // What is alike everywhere becomes true everywhere: one edge would fire in each partition.
+            // A row that is the same everywhere becomes true everywhere, so its edge would fire in each partition.
             let edge = read.version == Version::New && !p.relation(read.rel).replicated;
             if edge && uses.same.contains(&read.rel) {
                 let name = &p.relation(read.rel).name;
@@ -267,10 +269,10 @@ fn whole(uses: &Uses<'_>) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// Every input says where it goes, by expressions that may be used.
+/// Checks that the routings of inputs and other relations use only permitted expressions.
 fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
-    // No sender routes these.
+    // Call results and `gone` notices have no sender that could route them.
     for (cause, rel) in uses.own().filter_map(|rel| Some((p.cause(rel)?, rel))) {
         let [there, here] = [cause, rel].map(|rel| routings.0.get(&rel).map(crate::routing::text));
         if let (Some(there), Some(here)) = (there, here)
@@ -332,7 +334,8 @@ fn inputs(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// A routing is computed for every message. So it has a value for each, or the original computes it for each as well.
+/// A routing is computed for every message. So it must not fail, unless the original also computes it for every
+/// message.
 fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
     let Some(fails) = rust::fails(e) else { return Ok(()) };
     let relation = uses.p.relation(rel);
@@ -350,7 +353,7 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
         if !closure.computes(e, &named) {
             continue;
         }
-        // A branch may skip it. And whatever has no value, in the rule or its block, may spare the original a panic.
+        // A branch may skip it. An arithmetic error in the rule or its block may also spare the original a panic.
         let branching = |e: &Expr| rust::fails(e).is_some() && branches(&e.tokens.0);
         let skipped =
             rust::may_panic_itself(e) || crate::analysis::walk::exprs(rule).into_iter().any(branching);
@@ -373,7 +376,7 @@ fn total(uses: &Uses<'_>, rel: RelId, e: &Expr) -> Result<(), Box<Refusal>> {
     Err(refusing.help("use an expression that cannot fail: `checked_div`, `saturating_sub`, or a divisor that is not a column"))
 }
 
-/// Whether a rule holds for each row of an input.
+/// Whether a rule matches every row of an input.
 fn always(rule: &Rule, rel: RelId) -> bool {
     let [Literal::Atom(atom), rest @ ..] = &rule.body[..] else { return false };
     let mut seen = Vec::new();
@@ -387,7 +390,8 @@ fn always(rule: &Rule, rel: RelId) -> bool {
         && rest.iter().all(|l| matches!(l, Literal::Let(pattern, _) if binds(pattern)))
 }
 
-/// `routed to all` is for what only `forget` rules read that draw nothing: any number of copies, at any time, is right for them.
+/// `routed to all` is allowed if the only readers are `forget` rules that generate no values. These tolerate any number
+/// of copies, at any time.
 fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
     let effects = obligations::Effects::of(uses.p);
     let draws = |scope: &Scope<'_>| scope.rule.is_some_and(|(id, _)| effects[id.index()].is_of_tick(uses.p));
@@ -403,10 +407,11 @@ fn only_forgotten(uses: &Uses<'_>, rel: RelId) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// What is said of a relation that no key can route.
+/// The label for a relation that no key can route.
 pub(crate) const KEYLESS: &str = "it has no column to route by";
 
-/// What needs a routing has one. State without any column to route by comes first: no key helps there.
+/// Checks that every relation that needs a routing has one. State without a routable column is reported first, since no
+/// key helps there.
 fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let mut open: Vec<RelId> = uses.needs.keys().copied().filter(|r| !routings.0.contains_key(r)).collect();
@@ -417,7 +422,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     let timer = |rel: RelId| matches!(p.relation(rel).kind, RelationKind::Timer(_));
     open.sort_by_key(|rel| (timer(*rel), !keyless(*rel), *rel));
     let Some(rel) = open.first() else { return Ok(()) };
-    // What is aggregated may be the reason that nothing can be said of the result.
+    // An aggregate over several keys may be the reason why its result has no routing.
     let groups = if keyless(*rel) { 0 } else { uses.scopes.len() };
     for i in 0..groups {
         let scope = &uses.scopes[i];
@@ -444,7 +449,7 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     let mut refusing = refuse("needs", need.place, message)
         .here(format!("`{name}` {}", need.why))
         .note(relation.place, if routable.is_empty() { KEYLESS } else { "declared here" });
-    // What it meets and what that is routed by.
+    // Label the relations that it is joined with, and their routings.
     let scope = uses
         .scopes
         .iter()
@@ -467,12 +472,12 @@ fn present(uses: &mut Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>>
     }))
 }
 
-/// Places compare equal always; what they stand for does not.
+/// The line and column of a `Place`. `Place` values themselves always compare equal.
 fn start(place: Place) -> (usize, usize) {
     (place.0.start().line, place.0.start().column)
 }
 
-/// Items 1 to 3 for one rule or timer.
+/// Checks `agree`, `group` and `head` for one rule or timer.
 fn scope(
     uses: &mut Uses<'_>,
     i: usize,
@@ -493,14 +498,14 @@ fn scope(
             .here("it depends on a negation, and a row of one partition is absent from all others")
             .help("let the rule read a row with the key"));
     }
-    // What is derived may hold in too many partitions, as long as whoever reads it reads a row of one as well.
+    // A derived row may hold in too many partitions, as long as each reader also reads a row that is in only one.
     let derived = scope.writes.is_some_and(|rel| !p.relation(rel).is_table()) && !reads.is_empty();
-    // What holds in too many partitions deletes in too many, unless that is by its own key.
+    // A body that holds in too many partitions deletes in too many, unless it deletes by its own key.
     let deletes = scope.deletes() && !reads.is_empty();
     head(p, scope, &needs, meeting, placed || derived || deletes, routings, grounds)
 }
 
-/// Item 1: where these readings meet.
+/// Checks the item `agree`, and returns the partition in which these reads meet.
 fn agree(
     p: &Protocol,
     scope: &mut Scope<'_>,
@@ -510,7 +515,7 @@ fn agree(
 ) -> Result<Option<Meeting>, Box<Refusal>> {
     let id = scope.rule.map(|(id, _)| id);
     let mut meeting: Option<Meeting> = None;
-    // The event that drives comes first: reports then say what does not meet *it*.
+    // The driving event comes first, so that reports name the atom that disagrees with the event.
     let mut order: Vec<&Read> = reads.iter().filter(|r| r.drives(p)).collect();
     order.extend(reads.iter().filter(|r| !r.drives(p)));
     for read in order {
@@ -538,7 +543,7 @@ fn agree(
                 grounds.reasons.extend(reasons);
                 grounds.assumptions.extend(scope.closure.assumed());
             }
-            // Alone, and needing none.
+            // The relation is read alone, and needs no routing.
             (None, _) => {}
         }
         if let Some(id) = id {
@@ -589,7 +594,7 @@ fn at(
     Some(Meeting { at, key, text, place })
 }
 
-/// What to say of a rule that works under two keys, in its own words, and what would help.
+/// The message and advice for a rule that uses two keys, with the rule's own variable names.
 fn two_keys(one: &Meeting, other: &Meeting) -> Option<(String, String)> {
     let (one, other) = (one.key.as_deref()?, other.key.as_deref()?);
     let message =
@@ -628,7 +633,7 @@ fn apart(p: &Protocol, read: &Read, found: &Meeting, first: &Meeting, routings: 
         .help(help)
 }
 
-/// Item 3.
+/// Checks the item `group`.
 fn group(
     scope: &mut Scope<'_>,
     meeting: &Option<Meeting>,
@@ -651,7 +656,7 @@ fn group(
     Ok(())
 }
 
-/// Item 2.
+/// Checks the item `head`.
 fn head(
     p: &Protocol,
     scope: &mut Scope<'_>,
@@ -677,8 +682,8 @@ fn head(
         return Ok(());
     }
     if !reads {
-        // A deletion is right in every partition: it takes away what lies there. What is alike everywhere needs no
-        // place. Anything else would appear in each.
+        // A deletion is sound in every partition: it removes the local rows. A relation that is the same everywhere
+        // needs no routing. Any other row would appear in each partition.
         if deletes {
             return Ok(());
         }
@@ -791,7 +796,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
         established.push(Evidence { item: item("constant"), because, rules: Vec::new() });
     }
     let role = &p.role(uses.role).name;
-    // The published name, where more than equal columns was needed.
+    // Use the published name `dependencies` if more than equal columns was needed.
     let columns = |r: &Routing| matches!(r, Routing::By(e) if e.var.is_none() && !e.vars.is_empty() && !needs_request(e));
     let dependent = routings.0.values().any(columns) || because.contains("every row of");
     let name = if dependent { "dependencies" } else { "cohash" };
@@ -802,7 +807,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
             assumptions.extend(called.map(|function| Assumption::Pure { function }));
         }
     }
-    // What goes to all partitions reaches some of them late.
+    // A message to all partitions reaches some of them late.
     let statics = crate::analysis::sides::statics(p);
     for Scope { closure, rule, .. } in uses.scopes.iter().filter(|scope| scope.forgets()) {
         if closure.reads.iter().any(|read| matches!(routings.0.get(&read.rel), Some(Routing::All)))
@@ -826,8 +831,8 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
     }
 }
 
-/// What a crash of one partition takes, and the others remember. What is alike everywhere, read by nobody, or empty between
-/// macro-steps is no loss.
+/// Describes state that a crash of one partition loses, and whose effects the others remember. State that is the same
+/// everywhere, unread, or empty between macro-steps does not count.
 pub(crate) fn lost(uses: &Uses<'_>) -> Option<String> {
     crate::analysis::fate::lost(uses.p, uses.role, |rel| {
         let read = uses.scopes.iter().any(|s| s.closure.reads.iter().any(|x| x.rel == rel));

@@ -1,5 +1,5 @@
-//! Ghost state that brings several keys together. No client sees it, so it does not prevent partitioning: it is left out, with the properties
-//! that read it, and the result says so.
+//! Removes ghost state that spans several keys. No client sees it, so it does not prevent partitioning. The properties
+//! that read it are removed too, and the result lists them.
 
 use super::near::{blank, holds, start};
 use crate::analysis::walk;
@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 /// A protocol without the rules of some ghosts. Rules and relations keep their numbers.
 pub(crate) struct Shed {
     pub protocol: Protocol,
-    /// What to say of it.
+    /// The assumption that reports the removal.
     pub said: Assumption,
 }
 
-/// Leaves out the ghost that a refusal points at, and all that reads it. `None` if it points at none.
+/// Removes the ghost that a refusal points at, and its readers. `None` if the refusal points at no ghost.
 pub(crate) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
     let at = refusal.diagnostic.primary.0;
     let ghost = p.rules.iter().find_map(|rule| {
@@ -31,7 +31,7 @@ pub(crate) fn shed(p: &Protocol, refusal: &Refusal) -> Option<Shed> {
 
 pub(crate) const SPANS: &str = "spans keys";
 
-/// Leaves out a ghost, and all that reads it. `None` if that would change what other rules do.
+/// Removes a ghost and its readers. `None` if that would change the behaviour of other rules.
 pub(crate) fn without(p: &Protocol, ghost: RelId, why: &'static str) -> Option<Shed> {
     let (mut gone, mut open) = (BTreeSet::new(), vec![ghost]);
     while let Some(rel) = open.pop() {
@@ -40,7 +40,7 @@ pub(crate) fn without(p: &Protocol, ghost: RelId, why: &'static str) -> Option<S
         }
     }
     let is_gone = |rel: Option<RelId>| rel.is_some_and(|rel| gone.contains(&rel));
-    // Arithmetic without a value would keep the other rules of its block from running.
+    // An arithmetic error in a removed rule would have cancelled the other rules of its block.
     let mut blocks = p.rules.iter().filter(|rule| is_gone(rule.head.relation())).filter_map(|rule| rule.on);
     if blocks.any(|(block, _)| crate::obligations::all_or_nothing(p, block)) {
         return None;
@@ -55,7 +55,7 @@ pub(crate) fn without(p: &Protocol, ghost: RelId, why: &'static str) -> Option<S
     })
 }
 
-/// Leaves out the properties over state that will exist several times: copies, and what rests on an absence.
+/// Removes the properties over state that will exist in several partitions: copies, and rows derived from an absence.
 pub(crate) fn unchecked(p: &mut Protocol, state: &BTreeSet<RelId>) -> Vec<Assumption> {
     let mut said = Vec::new();
     for rel in state {

@@ -1,9 +1,9 @@
-//! From one key to the routings of all relations of a role.
+//! Infers the routings of all relations of a role from one key.
 //!
-//! Routings spread along rules: what meets a routed atom must be routed alike, and so must what the rule writes. Where
-//! a relation has several columns that would do (an id and the `Req` that drew it), the key's own name is preferred;
-//! if the choice turns out to be wrong, the others are tried, up to a bound. The result is a proposal: the check
-//! decides.
+//! Routings propagate along rules: the atoms that are joined with a routed atom, and the rule's head, must have the
+//! same routing value. If several columns of a relation qualify (an id and the `Req` that generated it), the one with
+//! the key's name is preferred. If that choice fails, the others are tried, up to a bound. The result is only a
+//! proposal, which the check then verifies.
 
 use super::literals::Source;
 use super::uses::Uses;
@@ -15,19 +15,19 @@ use std::collections::BTreeMap;
 /// How many proposals are tried for one key.
 const TRIES: usize = 200;
 
-/// Choices made on the way: which of how many.
+/// The choices made so far, each as its index and the number of options.
 type Trail = Vec<(usize, usize)>;
 
 /// Routings for the relations of a role.
 #[derive(Default)]
 pub(crate) struct Proposal {
-    /// As the rules spell their constants, which the checks compare.
+    /// With constants as the rules spell them, which the checks compare.
     pub routings: Routings,
     /// As they are written into the result, where a constant needs the type of its column.
     pub typed: Routings,
 }
 
-/// Tries proposals until one passes; else the first one's failure. `None`: no relation has such a key.
+/// Tries proposals until one passes `judge`. Otherwise returns the first proposal, with its error.
 pub(crate) fn search<E>(
     uses: &mut Uses<'_>,
     start: &Start,
@@ -56,17 +56,18 @@ pub(crate) fn search<E>(
     (found, Err(error))
 }
 
-/// What is given.
+/// The starting point of the inference.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Start {
-    /// Routings that stand.
+    /// Fixed routings.
     pub given: Routings,
     /// The expressions to prefer, over any relation that has their columns.
     pub keys: Vec<String>,
 }
 
 impl Start {
-    /// A key's relation, or the first relation that can be routed by it: inputs come first, being declared so.
+    /// Starts from the key's relation, or else the first relation that the key can route. Among relations that need a
+    /// routing, inputs come first.
     pub(crate) fn of(p: &Protocol, uses: &Uses<'_>, key: &Key) -> Option<Start> {
         let rels: Vec<RelId> = match &key.relation {
             Some(name) => vec![find(p, uses.role, name).filter(|r| !uses.same.contains(r))?],
@@ -93,7 +94,7 @@ fn allowed(p: &Protocol, rel: RelId, names: &[String]) -> bool {
         .all(|n| relation.columns.iter().position(|c| c.name == *n).is_some_and(|i| routable.contains(&i)))
 }
 
-/// One proposal. `trail` says what to choose where there is a choice, and is prolonged by the first of each.
+/// Builds one proposal. `trail` dictates the choices. Each new choice takes the first option, and is appended to it.
 fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
     let mut spread = Spread {
         routings: start.given.clone(),
@@ -112,9 +113,9 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
         let p = uses.p;
         let open: Vec<RelId> =
             uses.needs.keys().copied().filter(|r| !spread.routings.0.contains_key(r)).collect();
-        // Not reached, but in need: by the key's own name, or by way of heads that need none themselves.
+        // A relation still needs a routing: try the key's own name, or propagate through heads that need none.
         if let Some((rel, routing)) = open.iter().find_map(|r| Some((*r, spread.by_name(p, *r)?))) {
-            // A name may mislead: in what goes to another key, it is that key's.
+            // A name may mislead: in a fact that is addressed to another key, the column holds that other key.
             if !spread.wide && std::mem::take(&mut first) && spread.choose(2) == Some(1) {
                 spread.wide = true;
             } else {
@@ -145,7 +146,7 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
             None if only_forgotten && read && p.relation(rel).kind == RelationKind::Message => Routing::All,
             None => first_column(p, rel),
         };
-        // What needs one and cannot have it stays without, to be reported.
+        // A relation that needs a routing and has none is left for the check to report.
         if !uses.needs.contains_key(&rel) {
             routings.0.insert(rel, routing);
             let typed = p.cause(rel).and_then(|cause| spread.typed.0.get(&cause).cloned());
@@ -155,7 +156,7 @@ fn propose(uses: &mut Uses<'_>, start: &Start, trail: &mut Trail) -> Proposal {
     Proposal { routings, typed: spread.typed }
 }
 
-/// Where senders put what needs no place.
+/// The default routing for an input that needs none.
 pub(crate) fn first_column(p: &Protocol, rel: RelId) -> Routing {
     let relation = p.relation(rel);
     match relation.columns.first().and_then(|c| over_columns(relation, &c.name)) {
@@ -170,11 +171,11 @@ struct Spread<'t> {
     routings: Routings,
     typed: Routings,
     keys: &'t [String],
-    /// Also to heads that need no routing.
+    /// Also propagate to heads that need no routing.
     wide: bool,
-    /// Then what has a `Req` and no key lies where its request came.
+    /// With `Using::Arguments`, a relation with a `Req` and no key is routed to the partition of its request.
     using: Using,
-    /// Last of all, what meets one constant key is routed by that constant.
+    /// As a last resort, an event that is joined with one constant key is routed by that constant.
     constants: bool,
     /// By scope: how many of its relations were routed, and with which settings, when it was last followed.
     seen: Vec<Option<(usize, Settings)>>,
@@ -188,13 +189,13 @@ impl Spread<'_> {
         all.find(|expr| allowed(p, rel, &expr.vars)).map(Routing::By)
     }
 
-    /// To a fixpoint: each relation is given a routing at most once.
+    /// Propagates routings to a fixpoint. Each relation gets a routing at most once.
     fn along_rules(&mut self, uses: &mut Uses<'_>) {
         let settings = (self.wide, self.using, self.constants);
         loop {
             let before = self.routings.0.len();
             for i in 0..uses.scopes.len() {
-                // A scope has nothing new to give until one more of its relations is routed.
+                // A scope yields nothing new until another of its relations is routed.
                 let scope = &uses.scopes[i];
                 let relations = scope.closure.reads.iter().map(|read| read.rel).chain(scope.writes);
                 let state = (relations.filter(|rel| self.routings.0.contains_key(rel)).count(), settings);
@@ -226,7 +227,7 @@ impl Spread<'_> {
             parts.push((rel, scope.closure.head.clone(), needs(rel)));
         }
         if scope.forgets() {
-            // Its events go where the rows are, if they can.
+            // Route the events of a `forget` to the partition of the deleted rows, if possible.
             let events = scope
                 .closure
                 .reads
@@ -234,7 +235,7 @@ impl Spread<'_> {
                 .filter(|r| p.relation(r.rel).is_event() && r.mode == Mode::Positive);
             parts.extend(events.map(|r| (r.rel, r.columns.iter().map(|t| Some(*t)).collect(), false)));
         }
-        // What reads a routed head must be routed itself.
+        // The body of a rule with a routed head must be routed too.
         let wanted = parts.iter().any(|(rel, _, _)| self.routings.0.contains_key(rel));
         if !wanted {
             return;
@@ -269,7 +270,7 @@ impl Spread<'_> {
         for &(rel, ref columns, needed) in &parts {
             let event = head == Some(rel) && !needed && !self.wide;
             let machine = matches!(p.relation(rel).kind, RelationKind::MachineFeed(_));
-            // A head that needs none is better without: it then asks nothing of its readers.
+            // A head that needs no routing gets none, so that it does not constrain its readers.
             if self.routings.0.contains_key(&rel) || event || machine {
                 continue;
             }
@@ -302,7 +303,8 @@ impl Spread<'_> {
                 )
             };
             let Some(routing) = chosen.or_else(constant) else { continue };
-            // Without a routing that is right in Rust, too, the relation has none, and the check says so.
+            // If the routing cannot be written with correct Rust types, the relation gets none, and the check reports
+            // that.
             let Some(typed) = source.spell(p, closure, &routing, &usable) else { continue };
             self.typed.0.extend((typed.tokens != routing.tokens).then_some((rel, Routing::By(typed))));
             self.routings.0.insert(rel, Routing::By(routing));

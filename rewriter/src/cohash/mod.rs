@@ -1,38 +1,44 @@
-//! Partitioning by co-hashing: an instance of a role becomes several nodes, and everything that ever meets in a rule
-//! meets in one of them, since it is routed by the same key.
+//! Partitioning by co-hashing: an instance of a role becomes several nodes. Facts that a rule joins are routed by the
+//! same key, and so meet in one partition.
 //!
-//! **Precondition**, beside what every cut owes (`crate::obligations`; items as refusals name them):
-//! - `agree`: atoms that meet in a rule, negated ones and look-ups included, are routed alike in every binding. What
-//!   is the same in every partition need not be: instances of roles, replicated tables, what follows from such alone.
-//!   Events of `forget` rules neither, since those may see them late or never; unless all else that they read is absence.
-//! - `timer`: timers carry the key, and route as their `while` does.
-//! - `head`: a local head is routed like its body, deletions included, whose key is no `_`.
-//! - `same`: a rule whose body holds in every partition neither sends, nor writes what is routed, nor waits for an edge.
-//! - `group`: groups of aggregates, `choose` and `index` determine the key, and so does what an edge names of its rows:
-//!   `new kv(_)` becomes true once, for all of them.
-//! - `needs`: what is joined, negated, aggregated, read under `new`, keyed or merging has a routing, and so has what
-//!   is deleted from if invariants read it; `value`: over columns of the key, or over the arguments of a `Req` among them
-//!   where no node has to compute it; `total`: with a value for each message, since
-//!   senders compute it for all, and not only for those that pass a rule's condition. Unread tables, and events that stand
-//!   alone in their rules, need none: senders then take the first column.
-//! - `all`: only `forget` rules read what is sent to all partitions.
-//! - `machine`: there is none.
-//! - `ordered`: streams in and out keep their order where it matters; see [`ordered`].
+//! **Precondition**, in addition to the obligations of every cut (`crate::obligations`), by the names that refusals
+//! use:
+//! - `agree`: in every binding, the atoms of a rule have the same routing value, including negated atoms and look-ups.
+//!   Relations that are the same in every partition are exempt: instances of roles, replicated tables, and relations
+//!   derived only from these. So are the events of `forget` rules, which may see them late or never, unless the rule
+//!   otherwise reads only absences.
+//! - `timer`: a timer has the key as a column, and is routed like its `while`.
+//! - `head`: a local head is routed like its body. That includes deletions, whose key must not be `_`.
+//! - `same`: a rule whose body holds in every partition does not send, write a routed relation, or wait for an edge.
+//! - `group`: the groups of aggregates, `choose` and `index` determine the key. So do the columns that an edge names:
+//!   `new kv(_)` fires once for all rows.
+//! - `needs`: a relation has a routing if it is joined, negated, aggregated, read under `new` or keyed, if it has a
+//!   lattice column, or if rules delete from it and invariants read it. Unread tables, and events that rules read
+//!   alone, need none: senders then route by the first column.
+//! - `value`: a routing uses only key columns. If no node has to compute it, it may also use the arguments of a `Req`
+//!   among them.
+//! - `total`: a routing cannot fail for any message, since senders compute it for all messages, and not only for those
+//!   that pass a rule's condition.
+//! - `all`: only `forget` rules read a message that is sent to all partitions.
+//! - `machine`: the role has no state machine.
+//! - `ordered`: incoming and outgoing streams keep their order where it matters; see [`ordered`].
 //! - `divided`: the role is neither partitioned yet nor a sequencer.
 //!
-//! **Why it is right.** Partition ticks, in the order of real time, are ticks of the original: a tick of one partition
-//! finds there all the rows that the original's tick would join with its events, and none that it would not. No step
-//! moves, so replies keep their order. Ids drawn by `unique()` carry the routing value of what drew them. An invariant
-//! reads the union of the partitions' rows, which is the original's state.
+//! **Argument.** The ticks of all partitions, in real-time order, are ticks of the original: a partition has all the
+//! rows that the original's tick would join with its events, and none that it would not. No step moves in time, so
+//! responses keep their order. An id from `unique()` carries the routing value of the event that generated it. An
+//! invariant reads the union of the partitions' rows, which is the original's state.
 //!
-//! **Crashes.** Nothing crosses between partitions. If a table is lost in a crash they share fate, since the original
-//! loses all of it at once, or if `start` or an `after` timer would act again for all keys; otherwise they restart apart. Durable tables keep their routing, so that rows can move when
-//! the number of partitions changes.
+//! **Crashes.** No facts cross between partitions. They share fate if a crash loses a table, since the original loses
+//! the whole table at once, or if `start` or an `after` timer would fire again for all keys. Otherwise they restart
+//! independently. Durable tables keep their routing, so that rows can move when the number of partitions changes.
 //!
-//! **What a plan may assume** ([`Assume`]). Keys never meet, so all that they have in common is the node's clock and its crashes. Who says
-//! that the protocol does not count on one of these gets the protocol in which each key has its own. Clients may be able to tell that from the original.
+//! **Optional assumptions** ([`Assume`]). Keys never interact, so they share only the node's clock and its crashes. If
+//! a plan assumes that the protocol does not rely on one of these, each key gets its own. Clients may be able to
+//! distinguish that result from the original.
 //!
-//! Beyond the published conditions, `same` is refused; it could be admitted in cases that nobody has asked for.
+//! The item `same` goes beyond the published conditions. Some cases that it refuses could be accepted, but none is
+//! known to be needed.
 
 pub(crate) mod check;
 pub(crate) mod ghosts;
@@ -55,15 +61,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use uses::Uses;
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "cohash";
 
-/// What the keys of a role need not have in common, by the word of who wrote the plan.
+/// The plan's assumptions about what the keys of a role need not share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Assume {
-    /// Each may have a clock of its own.
+    /// Each key may have its own clock.
     pub clocks: bool,
-    /// A crash, and the `start` after it, may concern some of them only.
+    /// A crash, and the `start` after it, may affect only some keys.
     pub crashes: bool,
 }
 
@@ -78,7 +84,8 @@ pub fn cohash_by(p: &Protocol, role: RoleId, key: &str) -> Outcome {
     assuming(p, role, key, Assume::default())
 }
 
-/// The same, with what a plan assumes. Rules that lie apart from all with the key may go by other columns: `run, row`.
+/// Like [`cohash_by`], with the plan's assumptions. Rules that are unrelated to the key may use further columns:
+/// `run, row`.
 pub fn assuming(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
     let by = |p: &Protocol, key: &str| {
         let mut uses = Uses { assume, ..Uses::of(p, role) };
@@ -152,7 +159,7 @@ pub(crate) fn route(
     };
     let (Proposal { mut routings, typed }, verdict) = infer::search(uses, start, judge);
     verdict.map_err(|e: Box<Refusal>| e)?;
-    // A durable table that no rule reads needs no routing, until its rows are to move.
+    // A durable table that no rule reads needs a routing only so that its rows can move when the role is rescaled.
     let lasting: Vec<RelId> =
         uses.own().filter(|rel| p.relation(*rel).is_table() && p.relation(*rel).durable).collect();
     for rel in lasting {
@@ -175,13 +182,13 @@ pub(crate) fn suggested(uses: &mut Uses<'_>, key: &str) -> Option<Routings> {
     Some(infer::search(uses, &start, |_, _| Ok::<(), ()>(())).0.routings)
 }
 
-/// All routings that follow from some, unchecked: of a role that is partitioned already, from those of its inputs.
+/// Infers all routings that follow from `given`, unchecked. For a partitioned role, `given` has those of its inputs.
 pub fn complete(p: &Protocol, role: RoleId, given: Routings) -> Routings {
     let mut uses = Uses::of(p, role);
     infer::search(&mut uses, &Start { given, keys: Vec::new() }, |_, _| Ok::<(), ()>(())).0.routings
 }
 
-/// Partitions a role without asking whether that is right, for tests that must find out that it is not.
+/// Partitions a role without checking the precondition, for tests that must detect the wrong result.
 #[doc(hidden)]
 pub fn force(p: &Protocol, role: RoleId, routings: &Routings) -> Protocol {
     let routings = complete(p, role, routings.clone());
@@ -221,11 +228,12 @@ fn apply(p: &Protocol, role: RoleId, routings: &Routings, shares_fate: bool) -> 
     declare(&mut out, role, routings, shares_fate);
     anabranch_lang::print::prune(&mut out);
     anabranch_lang::ir::number_leaves(&mut out);
-    // Places of the result are those of its own text; what cannot be read again is reported by whoever prints it.
+    // The result's source locations refer to its own text. If that does not parse, the caller that prints it reports
+    // the error.
     crate::split::finish(&out).unwrap_or(out)
 }
 
-/// A key by which a role might be partitioned, and whether it can.
+/// A candidate key for partitioning a role, with its verdict.
 #[derive(Clone, Debug)]
 pub struct Candidate {
     /// The key, as a plan writes it.
@@ -234,20 +242,20 @@ pub struct Candidate {
     pub also: Vec<String>,
     /// The routings of all relations that have one.
     pub routings: Routings,
-    /// Why it is right, or the rule that prevents it.
+    /// Why the partitioning is sound, or the rule that prevents it.
     pub verdict: Result<Justification, Box<Refusal>>,
 }
 
-/// Every key by which a role might be partitioned: those that can come first, and among them the finest (ids and
-/// requests before numbers and texts, those before addresses and truth values; several columns before one).
+/// All candidate keys of a role. Accepted keys come first, finest first: ids and requests, then numbers and strings,
+/// then addresses and booleans; several columns before one.
 ///
-/// Keys are the names of columns that may route, and pairs of two that can. Two names that lead to the same routings
-/// are one key, under the name that clients and other roles know best.
+/// Candidates are the names of routable columns, and pairs of accepted columns. Two names that lead to the same
+/// routings count as one key, under the name that the most inputs and relations have.
 pub fn find_keys(p: &Protocol, role: RoleId) -> Vec<Candidate> {
     find_keys_assuming(p, role, Assume::default())
 }
 
-/// The same, with what a plan may assume.
+/// Like [`find_keys`], with the plan's assumptions.
 pub fn find_keys_assuming(p: &Protocol, role: RoleId, assume: Assume) -> Vec<Candidate> {
     keys_of(Uses { assume, ..Uses::of(p, role) })
 }
@@ -281,7 +289,7 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
         }
     }
     if names.is_empty() {
-        // Nothing meets: any column of an input will do, and the finest spreads best.
+        // No relation needs a routing, so any input column works. The finest spreads best.
         let mut inputs = uses.own().map(|r| p.relation(r)).filter(|r| is_input(r));
         let first = inputs.find(|r| !routable(r).is_empty());
         let finest = first.and_then(|r| {
@@ -292,7 +300,7 @@ fn keys_of(mut uses: Uses<'_>) -> Vec<Candidate> {
     }
     let mut out: Vec<Candidate> =
         names.iter().filter_map(|key| best_candidate(p, &mut uses, &owed, key)).collect();
-    // A truth value makes no key finer by much.
+    // Adding a boolean hardly makes a key finer.
     let fine =
         |c: &&Candidate| c.verdict.is_ok() && !c.key.contains('.') && coarseness(p, c).0 < rank(p, "bool");
     let can: Vec<String> = out.iter().filter(fine).map(|c| c.key.clone()).collect();
@@ -365,7 +373,8 @@ fn best_candidate(
     Some(of_table.filter(|found| found.verdict.is_ok()).unwrap_or(plain))
 }
 
-/// What no key can help is `owed`: then the first proposal will do, to say how the role would be routed.
+/// Checks one key. If `owed` is a refusal, no key can help, and the first proposal only shows how the role would be
+/// routed.
 fn candidate(
     p: &Protocol,
     uses: &mut Uses<'_>,
@@ -394,7 +403,7 @@ fn candidate(
     Some(Candidate { key: key.to_owned(), also: Vec::new(), routings, verdict })
 }
 
-/// The coarsest column among those that route; a pair counts as its finer half, and before it.
+/// The rank of the coarsest routing column. A pair ranks as its finer column, and sorts before that column.
 fn coarseness(p: &Protocol, c: &Candidate) -> (usize, bool) {
     let of = |rel: &RelId, routing: &Routing| {
         let Routing::By(e) = routing else { return None };

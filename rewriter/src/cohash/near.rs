@@ -1,8 +1,8 @@
-//! What keeps a role from being partitioned, where no key will do: every rule in the way, not only the first.
+//! Lists all rules that prevent partitioning a role, for roles that no key partitions.
 //!
-//! A rule that a refusal points at is left out, and the rest is looked at again. That is meaningful where the rule by itself is
-//! the reason, as one that works under two keys; what else is said of the rest might only follow from what was left out. A rule that
-//! reads the clock stays, since it would stay after the change that is advised.
+//! The rule that a refusal points at is removed, and the rest is checked again. That is meaningful only if the rule
+//! alone is the reason, such as a rule that uses two keys. Otherwise later refusals might merely result from the
+//! removal. A rule that reads the clock is kept, since it would remain after the advised change.
 
 use super::check::{self, KEYLESS};
 use super::uses::Uses;
@@ -15,30 +15,30 @@ use anabranch_lang::ir::{Head, Place, Protocol, RelId, Relation, RelationKind, R
 use proc_macro2::Span;
 use std::cmp::Reverse;
 
-/// The key that comes nearest to partitioning a role, and what stands against it.
+/// The key that comes closest to partitioning a role, with its obstacles.
 #[derive(Clone, Debug)]
 pub struct Near {
-    /// The key by which the role can be partitioned once the rules that the refusals point at are gone; `None` if that is
-    /// not known of any.
+    /// The key that partitions the role once the refused rules are removed; `None` if no such key is known.
     pub key: Option<String>,
-    /// The key that the refusals are about, unless they rule out all.
+    /// The key that the refusals concern, unless they rule out every key.
     pub tried: Option<String>,
-    /// What stands against it.
+    /// The obstacles.
     pub refusals: Vec<Refusal>,
 }
 
 /// Keys are compared by at most this many obstacles.
 const MOST: usize = 6;
-/// So many keys are tried.
+/// The maximum number of keys to try.
 const KEYS: usize = 16;
-/// Items for which one rule is the reason, whatever the others do.
+/// Items that a single rule violates, regardless of the other rules.
 const ALONE: [&str; 6] = ["start", "clock", "ends", "place", "agree", "head"];
 
-/// Looks for the key that the fewest rules prevent, or at the one that is given. For a role that no such key partitions.
+/// Finds the key that the fewest rules prevent, or examines the `given` key. Call this only if no such key partitions
+/// the role.
 pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let (mut rest, mut bare) = (p.clone(), p.clone());
     let mut refusals = Vec::new();
-    // What no key can help.
+    // First, the obstacles that do not depend on the key.
     loop {
         let found = check::owed(&Uses::of(&bare, role)).err();
         let Some(refusal) = found else { break };
@@ -58,13 +58,14 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     }
     let found = keys_of(with_clocks(&rest, role));
     if let Some(can) = found.iter().find(|c| c.verdict.is_ok()) {
-        // Without the rules that were left out nothing may be left to meet. With them, `req` will not do.
+        // Without the removed rules there may be no joins left, so that even `req` passes. With them it would not.
         let before = if is_natural(p, role, &can.key) { Vec::new() } else { keys_of(with_clocks(p, role)) };
         let mut keys = before.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also));
         let key = keys.find(|key| is_natural(p, role, key) && matches!(judge(&rest, role, key), Some(Ok(_))));
         return Near { key: key.or(Some(can.key.clone())), tried: None, refusals };
     }
-    // What stands against a key that nobody wants is of no use. Wanted is what all inputs have, then what requests are spread by; not `req`.
+    // Obstacles only matter for keys that a user would want: first a column of all inputs, then one that requests are
+    // spread by; never `req`.
     let mut keys: Vec<String> =
         found.into_iter().flat_map(|c| std::iter::once(c.key).chain(c.also)).collect();
     let spreads = |r: &Relation, key: &str| {
@@ -95,14 +96,14 @@ pub fn near(p: &Protocol, role: RoleId, given: Option<&str>) -> Near {
     let nearest = all.iter().filter(natural).min_by_key(|near| near.refusals.len());
     let other = || all.iter().find(|near| near.key.as_ref().is_some_and(|key| keys_a_table(p, role, key)));
     let best = all.first().filter(wanted).or(nearest).or_else(other);
-    // Where no key is near, the one that requests go by is what the user has in mind.
+    // If no key comes close, the user most likely wants the key that requests are spread by.
     match best.or(all.iter().find(wanted)).or(all.first()) {
         Some(near) => all_obstacles(&rest, role, near.clone(), refusals),
         None => Near { key: None, tried: None, refusals },
     }
 }
 
-/// Extends the obstacles of a key beyond those that one rule causes. `known` are those that no key can help.
+/// Extends the obstacles of a key beyond those that one rule causes. `known` has those that do not depend on the key.
 ///
 /// A relation that lacks the key is taken to be available in every partition, and the rest is looked at again.
 fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>) -> Near {
@@ -119,7 +120,7 @@ fn all_obstacles(p: &Protocol, role: RoleId, near: Near, mut known: Vec<Refusal>
         };
         let lacking =
             p.relations.iter().position(is_named).filter(|_| matches!(refusal.item.name, "needs" | "timer"));
-        // These only follow from what was assumed of other relations.
+        // These refusals only result from treating other relations as replicated.
         let follows = has_copies && matches!(refusal.item.name, "same" | "divided" | "start");
         let goes_on = match lacking {
             Some(rel) => {
@@ -156,13 +157,13 @@ pub(crate) fn is_natural(p: &Protocol, role: RoleId, key: &str) -> bool {
     key != "req" && known(p, role, key).0 > 0 && (tables.peek().is_none() || tables.any(has_key))
 }
 
-/// Whether a column stands before the `=>` of one of a role's tables.
+/// Whether a column is before the `=>` in one of a role's tables.
 fn keys_a_table(p: &Protocol, role: RoleId, key: &str) -> bool {
     let mut tables = p.relations.iter().filter(|r| r.is_table() && r.role == Some(role));
     key != "req" && tables.any(|r| r.columns[..r.key.unwrap_or(0)].iter().any(|c| c.name == key))
 }
 
-/// What stands against one key.
+/// Collects the obstacles to one key.
 fn along(mut p: Protocol, role: RoleId, key: String, mut refusals: Vec<Refusal>) -> Near {
     let does = loop {
         match judge(&p, role, &key) {
@@ -188,7 +189,7 @@ fn judge(p: &Protocol, role: RoleId, key: &str) -> Option<Result<Justification, 
     Some(found.verdict)
 }
 
-/// Notes a refusal and leaves out the rules that it points at. Says whether it makes sense to go on.
+/// Records a refusal, and removes the rules that it points at. Returns whether to continue.
 fn put(refusals: &mut Vec<Refusal>, p: &mut Protocol, role: RoleId, refusal: Refusal) -> bool {
     let alone = ALONE.contains(&refusal.item.name);
     let keyless = refusal.diagnostic.labels.iter().any(|(_, text)| text == KEYLESS);
@@ -205,12 +206,12 @@ fn leave_out(p: &mut Protocol, role: RoleId, at: Span) -> bool {
     !rules.is_empty()
 }
 
-/// Makes a rule say nothing; the others keep their numbers.
+/// Empties a rule, so that the other rules keep their ids.
 pub(crate) fn blank(rule: &mut Rule) {
     (rule.head, rule.body, rule.on) = (Head::Nothing, Vec::new(), None);
 }
 
-/// Whether a place lies in a rule, or in the prefix of its `on` block.
+/// Whether a source location is in a rule, or in the prefix of its `on` block.
 pub(crate) fn holds(rule: &Rule, at: Span) -> bool {
     let begins = |place: Place| start(place.0) == start(at);
     let end = (rule.place.0.end().line, rule.place.0.end().column);

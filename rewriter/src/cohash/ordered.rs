@@ -1,19 +1,21 @@
-//! Item 6: streams keep what their receivers rely on.
+//! The item `ordered`: partitioning must preserve the order that the receivers of streams rely on.
 //!
-//! An ordered *input* is sliced: each partition takes its part of a unit, at its own time. That is right if there is one
-//! stream and nothing else tells the partitions apart (the receiver has no other inputs), or if the sender might as well have
-//! sent the slices one by one, since it is partitioned by the same key. In the first case what a unit sets off must not last, since a crash
-//! may keep one slice and lose another; nor may it draw, number or send `once`, which each partition would do by itself.
+//! An ordered *input* is sliced: each partition takes its slice of a unit, at its own time. That is sound in two cases:
+//! - *There is one stream, and the receiver has no other inputs,* so nothing observes that partitions differ in their
+//!   progress. The effects of a unit must not be durable, since a crash may keep one slice and lose another. Nor may
+//!   they generate values, number rows or send `once`, which each partition would do separately.
+//! - *The sender is partitioned by the same key,* so it could equally have sent the slices one by one.
 //!
-//! An ordered *output* becomes one stream from each partition, and nothing orders the streams among each other. That is right in two cases:
-//! - *Nobody sees an order between keys.* Each receiver could be partitioned by the key, or is; nothing but these streams reaches them,
-//!   and what they set off does not last.
-//! - *The order in which units are taken counts.* The sender is `held`, has one receiver, and streams in the first tick of a macro-step
-//!   only: a unit of another partition could come before that of a second one. A receiver that is partitioned has the same key.
+//! An ordered *output* becomes one stream per partition, with no order between the streams. That is sound in two cases:
+//! - *Nothing observes an order between keys.* Each receiver is partitioned by the key, or could be. It has no inputs
+//!   except these streams, and their effects are not durable.
+//! - *The order in which the receiver takes units defines the order of ticks.* The sender is `held`, has one receiver,
+//!   and streams only in the first tick of a macro-step; otherwise a unit of another partition could come before the
+//!   unit of a later tick. If the receiver is partitioned, it has the same key.
 //!
 //! Calls and durable events do not wait for a stream. So a role that has any does not count as `held` here.
 //!
-//! A role that takes a stream and sends one would pass on in any order what it got in one.
+//! A role that both receives and sends a stream is refused, since its partitions would not pass on the order.
 
 use super::check::{acts_outside, keeps_apart, refuse, sends};
 use super::uses::Uses;
@@ -24,7 +26,7 @@ use crate::routing::{Routings, is_input, over_columns, routable};
 use crate::verdict::{Assumption, Refusal};
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, RoleId, Routing, Rule, RuleId};
 
-/// Gives what is taken on trust: a timer at either end may fire for a key whose unit has been overtaken.
+/// Checks the item, and returns its assumptions: a timer at either end may fire for a key whose unit was overtaken.
 pub(crate) fn check(uses: &mut Uses<'_>, routings: &Routings) -> Result<Vec<Assumption>, Box<Refusal>> {
     taken(uses, routings)?;
     sent(uses, routings)?;
@@ -45,7 +47,7 @@ fn inputs(p: &Protocol, role: RoleId, ordered: bool) -> impl Iterator<Item = Rel
     })
 }
 
-/// The rules of a role that send ordered messages, each with its message and who takes that.
+/// The rules of a role that send ordered messages, each with its message and the receiving role.
 fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, RoleId)> {
     p.rules_of(role).filter_map(|(_, rule)| {
         let Head::Send { rel, .. } = rule.head else { return None };
@@ -54,17 +56,18 @@ fn streams(p: &Protocol, role: RoleId) -> impl Iterator<Item = (&Rule, RelId, Ro
     })
 }
 
-/// What shows a tick of a role outside at once, even if the role is `held`.
+/// A relation that reveals a role's tick externally without waiting, even if the role is `held`.
 fn unheld(p: &Protocol, role: RoleId) -> Option<&Relation> {
     p.relations.iter().find(|r| r.role == Some(role) && acts_outside(r))
 }
 
-/// Whether nobody hears of a tick of a role before its units are taken.
+/// Whether a role's ticks stay invisible until their units are taken.
 fn waits(p: &Protocol, role: RoleId) -> bool {
     p.role(role).held && unheld(p, role).is_none()
 }
 
-/// Whether a macro-step of a role may count as done when its unit is taken: it [`waits`], and has one unit, for one receiver.
+/// Whether a role's macro-step can be regarded as happening when its unit is taken: the role [`waits`], and the step
+/// has one unit, for one receiver.
 fn is_prompt(p: &Protocol, role: RoleId) -> bool {
     let sides = Sides::whole(p, role);
     let first = units::first_events(&sides);
@@ -79,20 +82,21 @@ fn is_prompt(p: &Protocol, role: RoleId) -> bool {
             || p.rules_of(role).filter(streaming).all(|(id, _)| units::comes_first(&sides, &first, id)))
 }
 
-/// An input of a role that does not come in the streams of a sender.
+/// An input of a role other than the streams from `sender`.
 fn beside(p: &Protocol, role: RoleId, sender: RoleId) -> Option<&Relation> {
     let of_others =
         inputs(p, role, true).filter(|rel| p.rules.iter().any(|r| sends(r, *rel) && r.role != sender));
     inputs(p, role, false).chain(of_others).next().map(|rel| p.relation(rel))
 }
 
-/// The rules of a role that its streams set off.
+/// The rules of a role that its incoming streams trigger.
 fn set_off(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
     let own: Vec<RuleId> = p.rules_of(role).map(|(id, _)| id).collect();
     walk::set_off(p, &own, inputs(p, role, true).collect()).into_iter()
 }
 
-/// One of those whose work survives a crash, which may take an earlier unit of another partition.
+/// A stream-triggered rule with a durable effect. A crash may keep that effect, and lose an earlier unit of another
+/// partition.
 fn lasting(p: &Protocol, role: RoleId) -> Option<&Rule> {
     let lasts = |rel: RelId| p.relation(rel).durable || p.relation(rel).delivery.logged;
     set_off(p, role).map(|id| &p.rules[id.index()]).find(|rule| rule.head.relation().is_some_and(lasts))
@@ -197,7 +201,7 @@ fn sent(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// Whether what a role streams to another one for a key meets nothing there of other keys.
+/// Whether the facts that a role streams to `to` for one key never interact there with other keys.
 fn by_key(p: &Protocol, role: RoleId, to: RoleId, routings: &Routings) -> bool {
     let mut there = Routings::written(p, to);
     for (_, rel, _) in streams(p, role).filter(|(.., receiver)| *receiver == to) {
@@ -224,14 +228,15 @@ fn by_key(p: &Protocol, role: RoleId, to: RoleId, routings: &Routings) -> bool {
     streams(p, to).next().is_none() && keeps_apart(p, to, there).is_some()
 }
 
-/// A unit that comes apart is a tick in each partition. Nothing may show that it was one.
+/// A sliced unit becomes one tick in each partition. Checks that nothing can reveal that it was a single tick.
 fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let p = uses.p;
     let sending = inputs(p, uses.role, true)
         .flat_map(|rel| p.rules.iter().filter(move |r| sends(r, rel)).map(move |r| (rel, r)));
     let sending: Vec<(RelId, &Rule)> = sending.collect();
     let apart = sending.iter().find(|(rel, rule)| !agrees(p, rule, routings.0.get(rel)));
-    // Of two units that agree, too, a crash may keep the later one, and others may have seen that two keys were in one.
+    // Even if the routings agree, a crash may keep only the later of two units, and others may have seen that two keys
+    // shared a unit.
     let Some(&(stream, first)) = apart.or(sending.iter().find(|(_, rule)| !is_prompt(p, rule.role))) else {
         return Ok(());
     };
@@ -240,7 +245,7 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
     let other = other.map(|(_, rule)| {
         (rule.place, "two partitions may receive the units of two senders in different orders")
     });
-    // Also a rule that a timer drives may tell the tick of a unit, by what is not old yet.
+    // Even a timer's rule may detect the tick of a unit, through rows that are not yet `old`.
     let whole = p.rules_of(uses.role).map(|(id, _)| id).find(|id| effects[id.index()].is_of_tick(p));
     let whole = whole.map(|id| {
         (p.rules[id.index()].place, "this generates a value, numbers rows or sends `once` for the whole unit")
@@ -258,7 +263,7 @@ fn slices(uses: &Uses<'_>, routings: &Routings) -> Result<(), Box<Refusal>> {
 /// Whether a sender that is partitioned already sends facts of one key from rules of that key.
 fn agrees(p: &Protocol, rule: &Rule, routing: Option<&Routing>) -> bool {
     let (Some(routing), true) = (routing, p.role(rule.role).partitioned) else { return false };
-    // A unit that it takes is one tick for all its keys.
+    // A unit that the sender itself receives is one tick for all its keys.
     if inputs(p, rule.role, true).next().is_some() {
         return false;
     }
@@ -280,7 +285,8 @@ fn tying<'p>(p: &'p Protocol, role: RoleId, routings: &Routings) -> Option<&'p R
         .map(|effects| effects.rule)
 }
 
-/// Whether a rule may show that two keys were in one tick: it numbers them, or does once for both what it would do for each.
+/// Whether a rule may reveal that two keys shared a tick: it numbers them, or acts once for both instead of once for
+/// each.
 fn ties_keys(p: &Protocol, effects: &Effects<'_>, routings: &Routings) -> bool {
     let Some(rel) = effects.rule.head.relation().filter(|_| effects.is_of_tick(p)) else { return false };
     let relation = p.relation(rel);
@@ -297,7 +303,7 @@ fn ties_keys(p: &Protocol, effects: &Effects<'_>, routings: &Routings) -> bool {
     effects.numbers.is_some() || !keyed()
 }
 
-/// Whether what a rule derives or sends is routed like what the rule reads.
+/// Whether a rule's head is routed like the facts that the rule reads.
 fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     let mut closure = Closure::of_rule(p, rule, &crate::dependencies::Dependencies::of(p));
     let term = |closure: &mut Closure<'_>, rel: RelId, columns: &[Term]| {
@@ -313,13 +319,13 @@ fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     let Some(sent) = rule.head.relation() else { return false };
     let columns: Vec<Term> = closure.head.iter().flatten().copied().collect();
     let Some(sent) = term(&mut closure, sent, &columns) else { return false };
-    // Only a row that lies in one partition tells which one runs the rule.
+    // Only a row that is in a single partition determines which partition runs the rule.
     let uses = Uses::of(p, role);
     let everywhere = uses.everywhere();
     let mut reads = closure.reads.clone();
     reads.retain(|r| r.mode == Mode::Positive && !uses.same.contains(&r.rel) && !everywhere.contains(&r.rel));
     let own = |rel: RelId| p.relation(rel).role == Some(role);
-    // All that a rule reads here meets; one routing found stands for all.
+    // All atoms of the rule are in one partition, so one matching routing suffices.
     let told = reads
         .iter()
         .filter(|r| own(r.rel))
@@ -327,7 +333,7 @@ fn alike(p: &Protocol, role: RoleId, rule: &Rule, routings: &Routings) -> bool {
     if told {
         return true;
     }
-    // An event that needs no routing lies where its rules derive it.
+    // An event without a routing is in the partition in which its rules derive it.
     let derived = |rel: RelId| matches!(p.relation(rel).kind, RelationKind::Event) && own(rel);
     for read in reads.iter().filter(|r| derived(r.rel) && !routings.0.contains_key(&r.rel)) {
         let relation = p.relation(read.rel);

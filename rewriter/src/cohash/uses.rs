@@ -1,4 +1,4 @@
-//! What a role's relations are used for: which are the same in every partition, and which must know their place.
+//! Classifies a role's relations: which are the same in every partition, and which need a routing.
 
 use crate::analysis::rust::may_stop;
 use crate::dependencies::Dependencies;
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One scope of terms: a rule, or a timer's `while`.
 pub struct Scope<'p> {
-    /// Terms and readings.
+    /// Its terms and reads.
     pub closure: Closure<'p>,
     /// The rule; `None` for a timer.
     pub rule: Option<(RuleId, &'p Rule)>,
-    /// What it writes here: a relation of the role, with `None` for messages, answers and nothing.
+    /// The local relation that it writes; `None` for messages, responses and empty heads.
     pub writes: Option<RelId>,
-    /// Where it stands.
+    /// Its source location.
     pub place: Place,
 }
 
@@ -33,16 +33,16 @@ impl Scope<'_> {
     }
 }
 
-/// Why a relation must have a routing, with the place that asks for it.
+/// Why a relation needs a routing.
 #[derive(Clone, Debug)]
 pub struct Need {
-    /// In words: `is joined here`.
+    /// The reason, as a phrase: `is joined here`.
     pub why: &'static str,
-    /// Where.
+    /// The source location of that use.
     pub place: Place,
 }
 
-/// A role seen from its relations.
+/// How a role's rules use its relations.
 pub struct Uses<'p> {
     /// The protocol.
     pub p: &'p Protocol,
@@ -50,24 +50,26 @@ pub struct Uses<'p> {
     pub role: RoleId,
     /// Rules and timers of the role.
     pub scopes: Vec<Scope<'p>>,
-    /// Beginnings of rules, of timers and of `new (..)` in which all must meet by itself, since a call at their end may panic.
+    /// Prefixes of rules, timers and `new (..)` that end in a call that may panic. Each prefix must be co-located by
+    /// itself.
     pub guards: Vec<Scope<'p>>,
-    /// Relations that are the same in every partition: instances, replicated tables, what is derived from such
-    /// alone, and tables that nothing writes.
+    /// Relations that are the same in every partition: instances, replicated tables, relations derived only from these,
+    /// and tables that nothing writes.
     pub same: BTreeSet<RelId>,
     /// Relations that must have a routing, with the first reason.
     pub needs: BTreeMap<RelId, Need>,
-    /// What its keys need not have in common.
+    /// The plan's assumptions.
     pub assume: super::Assume,
 }
 
 impl<'p> Uses<'p> {
-    /// Looks at a role.
+    /// Analyses a role.
     pub fn of(p: &'p Protocol, role: RoleId) -> Uses<'p> {
         Uses::of_part(p, role, &Dependencies::of(p))
     }
 
-    /// The same in a protocol that may lack some rules of a whole one. What is `known` of all rows is that of the whole.
+    /// Like [`Uses::of`], for a protocol from which rules were removed. `known` has the dependencies of the complete
+    /// protocol.
     pub fn of_part(p: &'p Protocol, role: RoleId, known: &Dependencies) -> Uses<'p> {
         let mut scopes: Vec<Scope<'p>> = p
             .rules_of(role)
@@ -99,12 +101,13 @@ impl<'p> Uses<'p> {
         all.filter(|(_, r)| r.role == Some(self.role)).map(|(i, _)| RelId(i as u32))
     }
 
-    /// The readings of a scope that must meet: not those of what every partition has, and for `forget` rules not
-    /// their events. Unless only these say in which partition the rest is read: what is absent there may lie in another.
+    /// The reads of a scope that must be in one partition. Relations that every partition has are exempt. So are the
+    /// events of a `forget` rule, unless only they determine the partition: a row that is absent in one partition may
+    /// exist in another.
     pub fn meeting<'s>(&'s self, scope: &'s Scope<'p>) -> Vec<&'s Read> {
         let all = scope.closure.reads.iter().filter(|r| !self.same.contains(&r.rel));
         if scope.forgets() {
-            // An event that rests on what is absent may not have happened at all.
+            // An event that is derived from an absence may not have happened in the original at all.
             let everywhere = self.everywhere();
             let event = |r: &&Read| {
                 r.mode == Mode::Positive && self.p.relation(r.rel).is_event() && !everywhere.contains(&r.rel)
@@ -119,13 +122,14 @@ impl<'p> Uses<'p> {
         all.collect()
     }
 
-    /// Whether a scope reads a row that lies in one partition. What is absent there is absent in all others too, so a negated
-    /// atom says nothing; neither does what follows without such a row.
+    /// Whether a scope reads a row that is in exactly one partition. A negated atom does not count, since an absence
+    /// holds in the other partitions too. Neither does a relation that is derived without such a row.
     pub fn placed(&self, scope: &Scope<'p>, everywhere: &BTreeSet<RelId>) -> bool {
         self.meeting(scope).iter().any(|r| r.mode == Mode::Positive && !everywhere.contains(&r.rel))
     }
 
-    /// What some rule or timer derives without a row that lies in one partition: it may hold in each.
+    /// The relations that may hold in every partition, because a rule or timer derives them without a row that is in
+    /// only one.
     pub fn everywhere(&self) -> BTreeSet<RelId> {
         let mut found = BTreeSet::new();
         loop {
@@ -146,9 +150,9 @@ impl<'p> Uses<'p> {
                 self.same.insert(RelId(i as u32));
             }
         }
-        // Partitions that read it start together.
+        // Partitions that read `start` start together.
         self.same.insert(self.p.role(self.role).start);
-        // What only such relations lead to, and nothing takes away, is alike everywhere.
+        // State that is derived only from such relations, and never deleted, is the same everywhere.
         loop {
             let found = self.own().find(|rel| {
                 let relation = self.p.relation(*rel);
@@ -175,7 +179,7 @@ impl<'p> Uses<'p> {
         };
         for scope in &self.scopes {
             let meeting = self.meeting(scope);
-            // An event that all partitions see runs this in each: what it reads must not lie in two.
+            // An event that all partitions see triggers this rule in each, so a row that it reads must not be in two.
             let everywhere =
                 scope.closure.reads.iter().any(|r| self.same.contains(&r.rel) && r.drives(self.p));
             let aggregated = scope.rule.is_some_and(|(_, r)| !aggregates_of(&r.head).is_empty());
@@ -208,7 +212,7 @@ impl<'p> Uses<'p> {
                 need(rel, "is keyed", relation.place);
             }
         }
-        // Nothing else may ask where the rows of a table lie, if it is read for an alarm or a property alone.
+        // A deletion may be the only reason to route a table, if only an alarm or a property reads it.
         for scope in self.scopes.iter().filter(|s| s.deletes() && !s.forgets()) {
             let read = |rel: &RelId| {
                 self.scopes.iter().any(|s| !s.deletes() && s.closure.reads.iter().any(|r| r.rel == *rel))
@@ -217,7 +221,7 @@ impl<'p> Uses<'p> {
                 need(rel, "is deleted from here", scope.place);
             }
         }
-        // Invariants read the union of the partitions: what is taken away must be taken away where it lies.
+        // Invariants read the union of the partitions, so a deletion must reach the partition that has the row.
         for invariant in &self.p.invariants {
             for (atom, _) in anabranch_lang::ir::query::atoms(&invariant.body) {
                 let of_role =
@@ -232,8 +236,9 @@ impl<'p> Uses<'p> {
     }
 }
 
-/// The beginnings of a scope that end with what may panic, or not end. That is evaluated for all that matches up to there, so what it looks up, and the
-/// absences that guard it, must be right without what follows.
+/// The prefixes of a scope that end in an expression that may panic or not terminate. That expression is evaluated for
+/// every match of the prefix, so its look-ups and the negations that guard it must be correct without the rest of the
+/// body.
 fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependencies) -> Vec<Scope<'p>> {
     fn beginnings(body: &[Literal], then: Vec<&Expr>) -> Vec<Vec<Literal>> {
         let (mut all, mut exprs) = (Vec::new(), Vec::new());
@@ -264,7 +269,7 @@ fn guards<'p>(p: &'p Protocol, role: RoleId, scope: &Scope<'p>, known: &Dependen
     bodies.into_iter().map(guard).collect()
 }
 
-/// The relation of the node itself that a rule writes.
+/// The local relation that a rule writes.
 fn local_head(rule: &Rule) -> Option<RelId> {
     match &rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Delete { rel, .. } => Some(*rel),

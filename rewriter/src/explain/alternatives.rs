@@ -11,7 +11,7 @@ use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Alternative {
-    /// What to do, in a line.
+    /// A one-line description.
     pub title: String,
     /// The option or setting that does it.
     pub how: String,

@@ -1,4 +1,4 @@
-//! The page that `anabranch explain` begins with: a table of what can be done, and below it what is in the way.
+//! The summary that `anabranch explain` prints first: a table of possible rewrites, followed by the obstacles.
 
 use super::{CUTS_EXAMINED, Obstacle, Outlook, Way, heads};
 use crate::carry;
@@ -6,13 +6,13 @@ use crate::plan::{Rewrite, auto};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// How many splits of a role the table shows: those that relieve it most.
+/// The number of splits that the table shows per role, best first.
 pub(super) const SPLITS: usize = 3;
-/// How many splits a reason is said to prevent by name.
+/// The number of prevented splits that an obstacle lists by name.
 const NAMED: usize = 3;
 
-/// What can be done with roles, what that takes off one node, and what one change to the program would allow more. `file` is what
-/// places begin with.
+/// Renders the possible rewrites of these roles, their gains, and the edits that would allow more. `file` is the prefix
+/// of source locations.
 pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     let mut rows = vec![["ROLE", "WHAT CAN BE DONE", "SHARE OF ITS WORK"].map(String::from)];
     let mut reasons: Vec<String> = Vec::new();
@@ -20,7 +20,7 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         let first = reasons.len() + 1;
         let told = grouped(role, told(role));
         reasons.extend(told.iter().map(|group| reason(file, role, group)));
-        // What stands against all partitioning comes first. A reason after that is about another way.
+        // Obstacles to all partitioning come first. The later ones concern alternatives.
         let whole = told.iter().filter(|group| group[0].whole).count();
         let why = match (whole, told.len() - whole) {
             (0, 0) => String::new(),
@@ -62,7 +62,7 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
                 None => row("no partitioning yet".into(), why),
             },
         }
-        // Streams of ticks would bind a part to one node.
+        // A stream of ticks would confine a part to one node.
         let split =
             |way: &&&Way| !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine");
         let mut seen = BTreeSet::new();
@@ -99,14 +99,14 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
     out
 }
 
-/// The reasons worth telling: what keeps a role from being partitioned; if nothing can be done, and no key is worth talking of, also what
-/// prevents most splits.
+/// The obstacles worth reporting: those that prevent partitioning. If no rewrite helps and no key is worth mentioning,
+/// also the obstacle that prevents the most splits.
 fn told(role: &Outlook) -> Vec<&Obstacle> {
     if role.partitioned {
         return Vec::new();
     }
     let mut told: Vec<&Obstacle> = role.obstacles.iter().filter(|o| o.whole).collect();
-    // What all keys share calls for a sequencer, so it must be said why that does not help either.
+    // Shared state suggests a sequencer, so explain why that does not help either.
     let shares = told.iter().any(|o| o.refusal.item.name == "needs");
     let sequenced = |o: &&Obstacle| {
         let title = role.tried.as_ref().map(|key| format!(" by {key}, with a sequencer"));
@@ -171,7 +171,7 @@ fn place(file: &str, o: &Obstacle) -> String {
     out
 }
 
-/// An entry: where, what, what it prevents, and what would help.
+/// Renders one entry: the location, the reason, the prevented rewrites, and the advice.
 fn reason(file: &str, role: &Outlook, group: &[&Obstacle]) -> String {
     let (o, diagnostic) = (group[0], &group[0].refusal.diagnostic);
     let mut out = format!("{}\n     {}\n", place(file, o), diagnostic.message);

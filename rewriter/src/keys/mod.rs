@@ -1,18 +1,18 @@
-//! Key agreement: which terms of a rule are equal in every binding of it, and which are routed alike. (What determines
-//! what is asked of [`anabranch_lang::keys`], to which an e-graph is a body like others.)
+//! Key agreement: which terms of a rule are equal in every binding, and which have the same routing value. Functional
+//! dependencies are left to [`anabranch_lang::keys`], which treats an e-graph like any other body.
 //!
-//! The terms of a rule live in an e-graph (Willsey and others: *egg: fast and extensible equality saturation*, POPL
-//! 2021), whose congruence closure draws the conclusions and whose explanations say what they rest on. Equalities
-//! come from
+//! The terms of a rule are stored in an e-graph (Willsey and others: *egg: fast and extensible equality saturation*,
+//! POPL 2021). Its congruence closure derives the equalities, and its explanations give their reasons. Equalities come
+//! from:
 //!
 //! - variables that occur twice, constants in atoms, `let P = e`, `if a == b`;
-//! - functions of equal arguments, which are taken to be pure;
-//! - tuples and constructors taken apart: their parts are equal if they are;
-//! - keys: two rows of a keyed relation in one tick agree in their values if they agree in their key;
-//! - `unique()`: the id is no equal of anything, but it is *routed* like the first column of the event that drew it;
-//! - requests: a `Req` tells for ever what it came with, so each argument is a function of it ([`ARGUMENT`]);
-//! - `choose`, `min` and `max`, alone in a head: the row is that of one binding;
-//! - what holds in every row of a relation ([`Dependencies`]).
+//! - functions of equal arguments, which are assumed to be pure;
+//! - destructuring: equal tuples and constructors have equal fields;
+//! - keys: within a tick, two rows of a keyed relation with equal keys have equal values;
+//! - `unique()`: the id equals no other term, but is *routed* like the first column of the event that generated it;
+//! - requests: a `Req` permanently determines its arguments, so each argument is a function of it ([`ARGUMENT`]);
+//! - `choose`, `min` and `max`, if alone in a head: the row comes from a single binding;
+//! - equations that hold in every row of a relation ([`Dependencies`]).
 
 mod proof;
 mod terms;
@@ -27,10 +27,10 @@ use anabranch_lang::ir::{
 use egg::{EGraph, SymbolLang};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `req.__k` is the argument `k` of the request with this `Req`. Proofs may speak of it; no node can compute it.
+/// `req.__k` is the argument `k` of the request with this `Req`. Proofs may use it, but no node can compute it.
 const ARGUMENT: &str = "__";
 
-/// Whether an expression speaks of the arguments of a `Req`.
+/// Whether an expression uses the arguments of a `Req`.
 pub(crate) fn needs_request(e: &Expr) -> bool {
     crate::routing::plain(e).contains(&format!(".{ARGUMENT}"))
 }
@@ -40,10 +40,10 @@ pub(crate) fn in_words(e: &Expr) -> String {
     crate::routing::plain(e).replace(&format!(".{ARGUMENT}"), "'s ")
 }
 
-/// What an expression may be made of.
+/// The terms that an expression may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Using {
-    /// The names that are given: a node can compute it.
+    /// Only the given names, so that a node can compute the expression.
     Columns,
     /// Also the arguments of a `Req` among them.
     Arguments,
@@ -60,16 +60,16 @@ pub enum Mode {
     Positive,
     /// `!r(..)`.
     Negated,
-    /// `r[k]`: columns outside of the key are terms of their own.
+    /// `r[k]`. The columns outside the key get fresh terms.
     Lookup,
 }
 
-/// One reading of a relation: an atom, also one inside of `new (..)`, or a look-up.
+/// One read of a relation: an atom, possibly inside `new (..)`, or a look-up.
 #[derive(Clone, Debug)]
 pub struct Read {
     /// The relation.
     pub rel: RelId,
-    /// How.
+    /// How it is read.
     pub mode: Mode,
     /// `old` or `new`; atoms inside of `new (..)` count as `new`.
     pub version: Version,
@@ -77,9 +77,9 @@ pub struct Read {
     pub columns: Vec<Term>,
     /// Which columns are `_`.
     pub wild: Vec<bool>,
-    /// Of an edge, what is named: rows that agree in it become new as one.
+    /// For an edge, the terms that it names. Rows that agree in these fire the edge only once.
     pub named: Option<Vec<Term>>,
-    /// Where.
+    /// The source location.
     pub place: Place,
 }
 
@@ -90,7 +90,7 @@ impl Read {
     }
 }
 
-/// The arguments of an operation, and what stood before and behind each.
+/// The arguments of an operation, each with the text that [`Closure`] stripped before and after it.
 type Shape = (Vec<Term>, Vec<(String, String)>);
 
 /// The terms of one rule, closed under congruence.
@@ -98,24 +98,24 @@ pub struct Closure<'p> {
     p: &'p Protocol,
     graph: EGraph<SymbolLang, ()>,
     vars: BTreeMap<String, Term>,
-    /// All readings, in source order, look-ups of the head last.
+    /// All reads, in source order, with the head's look-ups last.
     pub reads: Vec<Read>,
-    /// The head's columns; `None` for `_` in deletions. For answers the `Req` comes first.
+    /// The head's columns; `None` for `_` in deletions. For responses the `Req` comes first.
     pub head: Vec<Option<Term>>,
     /// The receiver of a message.
     pub to: Option<Term>,
     /// Variables that an aggregated head groups by; `None` if nothing is aggregated.
     pub group: Option<Vec<Term>>,
-    /// Draws of the clock.
+    /// Whether the rule reads the clock.
     pub reads_clock: bool,
     functions: BTreeSet<String>,
-    /// What can be taken apart: what the language knows, and what stands in a pattern. Any other function may give two
-    /// values one result, however its name begins.
+    /// Injective operations: the language's own constructors, and those that occur in a pattern. Any other function may
+    /// map two values to one, even if its name is capitalized.
     constructors: BTreeSet<String>,
     /// By operation, each use of it.
     shapes: BTreeMap<String, Vec<Shape>>,
     fresh: u32,
-    /// What an id drawn here is routed like.
+    /// The term by which an id that is generated here is routed.
     driver: Option<Term>,
     driven: bool,
     /// Whether the head has one aggregate. Two may take their values from two bindings.
@@ -174,7 +174,7 @@ impl<'p> Closure<'p> {
         c
     }
 
-    /// States what holds in every row that is read.
+    /// Adds the known dependencies of each row that is read.
     fn depend(&mut self, known: &Dependencies) {
         self.close();
         for read in self.reads.clone() {
@@ -183,7 +183,7 @@ impl<'p> Closure<'p> {
         self.close();
     }
 
-    /// The first positive event in source order drives; ids inherit from its first column.
+    /// The first positive event in source order drives the rule. Ids inherit the routing of its first column.
     fn find_driver(&mut self, body: &[Literal]) {
         for literal in body {
             match literal {
@@ -191,7 +191,7 @@ impl<'p> Closure<'p> {
                     if a.version != Version::New && !self.p.relation(a.rel).is_event() {
                         continue;
                     }
-                    // Columns matched by `_` are projected out before `new`, and what is first then is not seen here.
+                    // `_` columns are projected out before `new`, so the first column is then unknown here.
                     let projected =
                         a.version == Version::New && a.args.iter().any(|p| matches!(p, Pattern::Wild(_)));
                     self.driven = !projected && !a.args.is_empty();
@@ -237,7 +237,7 @@ impl<'p> Closure<'p> {
             let term = match pattern {
                 Pattern::Var(v) => self.variable(&v.name),
                 Pattern::Wild(_) => self.fresh("any"),
-                // `k @ 1` says that `k` is 1, but not where it does not match.
+                // `k @ 1` implies that `k` is 1, but not in a negated atom, which does not match.
                 Pattern::Nested(n) if atom.negated && n.tokens.0.to_string().contains('@') => {
                     self.fresh("column")
                 }
@@ -308,7 +308,7 @@ impl<'p> Closure<'p> {
             Head::Nothing => {}
         }
         if all.iter().any(|e| aggregates(e)) {
-            // An aggregated head has no driving event: what it draws belongs to the group.
+            // An aggregated head has no driving event: a generated id belongs to the group.
             self.driver = None;
             let names: BTreeSet<String> = all.iter().flat_map(|e| outside_aggregates(e)).collect();
             let group = names.iter().map(|n| self.variable(n)).collect();
@@ -347,7 +347,7 @@ pub(crate) fn outside_aggregates(e: &Expr) -> Vec<String> {
     out
 }
 
-/// The aggregates of a head, for those who need to know which.
+/// The aggregates of a head.
 pub fn aggregates_of(head: &Head) -> Vec<&Aggregate> {
     fn within<'a>(e: &'a Expr, out: &mut Vec<&'a Aggregate>) {
         for hole in &e.holes {

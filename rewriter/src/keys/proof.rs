@@ -1,4 +1,4 @@
-//! Closing under congruence, and the questions: equal, routed alike, determined, expressible, and why.
+//! Congruence closure, and queries on it: equality, equal routing, determination, expressibility, and explanations.
 
 use super::{ARGUMENT, Closure, Term, Using};
 use crate::verdict::Assumption;
@@ -8,7 +8,7 @@ use egg::{FlatTerm, SymbolLang};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Closure<'_> {
-    /// Congruence, and parts of equal tuples and constructors, until nothing changes.
+    /// Closes the graph under congruence, and under equality of the fields of equal tuples and constructors.
     pub(super) fn close(&mut self) {
         loop {
             if self.closed == self.size() {
@@ -30,7 +30,7 @@ impl Closure<'_> {
                     found.extend(pairs.map(|(a, b)| (*a, *b, "parts of equals")));
                 }
                 for node in &class.nodes {
-                    // A part of a tuple that was put together here.
+                    // A field of a tuple that is constructed in this rule.
                     let Some((get, i)) = node.op.as_str().strip_prefix("field ").map(|i| ("tuple", i)) else {
                         continue;
                     };
@@ -62,8 +62,8 @@ impl Closure<'_> {
         self.vars.iter().find(|(_, var)| self.equal(**var, t)).map(|(name, _)| name.as_str())
     }
 
-    /// Whether two terms have the same routing value in every binding: they are equal, or ids drawn for what they
-    /// are routed like.
+    /// Whether two terms have the same routing value in every binding: they are equal, or are generated ids that
+    /// inherit equal routing values.
     pub fn routed_alike(&mut self, a: Term, b: Term) -> bool {
         let (a, b) = (self.route(a), self.route(b));
         self.equal(a, b)
@@ -76,19 +76,19 @@ impl Closure<'_> {
         route
     }
 
-    /// States an equation.
+    /// Adds an equation.
     pub(crate) fn state(&mut self, a: Term, b: Term, reason: &str) {
         self.merge(a, b, reason);
         self.close();
     }
 
-    /// A value of a table whose rows stay for ever, under a key.
+    /// The term for a value under a key, in a table whose rows never change.
     pub(crate) fn kept(&mut self, table: RelId, value: usize, key: &[Term]) -> Term {
         let name = format!("kept {} {value}", self.p.relation(table).name);
         self.node(&name, key)
     }
 
-    /// The partition with a number, which is no routing value.
+    /// The term for the partition with this number, which differs from every routing value.
     pub(crate) fn partition(&mut self, number: Term) -> Term {
         let partition = self.node("partition", &[number]);
         self.close();
@@ -100,7 +100,7 @@ impl Closure<'_> {
         self.fresh("any")
     }
 
-    /// What the equality of two terms rests on: each equation once. Empty if they are the same term.
+    /// The distinct equations that prove two terms equal. Empty if they are the same term.
     pub fn because(&mut self, a: Term, b: Term) -> BTreeSet<String> {
         let mut out = BTreeSet::new();
         if self.equal(a, b) && a != b {
@@ -110,7 +110,7 @@ impl Closure<'_> {
         out
     }
 
-    /// Whether the rule itself computes an expression over these columns: nothing new comes of adding it.
+    /// Whether the rule already computes an expression over these columns, so that adding it creates no new node.
     pub(crate) fn computes(&mut self, e: &Expr, columns: &[(&str, Term)]) -> bool {
         let before = self.graph.total_size();
         self.over(e, columns);
@@ -136,7 +136,7 @@ impl Closure<'_> {
 
     /// A Rust expression over the given names whose value is routed like `t`, the shortest one.
     pub fn express(&mut self, t: Term, names: &[(&str, Term)], using: Using) -> Option<String> {
-        // Routing values are compared, so that ids that inherit count: any `route(x)` in the class will do.
+        // Compare routing values, so that ids with an inherited routing count: any `route(x)` in the class qualifies.
         let route = self.route(t);
         let routed = self.graph[self.graph.find(route.0)].nodes.iter().filter(|n| n.op.as_str() == "route");
         let routed: Vec<egg::Id> = routed.map(|n| self.graph.find(n.children[0])).collect();
@@ -149,7 +149,8 @@ impl Closure<'_> {
         found.first().map(|text| (*text).clone())
     }
 
-    /// [`Closure::express_value`] that may also use texts, negative numbers and named constants. Its literals have no types yet.
+    /// Like [`Closure::express_value`], but may also use strings, negative numbers and named constants. Its literals
+    /// have no types yet.
     pub(crate) fn express_with_constants(&self, t: Term, names: &[(&str, Term)]) -> Option<String> {
         let constant = |node: &SymbolLang| node.op.as_str().strip_prefix("const ");
         let is_number = |text: &&str| text.starts_with(|c: char| c.is_ascii_digit());
@@ -233,7 +234,7 @@ impl Closure<'_> {
         false
     }
 
-    /// What can be written over the given names, by class.
+    /// The shortest expression over the given names for each class that has one.
     fn expressions(&self, names: &[(&str, Term)], using: Using) -> BTreeMap<egg::Id, String> {
         let mut best: BTreeMap<egg::Id, String> = BTreeMap::new();
         for (name, term) in names {
@@ -268,7 +269,7 @@ impl Closure<'_> {
         }
     }
 
-    /// Functions of the user that the rule's terms are made of.
+    /// The purity assumptions for the user functions in the rule's terms.
     pub fn assumed(&self) -> BTreeSet<Assumption> {
         self.functions.iter().map(|f| Assumption::Pure { function: f.clone() }).collect()
     }

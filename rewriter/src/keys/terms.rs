@@ -1,8 +1,8 @@
-//! From expressions and patterns to nodes of the e-graph.
+//! Translates expressions and patterns into nodes of the e-graph.
 //!
-//! References, parentheses and `.clone()` do not change a value and are dropped; how they stood around
-//! an argument is remembered, to be written again. What has no structure that matters (closures, macros, blocks) is
-//! an opaque function, named by its text, of the variables in it.
+//! References, parentheses and `.clone()` do not change a value, and are dropped. Their text around each argument is
+//! recorded, so that expressions can be printed again. Closures, macros and blocks become opaque functions of their
+//! variables, named by their text.
 
 use super::{ARGUMENT, Closure, Mode, Read, Term};
 use crate::analysis::rust;
@@ -14,10 +14,10 @@ use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
 use syn::parse::Parser;
 
-/// What names in an expression stand for.
+/// The term for each name in an expression.
 type Names = BTreeMap<String, Term>;
 
-/// Rust's spelling without spaces between tokens that need none, unless they might be within a literal: names nodes.
+/// The text that names a node: the tokens without spaces around `::`, unless those might be inside a string literal.
 fn text(tokens: &impl ToTokens) -> String {
     let text = tokens.to_token_stream().to_string();
     if text.contains('"') { text } else { text.replace(" :: ", "::") }
@@ -28,7 +28,8 @@ fn plain_type(p: &Protocol, ty: &Tokens) -> String {
     expanded(p, ty.0.clone(), &[])
 }
 
-/// `within`: the aliases that are being expanded. One may have the name of what it stands for: `type A = crate::A`.
+/// `within` has the aliases that are being expanded, since an alias may have the same name as its target:
+/// `type A = crate::A`.
 fn expanded(p: &Protocol, ty: TokenStream, within: &[&str]) -> String {
     let mut words: Vec<String> = Vec::new();
     for tree in ty {
@@ -64,7 +65,7 @@ fn is_sequence(ty: &str) -> bool {
     SEQUENCES.iter().any(|word| ty.contains(word))
 }
 
-/// An argument without what does not change its value, and what stood before and behind it.
+/// Strips references, parentheses and `.clone()` from an argument. Also returns the stripped text before and after it.
 fn bare(e: &syn::Expr) -> (&syn::Expr, String, String) {
     match e {
         syn::Expr::Paren(e) => bare(&e.expr),
@@ -109,8 +110,9 @@ pub(crate) fn is_untyped(e: &syn::Expr) -> bool {
     }
 }
 
-/// Whether Rust may take the type of an expression, or of a part of it, from the place where it stands. Then its text is no function of its
-/// variables: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` behind `routed by`.
+/// Whether Rust may infer the type of an expression, or of a subexpression, from its context. Its value then does not
+/// depend on its variables alone: `name.parse().unwrap_or(0)` is a `u64` in a column of that type, and an `i32` after
+/// `routed by`.
 pub(crate) fn takes_its_type(e: &syn::Expr) -> bool {
     const OPEN: [&str; 6] = ["parse", "into", "try_into", "sum", "product", "collect"];
     const TRAITS: [&str; 7] = ["From", "TryFrom", "Into", "TryInto", "FromStr", "FromIterator", "Default"];
@@ -241,7 +243,7 @@ impl Closure<'_> {
         }
     }
 
-    /// Equations that a condition states.
+    /// Adds the equations that a condition implies.
     pub(super) fn equations(&mut self, e: &Expr) {
         let Ok(parsed) = syn::parse2::<syn::Expr>(e.tokens.0.clone()) else { return };
         if !e.holes.is_empty() {
@@ -272,8 +274,9 @@ impl Closure<'_> {
         used.any(|(c, term)| self.two_types_within(*term, &c.ty, routing.var.is_some(), &counts))
     }
 
-    /// Whether a value of a column, or a constant within it, is in a column of another type, too, as a literal may be. Calculating with it may
-    /// then give another result there. Integers that are only `hashed` have one hash, whatever their type.
+    /// Whether a column's value, or a constant within it, also occurs in a column of another type, as a literal may.
+    /// Arithmetic on it may then give a different result there. If the value is only `hashed`, integer types do not
+    /// matter, since they all hash alike.
     pub(crate) fn has_two_types(&self, term: Term, ty: &Tokens, hashed: bool) -> bool {
         self.two_types_within(term, ty, hashed, &|_| true)
     }
@@ -295,7 +298,8 @@ impl Closure<'_> {
             })
     }
 
-    /// Whether a value is calculated from one that two terms have only since both equal a literal: their types may differ.
+    /// Whether a value is computed from two terms that are equal only because both equal a literal. Their types may
+    /// differ.
     fn rests_on_a_literal(&self, term: Term) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![(self.graph.find(term.0), false)]);
         while let Some((class, calculated)) = open.pop() {
@@ -318,8 +322,8 @@ impl Closure<'_> {
         false
     }
 
-    /// Those of a value and its parts, at any depth, that are known to equal something without variables. The parts of a `Req`
-    /// are these of its `arguments`.
+    /// The classes among a value and its components, at any depth, that are known to equal a constant expression. The
+    /// components of a `Req` are the arguments that `arguments` selects.
     fn constants_in(&self, term: Term, arguments: &dyn Fn(&str) -> bool) -> BTreeSet<egg::Id> {
         let argument = format!("field {ARGUMENT}");
         let (mut parts, mut constants) = (BTreeSet::from([self.graph.find(term.0)]), BTreeSet::new());
@@ -451,7 +455,7 @@ impl Closure<'_> {
         term
     }
 
-    /// A function of the variables in its text.
+    /// Treats an expression as an uninterpreted function of its variables.
     fn opaque(&mut self, e: &syn::Expr, names: &Names) -> Term {
         let free = anabranch_lang::expr::free(e);
         let found: Vec<Term> = free.iter().filter_map(|f| names.get(&f.ident.to_string()).copied()).collect();
@@ -459,7 +463,7 @@ impl Closure<'_> {
         self.node(&format!("opaque {}", text(e)), &found)
     }
 
-    /// Takes a value apart by a pattern that it matches.
+    /// Adds the equations that follow from a value matching a pattern.
     pub(super) fn unify(&mut self, pattern: &Pattern, value: Term, reason: &str) {
         match pattern {
             Pattern::Wild(_) => {}
@@ -480,7 +484,7 @@ impl Closure<'_> {
         }
     }
 
-    /// `None` where nothing is known of the value.
+    /// Like [`Closure::unify`], for a Rust pattern.
     fn pattern(&mut self, pattern: &syn::Pat, value: Term, vars: &Names) {
         let reason = "a pattern";
         match pattern {
@@ -515,7 +519,7 @@ impl Closure<'_> {
                 }
             }
             syn::Pat::Wild(_) | syn::Pat::Rest(_) => {}
-            // Which alternative matched is not known; what it binds is a function of the value all the same.
+            // It is unknown which alternative matched, but each bound variable is still a function of the value.
             _ => {
                 for name in anabranch_lang::expr::bound(pattern) {
                     let Some(var) = vars.get(&name.to_string()) else { continue };

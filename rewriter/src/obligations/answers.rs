@@ -1,19 +1,20 @@
-//! Which of several answers to one request comes first.
+//! The obligation `answers`: which of several responses to one request arrives first.
 //!
-//! The first answer counts. In the original all answers of a role leave one node, in the order of its ticks; once rules run on
-//! two nodes, or late, what they say to one request may change places. What one tick says at once has no order in the
-//! original either. So two answers may change places if
+//! Only the first response counts. In the original, all responses of a role leave one node, in tick order. Once rules
+//! run on two nodes, or late, their responses to one request may be reordered. The responses of a single tick have no
+//! order in the original either. So two responses may be reordered if
 //!
 //! - they are equal, or both follow from the request alone, or
-//! - they belong to one tick of the original: the one that takes the request, or the one that forgets who asked ([`Tick`]), or
+//! - they belong to one tick of the original: the tick that receives the request, or the tick that deletes the row that
+//!   holds it ([`Tick`]), or
 //! - one redirects the request on arrival, and all rules that could lead to the other have the opposite condition.
 //!
-//! The same holds of two answers by one rule. That a rule says one thing to a request is taken on trust where the rules do
-//! not show it; but a request with `resend` is taken again and again, so there the rules must show it, or a machine's
-//! record.
+//! The same holds for two responses by one rule. If the rules do not show that a rule gives only one response to a
+//! request, that is assumed. But a request with `resend` is received repeatedly, so there the rules must show it, or
+//! the response must come from a state machine's record.
 //!
-//! A redirection may come late: a client without `resend` has gone on under another `Req`, if it was answered before, and one that
-//! repeats its request comes back.
+//! A redirection may arrive late. A client without `resend` that already has a response has continued under another
+//! `Req`, and a client that retries its request comes back.
 
 use super::effects::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
@@ -35,9 +36,9 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
     let p = c.p;
     let mut out = Vec::new();
     let answering = |id: &RuleId| c.effects[id.index()].answers;
-    // A partition may take its share of a unit after another one has taken a later unit.
+    // A partition may take its slice of a unit after another partition has taken a later unit.
     let streamed = p.relations.iter().any(|r| r.role == Some(c.role) && r.delivery.ordered);
-    // Late ones first: they are what the report is about.
+    // Late rules come first, so that a refusal points at them.
     let mut mine: Vec<(RuleId, Run)> = c.runs.iter().map(|(id, run)| (*id, *run)).collect();
     mine.sort_by_key(|(id, run)| (run.ticks == Ticks::Own, run.node != Node::Moves, *id));
     for (id, run) in mine {
@@ -55,7 +56,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                 continue;
             }
             if at_once(p, rule, rival) {
-                // A client that was sent away in that tick may come back with the same request, and be answered anew.
+                // A client that was redirected in that tick may return with the same request, and get another response.
                 if resent && c.effects[other.index()].redirects != c.effects[id.index()].redirects {
                     out.push(Assumption::Other(format!("no tick both answers and redirects a `{name}`")));
                 }
@@ -160,7 +161,7 @@ fn turns_away(p: &Protocol, rule: &Rule) -> bool {
         && requests.flat_map(|r| &r.columns[1..]).all(|column| !has_req(p, &column.ty))
 }
 
-/// Whether the answers of two rules to one request leave in the order in which they left before.
+/// Whether the responses of two rules to one request leave in the same order as in the original.
 fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) -> bool {
     let kept = matches!(a.ticks, Ticks::Own | Ticks::Units | Ticks::Sealed);
     let there =
@@ -168,8 +169,8 @@ fn ordered(c: &Cutting<'_>, (one, a): (RuleId, Run), (other, b): (RuleId, Run)) 
     a == b && kept && there(one) && there(other)
 }
 
-/// Whether a partition answers by this rule only requests that it took itself: no `Req` that came along in an input can get there, through
-/// whatever functions, tuples and lists.
+/// Whether this rule only responds to requests that its own partition received: no `Req` that is carried in an input
+/// can reach it, through any functions, tuples or lists.
 fn is_local(c: &Cutting<'_>, id: RuleId) -> bool {
     let (p, rule) = (c.p, &c.p.rules[id.index()]);
     if c.runs.values().any(|run| *run != Run { node: Node::Partition, ticks: Ticks::Own }) {
@@ -210,7 +211,7 @@ fn is_local(c: &Cutting<'_>, id: RuleId) -> bool {
     }
 }
 
-/// The variables of a body that may hold something of these columns.
+/// The variables of a body whose values may derive from these columns.
 fn foreign_vars<'b>(body: &'b [Literal], columns: &Seen) -> BTreeSet<&'b str> {
     let mut vars = BTreeSet::new();
     let flat = body
@@ -244,7 +245,7 @@ fn is_foreign(e: &Expr, vars: &BTreeSet<&str>, columns: &Seen) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holds {
     None,
-    /// It is the user's own.
+    /// A user-defined type, whose contents are unknown.
     Unknown,
     Req,
 }
@@ -265,15 +266,16 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
     ty.into_iter().map(of).max().unwrap_or(Holds::None)
 }
 
-/// Whether a rule knows of the request from the node that took it. What a partition derives stays in it, so such answers to
-/// one request all come from one partition; a request that travels in messages may be answered from several.
+/// Whether a rule gets its `Req` from the node that received the request. Derived facts stay in their partition, so all
+/// such responses to one request come from one partition. A request that travels in messages may be answered from
+/// several.
 fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
     fn body(p: &Protocol, body: &[Literal], var: &str, request: RelId, seen: &mut Seen) -> bool {
         let atoms = anabranch_lang::ir::query::atoms(body);
         atoms.into_iter().filter(|(a, _)| !a.negated).any(|(a, _)| {
             let holds = |i: &usize| matches!(&a.args[*i], Pattern::Var(v) if v.name == var);
             (0..a.args.len()).filter(holds).any(|i| {
-                // What was taken for granted on a way that fails counts no more.
+                // Discard the hypotheses of a branch that fails.
                 let mut further = seen.clone();
                 column(p, a.rel, i, request, &mut further).then(|| *seen = further).is_some()
             })
@@ -283,7 +285,7 @@ fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
         let relation = p.relation(rel);
         match &relation.kind {
             _ if rel == request => return i == 0,
-            // A copy of what a sequencer took.
+            // A copy of a request that a sequencer received.
             _ if relation.replicated => return false,
             RelationKind::Timer(timer) => {
                 return body(p, &timer.rows, &relation.columns[i].name, request, seen);
@@ -291,7 +293,7 @@ fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
             RelationKind::Event | RelationKind::Table | RelationKind::View | RelationKind::Var(_) => {}
             _ => return false,
         }
-        // Rows that come of others of the same relation were derived before.
+        // Induction: a row that is derived from the same relation depends on an earlier row.
         !seen.insert((rel, i))
             || walk::writers(p, rel).iter().map(|id| &p.rules[id.index()]).all(|rule| match &rule.head {
                 Head::Now { args, .. } | Head::Next { args, .. } => {
@@ -302,14 +304,14 @@ fn at_home(c: &Cutting<'_>, rule: &Rule) -> bool {
     }
     let Some((req, _)) = answer(rule) else { return false };
     let (Some(var), Some(request)) = (&req.var, rule.head.relation()) else { return false };
-    // What a sequencer took is nobody's among the partitions.
+    // A request that the sequencer received belongs to no partition.
     !(c.sequenced && c.taken.contains_key(&request)) && body(c.p, &rule.body, var, request, &mut Seen::new())
 }
 
-/// Columns that were looked at.
+/// A set of columns.
 type Seen = BTreeSet<(RelId, usize)>;
 
-/// The request that a rule answers, as an expression, and what it says.
+/// The expression for the `Req` that a rule responds to, and the contents of the response.
 fn answer(rule: &Rule) -> Option<(&Expr, Vec<&Expr>)> {
     match &rule.head {
         Head::Reply { req, args, .. } => Some((req, args.iter().collect())),
@@ -319,10 +321,11 @@ fn answer(rule: &Rule) -> Option<(&Expr, Vec<&Expr>)> {
     }
 }
 
-/// Whether two rules say the same, whatever they read. Two redirections are never alike: the second one is obeyed too.
+/// Whether two rules give the same response, whatever they read. Two redirections never count as equal, since the
+/// client follows the second one too.
 fn alike(a: &Rule, b: &Rule) -> bool {
     let says = |r: &Rule| -> Option<Vec<String>> {
-        // Two nodes may answer. By words, so that what `format!` captures is seen.
+        // Two nodes may respond. Search by words, to also find names that `format!` captures.
         let of_node = |e: &Expr| {
             let text = e.tokens.0.to_string();
             text.split(|c: char| !c.is_alphanumeric() && c != '_')
@@ -337,13 +340,13 @@ fn alike(a: &Rule, b: &Rule) -> bool {
         && says(a).is_some_and(|x| says(b) == Some(x))
 }
 
-/// Whether a rule can say one thing only to a request, whenever it does.
+/// Whether a request determines a rule's response, whenever the rule fires.
 fn determined(p: &Protocol, rule: &Rule) -> bool {
     let said = head_exprs(&rule.head).len();
     !matches!(rule.head, Head::Redirect { .. }) && Keys::of(p).rule(rule).head(&[0], Span::Ever).len() == said
 }
 
-/// Whether a machine says the answer, which keeps a record of what it said.
+/// Whether the response comes from a state machine, which keeps a record of its responses.
 fn recorded(p: &Protocol, rule: &Rule) -> bool {
     walk::body_mentions(&rule.body).iter().any(|m| {
         matches!(p.relation(m.rel).kind, RelationKind::MachineDone(_))
@@ -355,7 +358,7 @@ fn recorded(p: &Protocol, rule: &Rule) -> bool {
     })
 }
 
-/// Whether all that a rule says to a request, and whether it says it, follows from the request alone.
+/// Whether the request alone determines both a rule's response and whether the rule fires.
 fn follows(p: &Protocol, rule: &Rule) -> bool {
     fn go(p: &Protocol, rule: &Rule, req: &Expr, request: RelId, seen: &mut BTreeSet<RelId>) -> bool {
         let statics = crate::analysis::sides::statics(p);
@@ -382,24 +385,24 @@ fn follows(p: &Protocol, rule: &Rule) -> bool {
     !matches!(rule.head, Head::Redirect { .. }) && go(p, rule, req, request, &mut BTreeSet::new())
 }
 
-/// The one tick from which all answers to a request stem.
+/// The single tick that causes all responses to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Tick {
-    /// The one that takes it.
+    /// The tick that receives the request.
     Taken,
-    /// The one that deletes the only row of this table that remembers it.
+    /// The tick that deletes the only row of this table that holds the request.
     Forgotten(RelId),
 }
 
-/// The same, and how many messages lie between the tick and the answers. Of two that are as far from it neither is the cause of the other, so
-/// they come in any order.
+/// That tick, and the number of message hops between it and the responses. Of two responses at the same distance,
+/// neither causes the other, so they may arrive in any order.
 type Stems = (Tick, usize);
 
 fn at_once(p: &Protocol, a: &Rule, b: &Rule) -> bool {
     stems(p, a).is_some_and(|(tick, _)| stems(p, b).is_some_and(|(other, _)| other == tick))
 }
 
-/// The tick of a rule's answers, and whether a deletion shows it only indirectly.
+/// The tick that causes a rule's responses, and whether a deletion identifies it only indirectly.
 fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
     let (req, _) = answer(rule)?;
     let request = rule.head.relation()?;
@@ -407,7 +410,7 @@ fn stems(p: &Protocol, rule: &Rule) -> Option<(Stems, bool)> {
     Some((search.rule(rule, req.var.as_ref()?)?, search.indirect))
 }
 
-/// The relaxations without which two answers of an accepted cut could not change places, each with its reason.
+/// The relaxations that an accepted cut needs in order to reorder two responses, each with its reason.
 pub(super) fn exceptions(c: &Cutting<'_>) -> Vec<(&'static str, &'static str)> {
     let p = c.p;
     let answering = || c.rules().filter(|(_, effects, _)| effects.answers.is_some());
@@ -440,7 +443,7 @@ pub(crate) fn has_req(p: &Protocol, ty: &Tokens) -> bool {
 struct Search<'p> {
     p: &'p Protocol,
     request: RelId,
-    /// Every rule on the way reads one thing that changes.
+    /// Whether every rule on the path reads exactly one non-static relation.
     maps: bool,
     /// The row was reached through a timer, or its deletion has another body than the rule.
     indirect: bool,
@@ -448,7 +451,7 @@ struct Search<'p> {
 }
 
 impl Search<'_> {
-    /// The tick in which a rule has a request under this variable.
+    /// The tick in which a rule binds the request to this variable.
     fn rule(&mut self, rule: &Rule, var: &str) -> Option<Stems> {
         let before = self.maps;
         self.maps &= reads(self.p, rule) == 1;
@@ -482,7 +485,7 @@ impl Search<'_> {
             return (column == 0 && !resent(p, rel)).then_some((Tick::Taken, 0));
         }
         let sent = p.relation(rel).kind == RelationKind::Message;
-        // The first answer to another request is a trace of when it came.
+        // The first response to another request would reveal when the message arrived.
         let mut columns = p.relation(rel).columns.iter().enumerate();
         let alone = columns.all(|(i, other)| i == column || holds(p, other.ty.0.clone()) == Holds::None);
         let event = sent && alone && self.maps && only_mapped(p, rel, &mut BTreeSet::new())
@@ -494,7 +497,7 @@ impl Search<'_> {
         for id in walk::writers(p, rel) {
             let writer = &p.rules[id.index()];
             all.push(match &writer.head {
-                // The rest of its unit, and later units, show when it came.
+                // The rest of its unit, and later units, reveal when the message arrived.
                 _ if p.relation(rel).delivery.ordered => None,
                 Head::Now { args, .. } | Head::Send { args, .. } => {
                     args.get(column).and_then(one_of).and_then(|v| self.rule(writer, v))
@@ -508,7 +511,8 @@ impl Search<'_> {
     }
 }
 
-/// Whether nothing keeps a trace of when a fact came: all that it leads to on its node is sent on, or answered, by itself.
+/// Whether a fact's arrival time leaves no trace: on its node, it only leads to messages and responses that depend on
+/// it alone.
 fn only_mapped(p: &Protocol, rel: RelId, seen: &mut BTreeSet<RelId>) -> bool {
     let mut maps = |rule: &Rule| {
         let tells = walk::aggregates(rule)
@@ -545,7 +549,7 @@ fn resent(p: &Protocol, request: RelId) -> bool {
     matches!(&p.relation(request).kind, RelationKind::Request(r) if r.resend)
 }
 
-/// How many things that change a rule reads.
+/// The number of non-static relations that a rule reads.
 fn reads(p: &Protocol, rule: &Rule) -> usize {
     let statics = crate::analysis::sides::statics(p);
     walk::mentions(rule).iter().filter(|m| !statics.contains(&m.rel)).count()
@@ -564,7 +568,7 @@ fn awaited_row(p: &Protocol, fired: &Atom) -> Option<Atom> {
     (!row.negated).then(|| Atom { args: row.args.iter().map(pattern).collect(), ..row.clone() })
 }
 
-/// If a rule reads the only row that remembers a request, the rule that deletes it in the same tick.
+/// If a rule reads the only row that holds a request, the rule that deletes that row in the same tick.
 fn forgotten<'p>(
     p: &'p Protocol,
     rule: &Rule,
@@ -604,7 +608,8 @@ fn implies(body: &[Literal], general: &[Literal]) -> Option<BTreeMap<String, Str
     Some(names)
 }
 
-/// Whether a request gives a rule one row: there is nothing but it in the body, or but an event of which that can be said.
+/// Whether a rule derives at most one row per request: its only atom is the request, or an event with the same
+/// property.
 fn one_row(p: &Protocol, rule: &Rule, var: &str, request: RelId, depth: usize) -> bool {
     let [Literal::Atom(a), rest @ ..] = &rule.body[..] else { return false };
     let plain = rest.iter().all(|l| matches!(l, Literal::If(_) | Literal::Let(..)));
@@ -623,15 +628,15 @@ fn one_row(p: &Protocol, rule: &Rule, var: &str, request: RelId, depth: usize) -
     event && depth > 0 && var.is_some_and(|v| one_row(p, writer, v, request, depth - 1))
 }
 
-/// Whether a deletion takes the row that an atom of a rule matches whenever the rule fires: it reads less than the rule, or
-/// the very event that the rule derives.
+/// Whether a deletion removes the row that a rule's atom matches, whenever the rule fires. The deletion must have a
+/// weaker body than the rule, or read exactly the event that the rule derives.
 fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
     let Head::Delete { rel, args, forget: false } = &delete.head else { return false };
     let wanted = |i: usize| match &atom.args[i] {
         Pattern::Var(v) => Some(v.name.as_str()),
         _ => None,
     };
-    // A variable of the deletion, as the rule calls it.
+    // `called` maps a variable of the deletion to the rule's name for it.
     let takes = |called: &dyn Fn(&str) -> Option<String>| {
         *rel == atom.rel
             && args.iter().enumerate().all(|(i, arg)| match arg {
@@ -639,7 +644,7 @@ fn deletes(p: &Protocol, delete: &Rule, rule: &Rule, atom: &Atom) -> bool {
                 Some(e) => e.var.as_deref().and_then(called).is_some_and(|v| Some(v.as_str()) == wanted(i)),
             })
     };
-    // A block that may do nothing after all takes the deletion with it.
+    // An arithmetic error that cancels the block also cancels the deletion.
     let block = |rule: &Rule| rule.on.map(|(group, _)| group);
     let unsure = block(delete).is_some_and(|group| block(rule) != Some(group) && all_or_nothing(p, group));
     if delete.role != rule.role || unsure {

@@ -19,38 +19,38 @@ use syn::ext::IdentExt as _;
 /// A rule's [`Summary`], extended by what depends on the rest of the protocol.
 pub(crate) struct Effects<'p> {
     pub rule: &'p Rule,
-    /// What it reads, static relations and look-ups too.
+    /// Its reads, including static relations and look-ups.
     pub reads: Vec<walk::Mention<'p>>,
-    /// The relation of the node itself that it writes.
+    /// The local relation that it writes.
     pub writes: Option<RelId>,
     /// The message that it sends.
     pub sends: Option<RelId>,
-    /// The request that it answers; a redirection is an answer too.
+    /// The request that it responds to. A redirection counts as a response.
     pub answers: Option<RelId>,
-    /// It sends the client elsewhere.
+    /// Whether it redirects the client.
     pub redirects: bool,
     /// Where it reads `now_ms()`, which is the same in all rules of a tick.
     pub clock: Option<Place>,
-    /// Where it draws `unique()` or `random()`: one value for each binding.
+    /// Where it calls `unique()` or `random()`, which give one value per binding.
     pub draws: Option<Place>,
-    /// The `on` block with whose other rules it shares what the prefix draws.
+    /// Its `on` block, if the block's rules share values that the prefix generates.
     pub shares: Option<GroupId>,
-    /// The `on` block with whose other rules it does all or nothing: one of them calculates from the prefix what may have no value.
+    /// Its `on` block, if that is all-or-nothing: one of its rules has arithmetic on the prefix that may fail.
     pub whole: Option<GroupId>,
-    /// The types among which it chooses by the tick's seed, hence alike in all rules of a tick. `None` for any, and where it numbers
-    /// what the body matches.
+    /// The types among whose values it chooses by the tick's seed, and so in the same way as all rules of a tick.
+    /// `None` stands for any type, and for numbering the body's matches.
     pub lots: Vec<(Option<String>, Place)>,
     /// Where it numbers all bindings of the tick.
     pub numbers: Option<Place>,
-    /// Where it tells a node's first tick from others without `start`: by `replaced`, because something is new or not yet old that came of no input, or
-    /// because it keeps what holds only until the first input.
+    /// Where it detects a node's first tick without `start`: by `replaced`, by `new` or `old` of a row that needs no
+    /// input, or by storing a fact that holds only until the first input.
     pub starts: Option<Place>,
-    /// It does nothing but note that the node was replaced, and no rule sees when that note comes.
+    /// Whether it only records that the node was replaced, and no rule observes when that record appears.
     pub notes_loss: bool,
 }
 
 impl<'p> Effects<'p> {
-    /// Those of all rules of a protocol.
+    /// The effects of all rules of a protocol.
     pub fn of(p: &'p Protocol) -> Vec<Effects<'p>> {
         let initial = sides::initial(p);
         let first =
@@ -58,7 +58,7 @@ impl<'p> Effects<'p> {
         walk::ids(p).map(|id| Effects::of_rule(p, &first, id)).collect()
     }
 
-    /// Whether it does something once for a whole tick, that several ticks would do once each.
+    /// Whether the rule acts once per tick, so that splitting the tick would repeat the effect.
     pub fn is_of_tick(&self, p: &Protocol) -> bool {
         self.draws.is_some()
             || self.numbers.is_some()
@@ -93,7 +93,7 @@ impl<'p> Effects<'p> {
         effects
     }
 
-    /// `choose` and `index`.
+    /// Records the uses of `choose` and `index`.
     fn lots(&mut self, p: &Protocol) {
         for hole in head_exprs(&self.rule.head).into_iter().flat_map(walk::holes) {
             let Hole::Aggregate(a) = hole else { continue };
@@ -109,7 +109,8 @@ impl<'p> Effects<'p> {
     }
 }
 
-/// The type of what a rule chooses among, if no other type's values are chosen like those: 1 is 1 in every type that can hold it.
+/// The type among whose values a rule chooses, if no other type shares its choices. All integer types count as one,
+/// since 1 is the same value in each.
 fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
     let chosen = |x: &Pattern| matches!(x, Pattern::Var(v) if Some(&v.name) == what.var.as_ref());
     let bound = rule.body.iter().find_map(|literal| match literal {
@@ -127,7 +128,7 @@ fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
     }
 }
 
-/// What a node has, and derives, without any input.
+/// The relations that a node has or derives without any input.
 struct FirstTick {
     statics: BTreeSet<RelId>,
     initial: BTreeSet<RelId>,
@@ -135,10 +136,10 @@ struct FirstTick {
 }
 
 impl FirstTick {
-    /// Where a rule tells a node's first tick from others.
+    /// Where a rule detects a node's first tick.
     fn told(&self, p: &Protocol, rule: &Rule) -> Option<Place> {
         let keeps = sides::unprompted(p, rule, &self.initial).is_some_and(|rel| p.relation(rel).is_table());
-        // An input in the first tick may hide what the table would have got from a first tick without.
+        // An input in the first tick may prevent a row that a first tick without input would have stored.
         if keeps && !sides::only_gains(p, rule, &self.statics) {
             return Some(rule.place);
         }
@@ -163,26 +164,25 @@ impl FirstTick {
     }
 }
 
-/// Whether an `on` block does nothing for some matches of its prefix, since one of its rules calculates from that what may have no
-/// value.
+/// Whether an `on` block is cancelled for some matches of its prefix, because one of its rules has arithmetic on the
+/// prefix that may fail.
 pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
     let rules = || p.rules.iter().filter(|r| r.on.is_some_and(|(g, _)| g == group));
     rules().count() > 1 && rules().any(|rule| !guarding(rule).is_empty())
 }
 
-/// Whether a rule is `t(..) <= replaced()`, `t` is durable, and read only as it is now. Then it could as well have been written in a
-/// tick of its own, before anything else came. If `t` were volatile, that would depend on who has a disk, and on who writes to it
-/// first: until then, a node is told again after each crash.
+/// Whether a rule is `t(..) <= replaced()`, where `t` is durable and never read with `old` or `new`. The row could then
+/// equally have been written in a separate tick, before any input. If `t` were volatile, that would depend on which
+/// nodes have a disk, and which writes to it first: until then, `replaced` fires again after each crash.
 fn notes_loss(p: &Protocol, rule: &Rule) -> bool {
     let ([Literal::Atom(atom)], Head::Now { rel, args }) = (&rule.body[..], &rule.head) else { return false };
-    // An id is as good at any time.
+    // A generated id does not depend on when it is generated.
     let timeless = !args.iter().any(|e| takes(e, |hole| *hole != Hole::Unique));
     let note = p.role(rule.role).replaced == Some(atom.rel) && !atom.negated && timeless;
     note && p.relation(*rel).is_table() && p.relation(*rel).durable && !seen_to_change(p, *rel)
 }
 
-/// Whether some rule reads `old` or `new` of a table, or of what holds as long as its rows do: views, and tables that rules without an
-/// event write.
+/// Whether a rule reads `old` or `new` of a table, or of a relation derived from it without an event.
 fn seen_to_change(p: &Protocol, table: RelId) -> bool {
     let mut over = BTreeSet::from([table]);
     loop {
@@ -210,8 +210,8 @@ fn takes(e: &Expr, what: impl Fn(&Hole) -> bool) -> bool {
     walk::holes(e).into_iter().any(what)
 }
 
-/// Where a protocol reads what changes when a role is partitioned: the number of a node's partition in its own rules, and
-/// how many partitions it has, or which one takes a value, anywhere.
+/// Where a protocol reads a value that changes when a role is partitioned: the partition number in that role's own
+/// rules, or, anywhere, its number of partitions or the partition of a value.
 pub(crate) fn counts_partitions(p: &Protocol, role: anabranch_lang::ir::RoleId) -> Option<(String, Place)> {
     let name = &p.role(role).name;
     let asks = |e: &Expr, own: bool| {
@@ -231,7 +231,7 @@ pub(crate) fn counts_partitions(p: &Protocol, role: anabranch_lang::ir::RoleId) 
 
 fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
     const HARMLESS: [&str; 8] = ["len", "is_empty", "majority", "at", "of", "after", "iter", "contains"];
-    // Whoever is handed the role may ask it, so every other use counts.
+    // A function that receives the role may call these methods, so every other use counts.
     let free = expr::free(&syn::parse2(without_calls(tokens.clone(), role, &HARMLESS)).ok()?);
     let is_used = |name: &str| free.iter().any(|f| f.ident.unraw() == name);
     if own && is_used("partition") {
@@ -242,7 +242,7 @@ fn partitions(tokens: TokenStream, role: &str, own: bool) -> Option<String> {
     is_used(role).then(|| asked.into_iter().find(|call| text.contains(call)).unwrap_or_else(|| role.into()))
 }
 
-/// An expression with `()` for a name, wherever one of these methods is called on it.
+/// Replaces a name by `()` wherever one of these methods is called on it.
 fn without_calls(tokens: TokenStream, name: &str, methods: &[&str]) -> TokenStream {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     let at = |i: usize| match &tokens[i..] {

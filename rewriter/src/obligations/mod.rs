@@ -1,40 +1,41 @@
-//! What every cut owes, whichever rewrite makes it.
+//! The proof obligations of every cut, whichever rewrite makes it.
 //!
-//! A rewrite is a *cut*, which says where each rule of a role runs afterwards, and a *mechanism*, which carries the facts that
-//! cross. Its own file argues about order alone: why a client cannot tell when facts arrive. All else follows from where a
-//! rule runs ([`Run`]) and from what it does ([`Effects`]), and is asked here, once.
+//! A rewrite consists of a *cut*, which says where each rule of a role runs afterwards, and a *mechanism*, which
+//! carries the facts that cross. A rewrite's own file argues only about order: why a client cannot observe when facts
+//! arrive. All other conditions follow from where a rule runs ([`Run`]) and what it does ([`Effects`]), and are checked
+//! here.
 //!
-//! Of a rule, a cut changes the *node* that runs it, or the *ticks* in which it runs:
+//! A cut changes the *node* that runs a rule, or the *ticks* in which the rule runs:
 //!
-//! | ticks | of the original they are |
+//! | ticks | relation to the original's ticks |
 //! |---|---|
-//! | [`Ticks::Own`] | ticks, at the same moment |
-//! | [`Ticks::Late`] | pieces of ticks: facts come one by one, after the tick that they belong to |
-//! | [`Ticks::Units`] | whole ticks in their order, later |
-//! | [`Ticks::Held`] | whole ticks in their order, which count as later than they were |
+//! | [`Ticks::Own`] | the same ticks, at the same time |
+//! | [`Ticks::Late`] | pieces of ticks: facts arrive one by one, after the tick that they belong to |
+//! | [`Ticks::Units`] | whole ticks in order, but later |
+//! | [`Ticks::Held`] | whole ticks in order, which logically happen later than they run |
 //! | [`Ticks::Steps`] | one tick in all partitions at once |
-//! | [`Ticks::Sealed`] | as `Units`, but each rule keeps its matches until then by itself: it is in no block any more |
+//! | [`Ticks::Sealed`] | like `Units`, but each rule stores its own matches until then, and so leaves its `on` block |
 //!
-//! | item | asks |
+//! | item | requires |
 //! |---|---|
-//! | `heads` | rules with the same head that is local to the role run on one node |
-//! | `stream` | `ordered` messages to one role are sent, and those to this role taken, by one node: a unit is whole |
-//! | `once` | so are messages that say `once` (or `logged`), in whole ticks: equal ones of two nodes or ticks would arrive twice |
-//! | `event-driven` | every rule that does something has an event: a node without events sleeps |
-//! | `ends` | no macro-step of the role is seen to run for ever: it would stop the other rules too |
-//! | `start` | each part has a first tick of its own: what `start` sets off stays within it and is not durable, and no rule tells that tick from others in another way. That a lost disk is noted is no harm where nothing comes before it. [`start`] has the argument and two exceptions |
-//! | `gone` | what hears that a client has gone runs where its request is taken, in its own ticks |
-//! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks that run at another time than they count: or time would run backwards |
-//! | `pure` | what runs late takes nothing from its tick: facts of two ticks may meet in one |
-//! | `draws` | what several rules draw together is drawn once: those of an `on` block stay together, and so do those that choose by one tick's seed |
-//! | `block` | an `on` block that does nothing where something in it has no value stays whole: each half would know of its own |
-//! | `answers` | the first answer to a request is one that could be the first before ([`answers`]) |
-//! | `calls` | what calls a function outside, and what takes its answers, stays where it was or in its key's partition, in its own ticks: answers come to the node that called |
-//! | `place` | nobody reads a partition's number, or how many there are, of a role that becomes partitioned |
+//! | `heads` | rules with the same local head run on one node |
+//! | `stream` | one node sends all `ordered` messages to a role, and one node receives those to this role, so that units stay whole |
+//! | `once` | one node sends a `once` (or `logged`) message, in whole ticks: equal messages from two nodes or ticks would arrive twice |
+//! | `event-driven` | every rule with an effect has an event, since a node without events sleeps |
+//! | `ends` | no macro-step of the role is known to run forever, which in the original would stop the other rules too |
+//! | `start` | each part has its own first tick, so the effects of `start` stay within the part and are not durable, and no rule detects that tick in another way. Recording a lost disk is harmless if nothing precedes it. [`start`] has the argument and two exceptions |
+//! | `gone` | a rule that reads `gone` runs on the node that receives the request, in that node's own ticks |
+//! | `clock` | `now_ms()` is read on one node, in its own ticks, and then no timer acts in ticks whose logical time differs from their real time; otherwise time could run backwards |
+//! | `pure` | a rule that runs late takes no values from its tick, since facts of two ticks may meet in one |
+//! | `draws` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
+//! | `block` | an `on` block that an arithmetic error cancels stays whole, since each part would see only its own errors |
+//! | `answers` | the first response to a request could also be the first in the original ([`answers`]) |
+//! | `calls` | rules that make an external call or receive its result stay where they were, or in their key's partition, in that node's own ticks: results go to the node that called |
+//! | `place` | no rule reads the partition number or the partition count of a role that becomes partitioned |
 //!
-//! What a crash of one part means is [`crate::analysis::fate`]'s (`durable`). New names come from
-//! [`anabranch_lang::fresh`]. How often a message may arrive is the language's affair: unless it says `once`, one that is given in
-//! several ways may repeat, so no cut has to prove that two rules, or two facts, never send the same.
+//! [`crate::analysis::fate`] handles the crash of one part (`durable`). New names come from [`anabranch_lang::fresh`].
+//! The language lets a message with several derivations arrive several times, unless it is declared `once`. So no cut
+//! has to prove that two rules, or two facts, never send the same message.
 
 mod answers;
 mod effects;
@@ -58,15 +59,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Which node runs a rule.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Node {
-    /// What keeps the role's name; if the role is partitioned, nothing stays.
+    /// The remaining part, which keeps the role's name. A partitioned role has none.
     Stays,
     /// The new part.
     Moves,
-    /// One of several partitions, which the facts that the rule reads choose.
+    /// One of several partitions, selected by the facts that the rule reads.
     Partition,
 }
 
-/// In which ticks it runs.
+/// The ticks in which a rule runs; see the module documentation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Ticks {
     Own,
@@ -84,28 +85,28 @@ pub(crate) struct Run {
     pub ticks: Ticks,
 }
 
-/// A role that is cut, as far as its obligations go.
+/// A cut role, in the form that the obligations check.
 pub(crate) struct Cutting<'p> {
     pub p: &'p Protocol,
     pub role: RoleId,
-    /// What each rule of the protocol does.
+    /// The effects of each rule of the protocol.
     pub effects: Vec<Effects<'p>>,
     /// Where each rule of the role runs.
     pub runs: BTreeMap<RuleId, Run>,
     /// Which node takes each message and request.
     pub taken: BTreeMap<RelId, Node>,
-    /// Tables of which each node may have one of its own, since nobody reads them.
+    /// Unread tables, of which each node may have its own copy.
     pub unread: BTreeSet<RelId>,
-    /// Partitions wait for a sequencer at times, and at their start.
+    /// Whether partitions wait for a sequencer, at their start and during steps.
     pub sequenced: bool,
-    /// What the keys of partitions need not have in common.
+    /// The plan's assumptions.
     pub assume: Assume,
 }
 
-/// What an obligation is called, and what finds it broken.
+/// The name of an obligation, and the function that checks it.
 type Owed = (&'static str, fn(&Cutting<'_>) -> Result<(), Against>);
 
-/// All of them but `answers`, which may leave something to be taken on trust.
+/// All obligations except `answers`, which may also return assumptions.
 const OWED: &[Owed] = &[
     ("heads", heads),
     ("stream", stream),
@@ -122,18 +123,18 @@ const OWED: &[Owed] = &[
     ("pure", pure),
 ];
 
-/// Checks them.
+/// Checks all obligations except `answers`.
 pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Against> {
     OWED.iter().try_for_each(|(_, check)| check(c))
 }
 
-/// Checks the last one, `answers`. Gives what it leaves to be taken on trust, and what can then be said of all.
+/// Checks the last obligation, `answers`. Returns the evidence for all obligations, and the remaining assumptions.
 pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
 ) -> Result<(Vec<Evidence>, Vec<Assumption>), Against> {
     let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
-    // Most protocols call nobody, and need not be told about it.
+    // Mention these obligations only for protocols that use the feature.
     let said = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),
         "gone" => c.p.watched().next().is_some(),
@@ -148,7 +149,7 @@ pub(crate) fn answers(
     Ok((std::iter::once(evidence("owed", because)).chain(exceptions).collect(), assumed))
 }
 
-/// The `forget` rules that get their events late, and then read other rows than they would have.
+/// The assumptions for `forget` rules that get their events late, and may then read other rows than in the original.
 fn late(c: &Cutting<'_>) -> Vec<Assumption> {
     let statics = crate::analysis::sides::statics(c.p);
     let late = c.rules().filter_map(|(id, effects, run)| {
@@ -164,14 +165,14 @@ fn late(c: &Cutting<'_>) -> Vec<Assumption> {
 type Running = (RuleId, Run);
 
 impl<'p> Cutting<'p> {
-    /// A role that is split in two. What depends on what crosses runs in other ticks: `down` on the side that reads it, `up`
-    /// on the one that derives it.
+    /// A role that is split in two. Upstream rules run in the ticks `up`, and downstream rules that depend on crossing
+    /// facts run in the ticks `down`.
     pub fn split(s: &Sides<'p>, cone: &Cone, up: Ticks, down: Ticks) -> Cutting<'p> {
         let node = |side: Side| if side == Side::Stays { Node::Stays } else { Node::Moves };
         let run = |(id, side): (&RuleId, &Side)| {
             let ticks = match *side == s.up {
                 true => up,
-                // A unit is the whole input of whoever takes units; of facts, only the cone depends on.
+                // A unit is its receiver's whole input. Individual facts affect only the cone.
                 false if down == Ticks::Units || cone.rules.contains(id) => down,
                 false => Ticks::Own,
             };
@@ -189,7 +190,7 @@ impl<'p> Cutting<'p> {
         }
     }
 
-    /// The rules whose ticks stay whole, and run at another time than they count.
+    /// The rules whose ticks stay whole, but whose logical time differs from their real time.
     fn shifted(&self) -> Vec<RuleId> {
         let shifted = |run: &Run| matches!(run.ticks, Ticks::Units | Ticks::Held | Ticks::Sealed);
         self.runs.iter().filter(|(_, run)| shifted(run)).map(|(id, _)| *id).collect()
@@ -234,12 +235,12 @@ impl<'p> Cutting<'p> {
         self.unlike(|a, b| a.node != b.node, group)
     }
 
-    /// The same, or in other ticks: a sealed answer leaves the sequencer later than what it belongs to.
+    /// Like `apart`, but other ticks count too: a sealed response leaves the sequencer later than the rest of its tick.
     fn parted<K: Ord>(&self, group: impl Fn(&Effects<'p>) -> Option<K>) -> Option<(K, Running, Running)> {
         self.unlike(|a, b| a != b, group)
     }
 
-    /// The same for the rules of a block.
+    /// Like `parted`, for the rules of a block. A sealed rule always leaves its block.
     fn broken_up(
         &self,
         block: impl Fn(&Effects<'p>) -> Option<GroupId>,
@@ -297,7 +298,7 @@ fn stream(c: &Cutting<'_>) -> Result<(), Against> {
         .label(c.place(one), "sent by the other")
         .help("a unit of the stream is what one tick sends: move all its heads, or none"));
     }
-    // A unit that arrives is taken whole, too.
+    // An incoming unit must also be received by one node.
     let ordered = c.taken.iter().filter(|(rel, _)| c.p.relation(**rel).delivery.ordered);
     let taken: BTreeMap<Node, RelId> = ordered.map(|(rel, node)| (*node, *rel)).rev().collect();
     if let (Some(stays), Some(moves)) = (taken.get(&Node::Stays), taken.get(&Node::Moves)) {
@@ -326,7 +327,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
     let sent = |d: &Effects<'_>| d.sends.filter(|rel| word(*rel).is_some());
     let twice = |rel: RelId, place| {
         let (name, word) = (c.name(rel), word(rel).unwrap_or_default());
-        // A stream has its own item, for what it asks besides.
+        // Streams have their own item, since they have further requirements.
         let item = if word == "ordered" { "ordered" } else { "once" };
         let message =
             format!("`{name}` is {word}: the messages of one tick must not be spread over two ticks");
@@ -394,7 +395,8 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-/// To the rules it is a message that the request's node sends to itself. Partitions get it [where the request went](crate::cohash).
+/// For the rules, `gone` is a message that the request's node sends to itself. It arrives at
+/// [the request's partition](crate::cohash).
 fn gone(c: &Cutting<'_>) -> Result<(), Against> {
     for (request, gone) in c.p.watched() {
         for (id, _, run) in c.rules().filter(|(_, effects, _)| effects.reads.iter().any(|m| m.rel == gone)) {
@@ -425,9 +427,9 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
         else {
             continue;
         };
-        // Partitions must call under their own keys, which co-hashing sees to.
+        // Partitions must make calls with their own keys, which co-hashing ensures.
         if c.sequenced || run.node == Node::Moves || run.ticks != Ticks::Own {
-            // It stays, and what it sends is held back.
+            // The rule stays, but its part's outputs are held.
             if run.node == Node::Stays && run.ticks == Ticks::Held {
                 let message = format!(
                     "the output of this part waits for the other part, but `{}` cannot wait",
@@ -448,7 +450,7 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
 }
 
 fn place(c: &Cutting<'_>) -> Result<(), Against> {
-    // A split says where each relation goes; a role without rules has no other sign of it.
+    // Only a split fills `taken`. For a role without rules, nothing else distinguishes it from a partitioning.
     if !c.taken.is_empty() && c.runs.values().all(|run| run.node != Node::Partition) {
         let mut later = c.rules().filter(|(.., run)| run.ticks != Ticks::Own);
         let read = later.find_map(|(_, d, _)| {
@@ -522,13 +524,15 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-/// Whether a relation is an event that only rules hear of. Others are acts themselves: commands of a machine, calls, and what the application is told.
+/// Whether a relation is an event that only rules observe. Other events are effects themselves: state machine commands,
+/// calls, and notifications of the application.
 fn passes_on(r: &anabranch_lang::ir::Relation) -> bool {
     r.kind == RelationKind::Event && r.call.is_none() && !r.durable
 }
 
-/// The timers that some rules read, each with a rule by which it does something, there or where an event crosses to. What a timer that repeats only sends is a retry, which could come at any time;
-/// unless some rule tells the time, and so that it cannot have fired.
+/// The timers that these rules read, each with a rule through which it has an effect, there or across the split. A
+/// periodic timer that only sends counts as a retry, which could happen at any time. That does not hold if a rule reads
+/// the clock, and so can tell that the timer cannot have fired yet.
 fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
     let timed = Effects::of(p).iter().any(|effects| effects.clock.is_some());
     let acting = (0..p.relations.len() as u32).map(RelId).filter_map(|timer| {
@@ -560,7 +564,8 @@ fn acts(p: &Protocol, rules: &[RuleId]) -> Vec<(RuleId, RelId)> {
     acting.collect()
 }
 
-/// What is taken on trust of timers in ticks that count at another time than they run: a lease, say, seems longer or shorter then.
+/// The assumptions for timers in ticks whose logical time differs from their real time. A lease, for example, then
+/// appears longer or shorter.
 pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
     let name = |(_, timer): (RuleId, RelId)| Assumption::Timer { name: p.relation(timer).name.clone() };
     acts(p, rules).into_iter().map(name).collect()
@@ -568,7 +573,8 @@ pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
 
 fn pure(c: &Cutting<'_>) -> Result<(), Against> {
     for (id, effects, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
-        // Groups of one tick choose alike. Inputs and timers may come apart in the original, too, if nobody else has seen them together.
+        // Groups in one tick make the same choice. Inputs and timers may be spread over ticks in the original too,
+        // unless another node has seen them together.
         let derived = |m: &walk::Mention<'_>| {
             let relation = c.p.relation(m.rel);
             let comes = is_input(relation) || matches!(relation.kind, RelationKind::Timer(_));
@@ -625,7 +631,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
             .help("do it in an event that does not involve the partitions, and read that event"));
         }
     }
-    // An id is routed by the first column of its event, and a timer leaves its durations behind.
+    // An id is routed by the first column of its event, and a timer's duration columns do not cross.
     let unnamed =
         |m: &&walk::Mention<'_>| c.p.relation(m.rel).named() == 0 && !c.p.relation(m.rel).columns.is_empty();
     for (_, effects, run) in c.rules() {
@@ -642,7 +648,8 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
             .help("give the timer a column"));
         }
     }
-    // Rules that choose among the same values in one tick choose the same: not so on two nodes, which have two seeds.
+    // Rules that choose among the same values in one tick make the same choice. Two nodes have different seeds, and
+    // would not.
     let all = || {
         c.rules().flat_map(|(id, effects, run)| {
             effects.lots.iter().map(move |(lots, place)| (id, run, lots, place))
@@ -681,7 +688,7 @@ fn block(c: &Cutting<'_>) -> Result<(), Against> {
 /// A literal in the prefix of a block has the type that any of its rules gives it. So such a block must stay whole.
 pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Against> {
     let binds = |literal: &Literal| matches!(literal, Literal::Let(..) | Literal::For(..));
-    // A block is known again by what its prefix binds, and by its size: its events may have other names.
+    // Identify a block by its prefix's bindings and its size, since its events may have been renamed.
     let block = |p: &Protocol, rule: &Rule| {
         let mut bindings = rule.body[..rule.on?.1].to_vec();
         bindings.retain(binds);
@@ -705,7 +712,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
             anabranch_lang::ir::query::vars(pattern).into_iter().find(is_open)
         };
         let Some(name) = rule.body[..rule.on.map_or(0, |on| on.1)].iter().find_map(untold) else { continue };
-        // Of all such blocks: what is left of one may be as large as another one was.
+        // Compare all such blocks, since the remainder of one may have the former size of another.
         let own = block(before, rule).map(|(bindings, _)| bindings);
         let sizes = |p: &Protocol| {
             let mut all = Vec::from_iter(p.rules.iter().filter_map(|other| block(p, other)));

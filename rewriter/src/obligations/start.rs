@@ -1,14 +1,16 @@
 //! The obligation `start`: each node of a role that is cut has a first tick of its own.
 //!
-//! The macro-step with `start` takes nothing else, and the nodes of a role that reads it share fate. So each node's share
-//! of that step can be moved before all that the others do, if nothing of it crosses or reads the clock. A crash may
-//! forestall one node's share after another node has answered, so that share must leave nothing durable behind. There are
-//! two exceptions:
+//! The macro-step with `start` takes no other input, and the nodes of a role that reads `start` share fate. So each
+//! node's share of that step can be moved before everything that the other nodes do, provided that none of it crosses
+//! the split or reads the clock. A crash may prevent one node's share after another node has responded, so that share
+//! must have no durable effect. There are two exceptions:
 //!
-//! - **A passive part** has no inputs and no timers. It acts only on facts from the part that stays, which sends none before
-//!   its own start. That part's start is then a tick like any other, and the rewrite's argument about order covers it.
-//! - **A seed** writes a constant row, or an id into an empty table, and no rule notices when. If a crash forestalls it, the
-//!   next start writes the row before its node takes any input. In the original that second start changes nothing.
+//! - **A passive part** has no inputs and no timers. It acts only on facts from the remaining part, which sends none
+//!   before its own start. That part's start is then a tick like any other, and the rewrite's argument about order
+//!   covers it.
+//! - **A seed** writes a constant row, or an id into an empty table, and no rule observes when. If a crash prevents the
+//!   write, the next start makes it before its node takes any input. In the original, that second start changes
+//!   nothing.
 
 use super::{Cutting, Effects, Node, Run, Ticks};
 use crate::analysis::{Against, walk};
@@ -82,7 +84,7 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
     let follows = |read: RelId| {
         read == *rel || followers.iter().any(|id| p.rules[id.index()].head.relation() == Some(read))
     };
-    // A negated `new` triggers nothing, but still tells the start that wrote the row from later ones.
+    // A negated `new` triggers nothing, but still distinguishes the start that wrote the row from later ones.
     let tells_starts_apart = |m: &walk::Mention<'_>| match m.atom.map(|atom| atom.version) {
         Some(Version::Old) => true,
         Some(Version::New) => follows(m.rel),
@@ -101,8 +103,9 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
         && !at_start.iter().filter(|other| **other != id).any(touches)
 }
 
-/// A loss may be noted by a sequencer, before which partitions take nothing, or by the half that stays. Parts of a role that notes
-/// losses share fate, and so lose their disks together: the note is there whenever it was there in the original.
+/// The loss of a disk may be recorded by the remaining part, or by a sequencer, since partitions take no input before
+/// it starts. Parts of a role that records losses share fate, and so lose their disks together. The record therefore
+/// exists whenever it would exist in the original.
 fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
     let sequenced = c.runs.values().any(|run| run.node == Node::Partition);
     let noted = if sequenced { Node::Moves } else { Node::Stays };
@@ -133,7 +136,7 @@ fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
     ))
 }
 
-/// Checks what `start` sets off.
+/// Checks the rules that `start` triggers.
 fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Against> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
@@ -152,7 +155,7 @@ fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Against> {
         let number = |m: &walk::Mention<'_>| {
             m.rel == start && m.atom.is_some_and(|a| a.args.iter().any(|x| !matches!(x, Pattern::Wild(_))))
         };
-        // Where keys may crash apart, so may what a start makes last.
+        // If keys may crash independently, the durable effects of a start may also differ between keys.
         let seeded = seeds && c.runs[&id].node == Node::Stays && is_seed(c.p, id, &all);
         let written = c.p.rules[id.index()].head.relation().filter(|_| !c.assume.crashes && !seeded);
         let lasting = written.filter(|rel| lasts(*rel)).map(|rel| {

@@ -1,11 +1,18 @@
-//! The mechanism: where rules go, and which modules of `sequencer.anabranch` connect them.
+//! The mechanism of partial partitioning: assigns rules to nodes, and connects them with the modules of
+//! `sequencer.anabranch`.
 //!
-//! What the sequencer's inputs that partitions may notice bring is kept until all partitions are frozen; then the
-//! sequencer's rules run on all of it in one tick, the *decision*. What partitions read of it goes to them, numbered and
-//! counted; each applies it when it is whole, in a tick of its own, in which its own inputs are still kept. All have to
-//! say that they have before the next step begins, so no order of messages is relied upon. A partition thaws by a message to themselves, so that what a step defers does not meet what was kept. A partition is frozen as long as
-//! the number of the last step that it was asked for is not below that of the last one that it thawed after (plus one,
-//! so that all begin frozen, until the sequencer has brought what it remembers).
+//! 1. Inputs of the sequencer that may affect partitions are queued until all partitions are frozen.
+//! 2. The sequencer's rules run on all queued inputs in one tick, the *decision*.
+//! 3. The resulting rows that partitions read are sent to them, with the step's number and a row count.
+//! 4. Each partition applies the step once it has all rows, in a separate tick in which its own inputs are still
+//!    queued.
+//! 5. A partition thaws by a message to itself, so that the step's deferred facts do not share a tick with queued
+//!    inputs.
+//!
+//! All partitions must acknowledge a step before the next one begins, so no message order is assumed. A partition is
+//! frozen while the number of the last step that it was asked to freeze for is at least one plus the number of the last
+//! step that it thawed after. The offset makes all partitions start frozen, until the sequencer has sent its stored
+//! state.
 
 use super::divide::{Division, Kind};
 use super::totals::{self, Write};
@@ -20,7 +27,7 @@ use anabranch_lang::ir::{
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rewritten protocol, or what is wrong with its text.
+/// The rewritten protocol, or the errors in its text.
 pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -> Result<Protocol, String> {
     let mut b = Builder::new(p, role, d, sequencer)?;
     b.roles();
@@ -37,11 +44,11 @@ pub(super) fn build(p: &Protocol, role: RoleId, d: &Division, sequencer: &str) -
     })
 }
 
-/// Names of what the modules have in common.
+/// The names that the modules share.
 struct Names {
     role: String,
     sequencer: String,
-    /// What the use of `steps` is called.
+    /// The name of the instance of the module `steps`.
     steps: String,
     wanted: String,
     idle: String,
@@ -51,11 +58,11 @@ struct Names {
     frozen_at: String,
     thawed: String,
     complete: String,
-    /// A column and variable with the number of a step, beside a user's columns and variables.
+    /// The column and variable for a step's number. It differs from the user's names.
     number: String,
-    /// A column with the number of a partition, beside a user's.
+    /// The column for a partition's number. It differs from the user's names.
     part_of: String,
-    /// What columns of what is kept for a sealed answer begin with.
+    /// The prefix of the columns that are stored for a sealed response.
     kept: String,
 }
 
@@ -67,23 +74,23 @@ struct Builder<'d> {
     d: &'d Division,
     free: fresh::Names,
     names: Names,
-    /// What sequencer rules read in place of inputs that wait.
+    /// The events that the sequencer's rules read in place of queued inputs.
     decided: BTreeMap<RelId, RelId>,
-    /// What partitions read in place of what the sequencer has.
+    /// The copies that partitions read in place of the sequencer's relations.
     copy: BTreeMap<RelId, RelId>,
-    /// What partitions read in place of their own inputs.
+    /// The events that partitions read in place of their own inputs.
     released: BTreeMap<RelId, RelId>,
-    /// The decision.
+    /// The event of the decision.
     go: RelId,
-    /// All partitions have applied it.
+    /// The event that all partitions have applied the decision.
     complete: RelId,
-    /// A partition applies it.
+    /// The event in which a partition applies the decision.
     applied: RelId,
-    /// For each kind of row that a step brings: the count of those sent, and of those that have come.
+    /// For each kind of row that a step sends to partitions: the relations that count the sent and the received rows.
     rows: Vec<[String; 2]>,
-    /// The same for what partitions send back.
+    /// The same for the partial results that partitions send back.
     parts: Vec<[String; 2]>,
-    /// What follows each `use module`.
+    /// The text that follows each `use module`.
     uses: Vec<String>,
 }
 
@@ -176,7 +183,7 @@ impl<'d> Builder<'d> {
         RelId(self.out.relations.len() as u32 - 1)
     }
 
-    /// The sequencer as a part of the role, which is partitioned; both share fate.
+    /// Adds the sequencer as a part of the role, and partitions the role. Both share fate.
     fn roles(&mut self) {
         let old = self.p.role(self.role).clone();
         let of = |name: &str, ty: &str| Column {
@@ -221,7 +228,7 @@ impl<'d> Builder<'d> {
         self.applied = self.number(self.names.applied.clone(), self.role);
     }
 
-    /// The steps themselves, once it is known what travels in them.
+    /// Instantiates the module `steps`, once all rows that travel in a step are known.
     fn steps(&mut self) {
         let Names {
             role,
@@ -256,7 +263,7 @@ impl<'d> Builder<'d> {
             .insert(0, format!("steps({sequencer}, {role}, {relations}, ({n}), ({i}), {counts}) as {steps}"));
     }
 
-    /// An event that rules read in place of a relation. It has that one's key if they look it up.
+    /// Adds an event that rules read in place of a relation. It has that relation's key if rules look it up.
     fn stand_in(&mut self, like: &Relation, name: String, role: RoleId) -> RelId {
         let mut read = self.p.rules.iter().flat_map(walk::mentions);
         let looked_up =
@@ -273,7 +280,7 @@ impl<'d> Builder<'d> {
         relation
     }
 
-    /// What partitions see of the sequencer.
+    /// Adds the partitions' copies of the sequencer's tables and events.
     fn copies(&mut self) {
         for rel in &self.d.copied {
             let original = self.p.relation(*rel).clone();
@@ -297,7 +304,8 @@ impl<'d> Builder<'d> {
         }
     }
 
-    /// A table that is written by `<+`. The rows that a decision writes go out with it, and partitions write them by `<+` too.
+    /// Copies a table that is written by `<+`. A decision sends the rows that it writes, and partitions write them by
+    /// `<+` too.
     fn switch(&mut self, table: RelId, copy: RelId) {
         let mut like = self.p.relation(table).clone();
         like.columns.iter_mut().for_each(|column| (column.lattice, column.first) = (None, None));
@@ -328,14 +336,15 @@ impl<'d> Builder<'d> {
         self.bring("switched", changed, brought);
     }
 
-    /// Events of a decision go out with it: called when inputs that wait have their stand-ins.
+    /// Sends a decision's events along with it. Call this after `inputs`, which creates the stand-ins for queued
+    /// inputs.
     fn send_seen(&mut self) {
         for rel in &self.d.seen {
             self.bring("seen", self.decided.get(rel).copied().unwrap_or(*rel), self.copy[rel]);
         }
     }
 
-    /// Rows of one kind that a step brings; the module `which` picks them.
+    /// Sends one kind of row with each step. The module `which` selects the rows.
     fn bring(&mut self, which: &str, from: RelId, into: RelId) {
         let row = row(&self.out.relation(from).columns);
         let [from, into] = [from, into].map(|rel| &self.out.relation(rel).name);
@@ -355,7 +364,7 @@ impl<'d> Builder<'d> {
         self.out.rules.push(Rule { role, head, body, on: None, docs: Vec::new(), place });
     }
 
-    /// Inputs that wait: those of the sequencer for a step, those of the partitions while they are frozen.
+    /// Queues inputs: the sequencer's until a step, and a partition's while it is frozen.
     fn inputs(&mut self) {
         for rel in self.d.stepped.clone() {
             let original = self.as_read(rel);
@@ -426,7 +435,7 @@ impl<'d> Builder<'d> {
         }
     }
 
-    /// Rules go where they run and read what is there.
+    /// Moves each rule to its node, and makes it read that node's relations.
     fn rules(&mut self) {
         let number = &self.names.number;
         let name = Tokens::name(number).0;
@@ -453,7 +462,7 @@ impl<'d> Builder<'d> {
                     atom.args.truncate(self.out.relations[atom.rel.index()].columns.len());
                 }
             }
-            // An edge of a copy counts only if a step brought it.
+            // An edge of a copy counts only if a step caused it, and not the initial copying.
             if let (Some(at), Kind::Applied | Kind::Part) = (edge, kind) {
                 // A rule that read more than its prefix would no longer do all or nothing with the others.
                 let prefix = rule.on.map_or(0, |(_, n)| n);
@@ -467,7 +476,7 @@ impl<'d> Builder<'d> {
                 rule.on = None;
             }
         }
-        // Rules of one block that part are no block any more.
+        // A block whose rules run on different nodes is dissolved.
         let mut sides: BTreeMap<_, BTreeSet<bool>> = BTreeMap::new();
         for (i, rule) in self.out.rules.iter().enumerate() {
             if let Some((group, _)) = rule.on {
@@ -483,14 +492,14 @@ impl<'d> Builder<'d> {
         }
     }
 
-    /// An event with the number of a step, that rules of the IR read.
+    /// Adds an event that holds a step's number, for the rules that are built in the IR.
     fn number(&mut self, name: String, role: RoleId) -> RelId {
         let mut like = self.p.relation(self.p.role(self.role).start).clone();
         like.columns[0].name = "number".into();
         self.relation(&like, name, role, RelationKind::Event)
     }
 
-    /// Parts of aggregates, and what is sent when they are together.
+    /// Gathers the partial results of aggregates, and combines them for the sealed rules.
     fn sealing(&mut self) {
         let mut totals: BTreeMap<RelId, RelId> = BTreeMap::new();
         for rel in &self.d.totals.combined {
@@ -563,7 +572,8 @@ impl<'d> Builder<'d> {
         args.enumerate().filter_map(|(at, e)| Some((at, e.holes.iter().find_map(function)?))).collect()
     }
 
-    /// Each in two: what it binds at the decision is kept, and sent with the whole.
+    /// Splits each sealed rule in two. The first half stores its bindings at the decision, and the second fires with
+    /// the combined results.
     fn sealed_rules(&mut self, totals: &BTreeMap<RelId, RelId>) {
         let go = self.go;
         let complete = self.complete;
@@ -573,7 +583,7 @@ impl<'d> Builder<'d> {
             let rule = self.out.rules[id.index()].clone();
             let due = self.free.declare(&format!("due_{}", i + 1));
             let is_part = |l: &Literal| matches!(l, Literal::Atom(a) if totals.contains_key(&a.rel));
-            // What is kept: one column for each of the atoms read at the decision.
+            // The stored bindings: one column for each argument of the atoms that are read at the decision.
             let mut columns = Vec::new();
             let mut values = Vec::new();
             let mut patterns = vec![bind(&self.names.number)];
@@ -647,7 +657,7 @@ impl<'d> Builder<'d> {
     }
 }
 
-/// Look-ups in what is aggregated read the whole of a step, whose number is a variable.
+/// Makes look-ups in aggregates read the combined result of the step in the variable `number`.
 fn lookups(e: &mut Expr, totals: &BTreeMap<RelId, RelId>, number: &str) {
     for hole in &mut e.holes {
         if let Hole::Lookup { rel, args, .. } = hole {

@@ -33,7 +33,7 @@ fn refuse(
     Box::new(Refusal { item: Item { rewrite, name }, diagnostic })
 }
 
-/// Checks every item, and says what establishes it.
+/// Checks every item, and returns the evidence.
 pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justification, Box<Refusal>> {
     let uses = Uses::of_part(p, role, &d.known);
     whole(p, role, d)?;
@@ -41,7 +41,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     left(p, role, d)?;
     let refuse = |why: Against| why.refuse(super::NAME);
     let led = led(p, d);
-    // A view holds in its partition whatever has changed it.
+    // A view holds in its partition regardless of what changed it.
     let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
     let taken =
         d.shared.iter().filter(|rel| is_input(p.relation(**rel))).map(|rel| (*rel, Node::Moves)).collect();
@@ -63,7 +63,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     Ok(justify(p, role, d, &mut inner))
 }
 
-/// Where and when a rule runs. `led` by a step, it does so in all partitions, as part of one tick.
+/// Where and when a rule runs. If a step triggers it (`led`), it runs in all partitions, as part of one tick.
 fn run(kind: Kind, led: bool) -> Run {
     let (node, ticks) = match kind {
         // The decision is a tick of the original.
@@ -75,7 +75,7 @@ fn run(kind: Kind, led: bool) -> Run {
     Run { node, ticks }
 }
 
-/// The rules of the partitions that a step makes happen, at any distance.
+/// The rules of the partitions that a step triggers, directly or indirectly.
 fn led(p: &Protocol, d: &Division) -> BTreeSet<RuleId> {
     let of_kinds = |kinds: &[Kind]| -> Vec<RuleId> {
         d.kinds.iter().filter(|(_, kind)| kinds.contains(kind)).map(|(id, _)| *id).collect()
@@ -180,7 +180,7 @@ fn whole(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// Something is left for the partitions.
+/// Checks that some input is left for the partitions.
 fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let r = p.role(role);
     let read = |rel: RelId| walk::readers(p, rel).iter().any(|id| p.rules[id.index()].role == role);
@@ -200,7 +200,7 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     Ok(())
 }
 
-/// Item 1: nothing with the key decides what has none.
+/// Checks the item `independent`: state without the key does not depend on keyed facts.
 fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let head = match scope.rule {
@@ -262,7 +262,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
             ));
         }
     }
-    // An input that would write keyless state, though it carries the key: it would freeze all partitions each time.
+    // Refuse an input that carries the key but writes shared state, since it would freeze all partitions each time.
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
         if d.kinds[&id] != Kind::Applied {
@@ -306,7 +306,7 @@ fn independent(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Re
     Ok(())
 }
 
-/// What the sequencer decides is decided in one tick.
+/// Checks that a decision takes one tick, and that timers can wait for a step.
 fn sequencer(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
@@ -371,7 +371,7 @@ fn only_replaces(p: &Protocol, rule: &Rule, d: &Division) -> bool {
             || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
 }
 
-/// What partitions read of the sequencer is a copy of a table.
+/// Checks that the sequencer's state that partitions read is in tables, and is read only by rules with an event.
 fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for rel in &d.copied {
         let relation = p.relation(*rel);
@@ -421,7 +421,7 @@ fn replicated(p: &Protocol, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Ref
     Ok(())
 }
 
-/// Rules that run when a step is applied.
+/// Checks the rules that run when a step is applied.
 fn applied(
     p: &Protocol,
     uses: &Uses<'_>,
@@ -431,14 +431,14 @@ fn applied(
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
         if matches!(d.kinds[&id], Kind::Applied | Kind::Part) {
-            // Rows lie in one partition; their absence is everywhere else.
+            // A row is in one partition, but its absence holds in all others.
             let keyed = scope
                 .closure
                 .reads
                 .iter()
                 .filter(|r| !d.shared.contains(&r.rel) && !uses.same.contains(&r.rel));
             let keyed: Vec<_> = keyed.collect();
-            // A sum must not count what all partitions have, and nothing is deleted for it.
+            // A row that all partitions have must not be counted in a sum, or cause a deletion.
             let counted =
                 |rel: RelId| (d.kinds[&id] == Kind::Part || scope.deletes()) && everywhere.contains(&rel);
             let lies = keyed.iter().any(|r| r.mode == Mode::Positive && !counted(r.rel));
@@ -468,7 +468,7 @@ fn applied(
                 ));
             }
         }
-        // These bodies are built anew, and their atoms are then read in another order.
+        // These bodies are rebuilt, and their atoms are then evaluated in a different order.
         let rebuilt = match d.kinds[&id] {
             Kind::Applied | Kind::Part => rule.body.iter().any(|l| fires(l, &d.copied)),
             kind => kind == Kind::Sealed,
@@ -488,8 +488,8 @@ fn applied(
                 "write it after all atoms of the rule, and not in the prefix of an `on` block",
             ));
         }
-        // Whichever half comes last makes it new: a step does, or the partition's own tick.
-        // All that stands in a `new (..)` counts, what is looked up, too.
+        // Either a step or the partition's own tick may make such a join `new`, whichever comes last. Everything inside
+        // a `new (..)` counts, including look-ups.
         let edges = scope.closure.reads.iter().filter(|r| r.version == Version::New || r.named.is_some());
         let (shared, own): (Vec<_>, Vec<_>) =
             edges.filter(|r| !uses.same.contains(&r.rel)).partition(|r| d.shared.contains(&r.rel));
@@ -532,7 +532,7 @@ fn applied(
     Ok(())
 }
 
-/// Sealing: what is taken over all keys is put together from parts.
+/// Checks sealing, which combines an aggregate over all keys from partial results.
 fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
     for scope in &uses.scopes {
         let Some((id, rule)) = scope.rule else { continue };
@@ -675,8 +675,8 @@ fn totals(
     Ok(())
 }
 
-/// A sealed rule runs in two halves: its atoms over what the sequencer has at the decision, and all else when the parts are together. In
-/// between nothing but the matches of the first half is kept, and that in memory.
+/// A sealed rule runs in two halves: its atoms over the sequencer's state at the decision, and the rest when the
+/// partial results are complete. In between, only the matches of the first half are stored, and only in memory.
 fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
     let first = |a: &Atom| p.relation(a.rel).role.is_some() && !d.parts.contains(&a.rel);
     let mut bound = BTreeSet::new();
@@ -697,7 +697,8 @@ fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
                     "negate only with variables that atoms of the sequencer before it bind",
                 )
             }
-            // Atoms of the first half are put before it, and a value is drawn for each binding of what stands there.
+            // The atoms of the first half move ahead of this literal, which generates a value for each binding of the
+            // literals before it.
             Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)
                 if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random)) =>
             {
@@ -768,7 +769,7 @@ fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division)
             help,
         ))
     };
-    // The parts are added up, or compared, as they are.
+    // Partial results are added or compared unchanged.
     let head = anabranch_lang::ir::query::head_exprs(&rule.head);
     if !head.iter().any(|e| walk::aggregate(e).is_some_and(|whole| std::ptr::eq(whole, aggregate))) {
         return apart(
@@ -776,7 +777,7 @@ fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division)
             "derive the aggregate alone, and compute with it in what is sent",
         );
     }
-    // A group is one of the head's variables, and parts are put together by its columns.
+    // Groups are defined by the head's variables, but partial results are combined by its columns.
     let is_column = |var: &String| head.iter().any(|e| e.var.as_ref() == Some(var));
     if !head
         .iter()
@@ -821,8 +822,8 @@ fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division)
     Ok(())
 }
 
-/// Whether some terms of a rule, or else its whole match, can occur in one partition only. A row of an event without the key may be in several.
-/// `through` are the events whose rules have led here.
+/// Whether these terms of a rule, or else its whole match, can occur in only one partition. A row of an event without
+/// the key may be in several. `through` has the events that the recursion has already followed.
 fn tells_partition(
     p: &Protocol,
     d: &Division,
@@ -900,7 +901,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             rules: Vec::new(),
         },
     ];
-    // What is said of nothing.
+    // Omit evidence about empty sets.
     established.retain(|e| match e.item.name {
         "replicated" => !d.copied.is_empty(),
         "outputs" => !d.seen.is_empty(),
@@ -944,10 +945,10 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
             rules: Vec::new(),
         });
     }
-    // Of partitions alone it holds that they may restart apart.
+    // The `fate` evidence of co-hashing ignores the sequencer, and so does not apply.
     established.extend(inner.established.drain(..).filter(|e| e.item.name != "fate"));
     let mut assumptions: Vec<Assumption> = std::mem::take(&mut inner.assumptions);
-    // A partition whose part is beyond the type has none to tell, and the others' would pass for the whole.
+    // A partition whose sum overflows reports nothing, and the others' results would pass for the total.
     for id in rules(Kind::Part) {
         let rule = &p.rules[id.index()];
         if aggregates_of(&rule.head).iter().any(|a| a.function == AggregateFn::Sum) {

@@ -1,4 +1,4 @@
-//! Which relations and rules of a role go to the sequencer, which stay with the partitions, and which are in between.
+//! Assigns a role's relations and rules to the sequencer or the partitions, and finds those that connect the two.
 
 use super::totals::Totals;
 use crate::analysis::walk;
@@ -19,19 +19,20 @@ pub enum Kind {
     Sequencer,
     /// At the partitions, on their own events, while they are not frozen.
     Partition,
-    /// At the partitions, when they apply a step: an event of the sequencer triggers it.
+    /// At the partitions, when they apply a step. An event of the sequencer triggers the rule.
     Applied,
-    /// As `Applied`; derives an aggregate over the keys, of which each partition has a part.
+    /// Like `Applied`, but derives a partition's partial result of an aggregate over all keys.
     Part,
-    /// At the sequencer, when the parts of all partitions are there.
+    /// At the sequencer, when the partial results of all partitions have arrived.
     Sealed,
 }
 
-/// How a role divides.
+/// How a role is divided between the sequencer and the partitions.
 pub struct Division {
     /// Relations of the sequencer.
     pub shared: BTreeSet<RelId>,
-    /// The first input with the key that went to the sequencer because it writes what has none, and where.
+    /// The first keyed input that was assigned to the sequencer because it writes shared state, and the location of
+    /// that write.
     pub pulled: Option<(RelId, Place)>,
     /// Each rule's kind.
     pub kinds: BTreeMap<RuleId, Kind>,
@@ -43,15 +44,15 @@ pub struct Division {
     pub copied: BTreeSet<RelId>,
     /// Events of the sequencer that partitions see.
     pub seen: BTreeSet<RelId>,
-    /// All of the sequencer that partitions may notice, at any distance.
+    /// All relations of the sequencer that may affect partitions, directly or indirectly.
     pub leads: BTreeSet<RelId>,
-    /// Inputs and timers of the sequencer that partitions may notice: they wait for a step.
+    /// Inputs and timers of the sequencer that may affect partitions, and so wait for a step.
     pub stepped: BTreeSet<RelId>,
     /// Routings of the partitions' relations.
     pub routings: Routings,
     /// See [`Proposal::typed`].
     pub typed: Routings,
-    /// What holds of all rows in the undivided protocol.
+    /// The dependencies of the original protocol.
     pub known: Dependencies,
 }
 
@@ -75,7 +76,7 @@ impl Division {
             let (Proposal { routings, typed }, _) = infer::search(&mut uses, &start, |_, _| Ok::<(), ()>(()));
             let before = shared.len();
             let open = uses.needs.keys().filter(|r| !routings.0.contains_key(r) && !parts.contains(r));
-            // What is aggregated over the key is no state of the sequencer.
+            // An aggregate over the keys does not become state of the sequencer.
             shared.extend(open.copied());
             for (_, rule) in p.rules_of(role) {
                 if local_head(rule).is_some_and(|h| shared.contains(&h)) {
@@ -89,7 +90,7 @@ impl Division {
                     }
                 }
             }
-            // A view of nothing but what the sequencer has is the sequencer's, also if no rule reads it.
+            // A view over only the sequencer's state belongs to the sequencer, even if no rule reads it.
             for view in p.rules_of(role).filter_map(|(_, rule)| local_head(rule)) {
                 let rules = p.rules_of(role).filter(|(_, rule)| local_head(rule) == Some(view));
                 let reads: Vec<_> =
@@ -109,7 +110,7 @@ impl Division {
                 break Proposal { routings, typed };
             }
         };
-        // Without an event of the sequencer behind it, it is no sealed answer.
+        // An aggregate can be sealed only if an event of the sequencer triggers it.
         let is_total = |r: &RelId| totals.partial.contains(r) || totals.combined.contains(r);
         let (sealed, open) = parts.into_iter().partition(|r| is_total(r) || behind(p, role, *r, &shared));
         let parts: BTreeSet<RelId> = sealed;
@@ -162,7 +163,7 @@ impl Division {
         }
     }
 
-    /// What partitions read of the sequencer, and which of its inputs lead to it.
+    /// Finds the sequencer's relations that partitions read, and the inputs that lead to them.
     fn crossing(&mut self, uses: &Uses<'_>) {
         let p = uses.p;
         let mut leads: BTreeSet<RelId> = BTreeSet::new();
@@ -203,7 +204,7 @@ impl Division {
         self.leads = leads;
     }
 
-    /// The role as the partitions have it: what the sequencer has is the same everywhere.
+    /// The role from the partitions' point of view: the sequencer's relations count as replicated.
     pub fn partitions(&self, p: &Protocol, role: RoleId) -> Protocol {
         mask(p, role, &self.shared, &self.parts, &self.totals, &self.kinds)
     }
@@ -217,7 +218,7 @@ fn part(p: &Protocol, rule: &Rule) -> Option<RelId> {
     (event && crate::analysis::walk::aggregates(rule)).then_some(rel)
 }
 
-/// Whether an event of the sequencer leads to another, at any distance.
+/// Whether an event of the sequencer leads to `rel`, directly or indirectly.
 fn behind(p: &Protocol, role: RoleId, rel: RelId, shared: &BTreeSet<RelId>) -> bool {
     let mut all = BTreeSet::from([rel]);
     loop {
@@ -282,7 +283,7 @@ fn mask(
     out
 }
 
-/// Takes a rule's head away. What it looks up must still meet the body.
+/// Removes a rule's head, but keeps its look-ups, which must still be co-located with the body.
 fn behead(rule: &mut Rule) {
     let head = std::mem::replace(&mut rule.head, Head::Nothing);
     for e in anabranch_lang::ir::query::head_exprs(&head) {
@@ -303,7 +304,7 @@ pub(super) fn local_head(rule: &Rule) -> Option<RelId> {
     }
 }
 
-/// A reading of shared state as an edge.
+/// Whether a read is an edge of state.
 pub(super) fn edge(p: &Protocol, read: &Read) -> bool {
     read.mode == Mode::Positive && read.version == Version::New && !p.relation(read.rel).is_event()
 }

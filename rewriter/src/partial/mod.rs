@@ -1,42 +1,44 @@
-//! Partial partitioning, with sealing: what has no key is held by a sequencer, a part of the role, and copied to the
-//! partitions; a change of it is decided while all of them are frozen.
+//! Partial partitioning, with sealing. A sequencer, which is a part of the role, holds the state without a key and
+//! copies it to the partitions. The sequencer changes that state only while all partitions are frozen.
 //!
-//! **Precondition**, beside what every cut owes (`crate::obligations`; items as refusals name them):
-//! - `independent`: the sequencer's rules read nothing that lies in partitions; `keyed-event`: and no input that
-//!   carries the key writes what the sequencer has. `static`: nor do they read tables that are alike everywhere.
-//! - every item of [co-hashing](crate::cohash) for the rest, where what the sequencer has counts as alike everywhere.
-//! - `outputs`: a rule that an event of the sequencer triggers reads a row that lies in one partition, not only the absence
-//!   of such; or it is *sealed*: `sealing.aggregate` (`count`, `sum`, `min`, `max`; what is counted tells the key), `sealing.keyless`,
-//!   `sealing.head`, `sealing.trigger`, `sealing.lookup`.
-//! - `replicated`, `deferred`: what partitions read of the sequencer is in tables, and a step takes one tick: the
-//!   sequencer neither deletes nor defers events. It may write a table by `<+` if no rule fires on the change: the second
-//!   tick is then empty, and each partition writes its copy by `<+` in the same way, before it thaws.
-//! - `view`: partitions compare with copies in rules that have an event. A copy is brought anew after a crash, and a
-//!   view over it would become new again. Nor is there a `new (..)` over a copy and what has the key, which either can make true, be the copy
-//!   only looked up.
-//! - `durable`: a step leads to nothing durable at the partitions, at any distance, deletions by `forget` excepted: a crash between the
-//!   decision and its application would keep half of a tick.
-//! - `timer`: a timer of the sequencer that partitions notice has no `while` and no backoff. It waits for a step, and its next period
-//!   begins after that step. The timers of the partitions repeat.
-//! - `sealing.total`: totals (`totals.rs`) grow only in a partition's own ticks, are reset only by a step, and are read without `old` or
-//!   `new`.
-//! - `negated`, `ordered`, `machine`, `needless`: cases that are not treated.
+//! **Precondition**, in addition to the obligations of every cut (`crate::obligations`), by the names that refusals
+//! use:
+//! - `independent`: the sequencer's rules read no partitioned state. `static`: nor do they read tables that are the
+//!   same in every partition. `keyed-event`: no input that carries the key writes the sequencer's state.
+//! - Every item of [co-hashing](crate::cohash) holds for the other rules. The sequencer's state counts as the same in
+//!   every partition.
+//! - `outputs`: a rule that an event of the sequencer triggers reads a row that is in one partition, and not only the
+//!   absence of such a row. Otherwise it must be *sealed*: `sealing.aggregate` (`count`, `sum`, `min`, `max`; a counted
+//!   value determines the key), `sealing.keyless`, `sealing.head`, `sealing.trigger`, `sealing.lookup`.
+//! - `replicated`, `deferred`: partitions read the sequencer's state only from tables, and a step takes one tick, so
+//!   the sequencer neither deletes nor defers events. It may write a table by `<+` if no rule fires on the change: the
+//!   second tick is then empty, and each partition also writes its copy by `<+`, before it thaws.
+//! - `view`: partitions read copies only in rules that have an event. A copy is sent again after a crash, so a view
+//!   over it would become `new` again. No `new (..)` combines a copy with keyed state, even through a look-up in the
+//!   copy, since either could make it true.
+//! - `durable`: a step has no durable effect in the partitions, even indirectly, except `forget` deletions. A crash
+//!   between the decision and its application would otherwise keep half of a tick.
+//! - `timer`: a timer of the sequencer that affects partitions has no `while` and no backoff. It waits for a step, and
+//!   its next period begins after that step. The timers of the partitions are periodic.
+//! - `sealing.total`: totals (`totals.rs`) grow only in a partition's own ticks, are reset only by a step, and are read
+//!   without `old` or `new`.
+//! - `negated`, `ordered`, `machine`, `needless`: unsupported cases.
 //!
-//! **Mechanism**: see [`build`]; all of it is rules of the language, so that evaluators and checks know nothing of it.
-//! Sealing differs from the published form: the parts go to the sequencer, which sends the whole, rather than to the
-//! receivers. That costs a message more where it is rare, and leaves receivers as they are.
+//! **Mechanism**: see [`build`]. It consists of ordinary rules, so evaluators and checks need no special support.
+//! Sealing differs from the published form: partial results go to the sequencer, which sends the combined result,
+//! instead of going to the receivers. That costs one more message in a rare case, and leaves the receivers unchanged.
 //!
-//! **Why it is right.** Put each decision into the original where it happens at the sequencer: a tick that takes all
-//! the inputs that waited. Ticks of a partition before it answered `frozen` saw the state before, and those after it
-//! thawed the state after; in between it takes nothing, and what it does when it applies the step belongs to the
-//! decision's own tick and to those that follow it at once: the copies are as at the decision, and its own state as
-//! then, since it was frozen. Inputs are taken later, never earlier; outputs of a step leave later, never earlier.
-//! A step's own effects come before what was kept, in ticks of their own. Inputs of the sequencer that partitions
-//! cannot notice need no step. A step begins when all partitions have applied the one before, so nothing overtakes.
+//! **Argument.** Map each decision to a tick of the original that takes all waiting inputs, at the time at which the
+//! sequencer decides. A partition's ticks before it answered `frozen` saw the old state, and its ticks after the thaw
+//! see the new state. In between it takes no input. Its work in applying the step belongs to the decision's tick and to
+//! the ticks that immediately follow it: the copies are as at the decision, and so is the partition's own state, since
+//! it was frozen. Inputs are taken later, and the outputs of a step leave later, never earlier. A step's own effects
+//! precede the queued inputs, in separate ticks. Inputs of the sequencer that cannot affect partitions need no step. A
+//! step begins only when all partitions have applied the previous one, so no step overtakes another.
 //!
-//! **Crashes.** Sequencer and partitions share fate: copies, marks and what is kept are volatile, and what was kept
-//! was in flight. What a partition answers with `frozen` is durable there, and a decision is durable before it leaves,
-//! so the durable state is one that a single node could have left.
+//! **Crashes.** The sequencer and the partitions share fate. Copies, marks and queued inputs are volatile, and a queued
+//! input counts as in flight. A partition's state is durable when it answers `frozen`, and a decision is durable before
+//! it leaves. So the durable state is one that a single node could have left.
 
 mod build;
 mod check;
@@ -54,10 +56,10 @@ use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{Protocol, RelId, RoleId};
 use divide::Division;
 
-/// The rewrite's name in items.
+/// The rewrite's name in precondition items.
 pub const NAME: &str = "partial";
 
-/// Partitions a role by a key, with a sequencer of the given name for what has no key.
+/// Partitions a role by a key, with a sequencer of the given name for the state without that key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     let by = |p: &Protocol, key: &str| partition(p, role, key, sequencer);
     by(p, key).or_else(|refusal| params::with_fixed(p, role, (NAME, key), false, by).unwrap_or(Err(refusal)))
@@ -75,7 +77,7 @@ fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome 
 }
 
 fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) -> Outcome {
-    // The rules that copy state are no ghosts, and may not read one.
+    // The rules that copy state are not ghost rules, and so may not read a ghost.
     if let Some(ghost) = d.copied.iter().chain(&d.seen).chain(&d.parts).find(|rel| p.relation(**rel).ghost) {
         let rest = ghosts::without(p, *ghost, ghosts::SPANS).ok_or_else(|| crossing_ghost(p, *ghost))?;
         let mut done = partition(&rest.protocol, role, key, sequencer)?;
@@ -93,7 +95,7 @@ fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) 
     Ok(Rewritten { protocol, justification })
 }
 
-/// The same without asking whether it is right, for tests that must find out that it is not.
+/// Like [`partial`], without checking the precondition, for tests that must detect the wrong result.
 #[doc(hidden)]
 pub fn force_partial(
     p: &Protocol,

@@ -15,7 +15,7 @@ use anabranch_lang::resolve::types::INTEGERS;
 use quote::{ToTokens, quote};
 use std::collections::BTreeSet;
 
-/// The totals of a role, and what depends on them.
+/// The totals of a role, and the relations that depend on them.
 #[derive(Clone, Default)]
 pub struct Totals {
     /// The views and variables of which each partition has a partial result.
@@ -24,7 +24,7 @@ pub struct Totals {
     pub feeding: BTreeSet<RelId>,
     /// The events and views that the sequencer derives from combined results.
     pub combined: BTreeSet<RelId>,
-    /// What asks for a total or clears all keys, and so belongs to the sequencer.
+    /// The relations that trigger reading a total or clearing all keys, and so belong to the sequencer.
     pub asking: BTreeSet<RelId>,
 }
 
@@ -121,7 +121,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
-/// What combines the partial results of a variable, if each of its rules adds to it by that operation, or resets it.
+/// The function that combines the partial results of a variable, if each of its rules applies that operation or resets
+/// it.
 pub fn accumulated(p: &Protocol, rel: RelId) -> Option<AggregateFn> {
     let writes = walk::writers(p, rel)
         .iter()
@@ -148,7 +149,8 @@ pub fn initial(relation: &Relation) -> Option<&Expr> {
     Some(value).filter(|_| value.tokens.0.to_string() != "0")
 }
 
-/// What a partition writes to reset a sum: the first takes the new value, and the others start again.
+/// The value that a partition writes to reset a sum: the new value in the first partition, and the initial value in the
+/// others.
 pub fn reset(relation: &Relation, value: &Expr) -> Expr {
     let (new, initial) = (&value.tokens.0, initial(relation).map_or(quote!(0), |e| e.tokens.0.clone()));
     match new.to_string() == initial.to_string() {
@@ -230,7 +232,7 @@ impl Totals {
         self.partial.is_empty() && self.asking.is_empty()
     }
 
-    /// Whether each partition has rows of its own in a relation, which no key places.
+    /// Whether each partition has its own rows of a relation, without a routing.
     pub fn is_local(&self, rel: RelId) -> bool {
         self.partial.contains(&rel) || self.feeding.contains(&rel)
     }

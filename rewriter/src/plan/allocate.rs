@@ -33,7 +33,8 @@ pub(super) struct Sharding {
     pub is_built: bool,
     /// With inputs that have two keys: what carrying rows costs.
     pub carrying: Option<Carrying>,
-    /// With either: the nanoseconds in which all partitions together decide whether their inputs must wait.
+    /// With a sequencer or `carry`: the nanoseconds that all partitions together spend deciding whether inputs must
+    /// wait.
     pub gate_ns: f64,
 }
 

@@ -1,4 +1,4 @@
-//! Carrying out a plan.
+//! Applies the steps of a plan.
 
 use super::origin::in_source;
 use super::{Plan, Rewrite};
@@ -12,10 +12,10 @@ use anabranch_lang::print::print;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What a plan made of a protocol.
+/// The result of applying a plan to a protocol.
 #[derive(Clone, Debug)]
 pub struct Derivation {
-    /// The name of the protocol that it began with.
+    /// The name of the original protocol.
     pub base: String,
     /// The steps that were taken.
     pub steps: Vec<Applied>,
@@ -54,7 +54,7 @@ impl fmt::Display for Derivation {
 pub struct Applied {
     /// The rewrite.
     pub rewrite: Rewrite,
-    /// Why it holds.
+    /// Why it is sound.
     pub justification: Justification,
     /// The canonical text before it.
     pub before: String,
@@ -62,18 +62,18 @@ pub struct Applied {
     pub after: String,
 }
 
-/// A step that cannot be taken.
+/// A step that was refused.
 #[derive(Clone, Debug)]
 pub struct Stuck {
     /// Which step of the plan, from 0.
     pub step: usize,
-    /// The text that the refusal's places are in: `None` for that of the base protocol's own file.
+    /// The text that the refusal's source locations refer to; `None` for the original protocol's own file.
     pub text: Option<String>,
-    /// Why not.
+    /// The reason.
     pub refusal: Box<Refusal>,
 }
 
-/// Carries out a plan. If a step is refused only because an `on` block calculates, the arithmetic is
+/// Applies a plan. If a step is refused only because of arithmetic in an `on` block, that arithmetic is
 /// [hoisted](crate::hoist) first, as an additional step.
 ///
 /// # Errors
@@ -110,11 +110,11 @@ fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Proto
     let mut protocol = base.clone();
     let mut steps: Vec<Applied> = Vec::new();
     for (n, rewrite) in rewrites.iter().enumerate() {
-        // What the last step gave is printed already.
+        // The previous step's result is already printed.
         let before = steps.last().map_or_else(|| print(base), |last| last.after.clone());
         let stuck = |refusal| Stuck { step: n, text: (n > 0).then(|| before.clone()), refusal };
         let rewritten = carry_out(&protocol, rewrite).map_err(stuck)?;
-        // Places of the next refusal are those of the text that it is shown with.
+        // Parse the printed text, so that the next refusal's locations refer to the text that it is shown with.
         let after = print(&rewritten.protocol);
         protocol = anabranch_lang::reparse(&after)
             .map_err(|errors| stuck(crate::split::no_protocol(&protocol, &errors).refuse(rewrite.name())))?;
@@ -146,7 +146,7 @@ fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     base.roles.iter().filter_map(of_role).collect()
 }
 
-/// Carries out one rewrite.
+/// Applies one rewrite.
 pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     if p.is_sharded() {
         let against = Against::new("whole", p.place, format!("`{}` is already sharded", p.name));
@@ -191,7 +191,8 @@ pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     Ok(done)
 }
 
-/// An `early` answer is right although its node may forget what led to it, as a whole. Parts forget separately, so their answers wait.
+/// An `early` response is sound if its node can only lose the state behind it as a whole. Parts lose state separately,
+/// so their responses must wait for durability.
 fn answer_later(before: &Protocol, divided: &str, after: &mut Protocol) {
     for rule in before.rules.iter().filter(|rule| before.role(rule.role).name == divided) {
         if let Head::Reply { rel, .. } | Head::Refuse { rel, .. } = rule.head {
@@ -205,8 +206,8 @@ fn answer_later(before: &Protocol, divided: &str, after: &mut Protocol) {
     }
 }
 
-/// What a rewrite makes cross declares the key that the rules show, so that the receiver's plan knows it. Only one that
-/// holds for ever: facts of different ticks may meet at the receiver.
+/// Declares the keys that the rules imply for new crossing messages, so that the receiver's evaluation plan can use
+/// them. Only keys that hold for all time qualify, since facts of different ticks may meet at the receiver.
 fn declare_keys(before: &Protocol, after: &mut Protocol) {
     let known = |name: &str| before.relations.iter().any(|r| r.name == name);
     let new = |r: &Relation| r.kind == RelationKind::Message && r.key.is_none() && !known(&r.name);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// How many partitions the emitted deployment gives a role that can be partitioned, if there is no budget of nodes.
 pub const PARTITIONS: u32 = 3;
-/// How many instances it gives to roles that take no requests, or whose instances talk to each other.
+/// The default number of instances for roles that take no requests, or whose instances talk to each other.
 pub const INSTANCES: u32 = 3;
 
 /// Chooses a plan without a budget, and without assumptions that only the user can make. It has no steps if nothing gains.
@@ -26,7 +26,8 @@ pub fn accepts(step: &Justification) -> bool {
     step.assumptions.iter().all(|assumption| Grant::of(assumption).is_none())
 }
 
-/// The instances of each role that is no part: those given, or else one of a role that clients call and several of the others.
+/// The number of instances of each role that is not a part. Unless given, it is one for a role that clients call, and
+/// several for the others.
 pub fn instances(p: &Protocol, given: &BTreeMap<String, u32>) -> BTreeMap<String, u32> {
     p.permitted_instances(given, |role| if asked(p, role) && !p.has_peers(role) { 1 } else { INSTANCES })
 }

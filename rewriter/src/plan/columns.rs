@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 const CONSTANT: Values = Values { commonest: 1.0, bytes: 4.0 };
 /// A number that differs for each request.
 const DISTINCT: Values = Values { commonest: 0.0, bytes: 4.0 };
-/// The assumed size of a request's argument that is no number.
+/// The assumed size of a request argument that is not a number.
 const PAYLOAD_BYTES: f64 = 16.0;
 
 pub(super) struct Columns<'a> {

@@ -29,15 +29,15 @@ const FIRING: f64 = 25.0;
 /// For a call of a user's function, where nothing was measured.
 const CALL: f64 = 200.0;
 
-/// A profile, divided into what moves together.
+/// A profile, divided into the costs that move with each rule, call and input.
 pub(super) struct Model<'a> {
     base: &'a Protocol,
     pub profile: &'a Profile,
-    /// By role that is no part.
+    /// By role, excluding parts.
     pub instances: &'a BTreeMap<String, u32>,
     /// By instance number.
     times: Vec<Times>,
-    /// By role that is no part: the factor for the weights.
+    /// By role, excluding parts: the factor for the weights.
     scale: BTreeMap<String, f64>,
 }
 
@@ -89,7 +89,7 @@ impl<'a> Model<'a> {
         model
     }
 
-    /// The load of the original, or of a protocol that splits made of it.
+    /// The load of the original, or of a protocol derived from it by splits.
     pub fn load(&self, p: &Protocol) -> Load {
         let work = self.work(p);
         let scale = |role| self.scale.get(family(p, role)).copied().unwrap_or(1.0);

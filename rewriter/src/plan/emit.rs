@@ -1,6 +1,6 @@
-//! Writing a derivation's result: the scaled protocol as a Rust file, and a deployment for it.
+//! Writes a derivation's result: the scaled protocol as a Rust file, and a deployment file for it.
 //!
-//! Both depend on the base protocol and the plan alone, so that what is checked in can be compared with what comes out.
+//! Both depend only on the original protocol and the plan, so checked-in files can be compared with fresh output.
 
 use super::auto::PARTITIONS;
 use super::{Derivation, Plan};
@@ -10,8 +10,8 @@ use anabranch_lang::print::print_macro;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// The scaled protocol as a module: its derivation, what was taken on trust, what the result was put to (a sentence of whoever
-/// did so), and the rules.
+/// The scaled protocol as a module: its steps, its assumptions, the caller's sentence on how it was `checked`, and the
+/// rules.
 pub fn rust(derivation: &Derivation, checked: Option<&str>) -> String {
     let mut out = String::new();
     let mut line = |text: &str| {
@@ -83,7 +83,7 @@ fn wrapped(text: &str, indent: usize) -> Vec<String> {
     lines
 }
 
-/// A deployment file for the scaled protocol, with the sizes that the plan says.
+/// A deployment file for the scaled protocol, with the sizes from the plan.
 pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
     let protocol = &derivation.protocol;
     let mut out = format!(
@@ -93,7 +93,7 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
     let durable = protocol.relations.iter().any(|r| r.durable || r.delivery.logged)
         || protocol.machines.iter().any(|m| m.durable);
     out.push_str(&match durable {
-        // Nodes refuse the folders of the base.
+        // Nodes refuse the original protocol's data directories.
         true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
         false => "durability = \"off\"\n".into(),
     });

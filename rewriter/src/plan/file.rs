@@ -1,12 +1,12 @@
-//! `plan.toml`: reading a plan with every mistake at its place, and writing one.
+//! Reads and writes `plan.toml`. Errors have source locations.
 //!
 //! ```toml
-//! protocol = "two_pc"               # which protocol of the file; may be left out where there is one
-//! name = "two_pc_scaled"            # what the result is called
+//! protocol = "two_pc"               # which protocol of the file; optional if there is only one
+//! name = "two_pc_scaled"            # the name of the result
 //!
 //! [[step]]
 //! rewrite = "functional"            # or "independent", "monotone", "echo", "in_order", "state_machine", "asymmetric"
-//! role = "coordinator"              # what is split
+//! role = "coordinator"              # the role to split
 //! part = "requester"                # the new part
 //! move = ["prepare", "decide#0"]    # heads whose rules move; `#0`: only the first rule with that head
 //!
@@ -15,12 +15,12 @@
 //! role = "coordinator"
 //! part = "ender"
 //! move = ["owed", "decide"]
-//! general = true                    # the half that feeds the other may forget, replace and negate
+//! general = true                    # the upstream part may delete, replace and negate
 //!
 //! [[step]]
 //! rewrite = "naming"
 //! role = "coordinator"
-//! head = "decide"                   # what is sent
+//! head = "decide"                   # the message or response
 //! rules = [0]                       # which of its rules, from 0; all if left out
 //! event = "announced"               # the new event
 //!
@@ -28,13 +28,13 @@
 //! rewrite = "cohash"
 //! role = "participant"
 //! key = "txn"                       # or "prepare.txn", or "store by digest(&payload)"
-//! assume = ["clocks", "crashes"]    # what keys need not have in common; nothing if left out
+//! assume = ["clocks", "crashes"]    # what keys need not share; nothing by default
 //!
 //! [[step]]
 //! rewrite = "partial"
 //! role = "acceptor"
 //! key = "slot"
-//! sequencer = "arbiter"             # the part that holds what has no key
+//! sequencer = "arbiter"             # the part that holds the state without the key
 //!
 //! [[step]]
 //! rewrite = "carry"
@@ -74,12 +74,12 @@ use std::fmt::{self, Write};
 use std::ops::Range;
 use toml::Spanned;
 
-/// A mistake in a plan file.
+/// An error in a plan file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlanError {
-    /// What is wrong.
+    /// The error message.
     pub message: String,
-    /// Where, in bytes of the text; `None` if it concerns the file as a whole.
+    /// The byte range in the text; `None` if the error concerns the whole file.
     pub place: Option<Range<usize>>,
 }
 
@@ -140,7 +140,7 @@ struct RawStep {
     into: Option<Spanned<String>>,
 }
 
-/// All rewrites, in words.
+/// The names of all rewrites, for error messages.
 fn rewrites() -> String {
     let split = cuts::DECOUPLINGS.iter().map(|(name, ..)| format!("`{name}`"));
     let all: Vec<String> = ["`naming`".into(), "`hoist`".into(), "`split_message`".into()]
@@ -154,7 +154,7 @@ fn rewrites() -> String {
 /// Reads a plan.
 ///
 /// # Errors
-/// The first mistake, with its place.
+/// The first error, with its location.
 pub fn parse(text: &str) -> Result<Plan, PlanError> {
     let raw: RawPlan =
         toml::from_str(text).map_err(|e| PlanError { message: e.message().to_owned(), place: e.span() })?;
@@ -298,7 +298,7 @@ fn step(raw: Spanned<RawStep>) -> Result<Step, PlanError> {
     Ok(Step { rewrite, place })
 }
 
-/// A plan as a file: `parse(&write(plan))` is the plan, but for places.
+/// Prints a plan. `parse(&write(plan))` equals the plan, except for source locations.
 pub fn write(plan: &Plan) -> String {
     let quote = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let mut out = String::new();

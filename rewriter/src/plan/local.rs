@@ -60,7 +60,7 @@ fn local(number: usize, step: &Applied) -> Option<LocalStep> {
     Some(LocalStep { step: number, name, role, before, after })
 }
 
-/// `split_message` changes the receiver and each sender. Their ticks stay the same, but for the name of the message.
+/// `split_message` changes the receiver and each sender. Their ticks stay the same, except for the message's name.
 fn of_message(number: usize, step: &Applied) -> Option<Vec<LocalStep>> {
     let wanted = SplitMessage::of(&step.rewrite)?;
     let (before, after) = protocols(step)?;

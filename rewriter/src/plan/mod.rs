@@ -1,8 +1,8 @@
-//! Plans: an ordered list of rewrites with their arguments, and what comes of it.
+//! Plans, which are ordered lists of rewrites with their arguments, and their results.
 //!
-//! [`file`](mod@file) reads `plan.toml`, [`apply`] carries a plan out step by step, and [`emit`](mod@emit) writes the result
-//! as Rust and as a deployment. [`search`] finds a plan for a [`profile`] and a budget of nodes; [`auto`](mod@auto) does so
-//! from the rules alone.
+//! [`file`](mod@file) reads `plan.toml`, [`apply`] applies a plan step by step, and [`emit`](mod@emit) writes the
+//! result as Rust and as a deployment. [`search`] finds a plan for a [`profile`] and a budget of nodes;
+//! [`auto`](mod@auto) does so from the rules alone.
 
 mod allocate;
 mod apply;
@@ -30,7 +30,7 @@ use std::ops::Range;
 /// A plan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// Which protocol it is for; any if absent.
+    /// The protocol that it applies to; any protocol if `None`.
     pub protocol: Option<String>,
     /// The scaled protocol's name.
     pub name: String,
@@ -43,7 +43,7 @@ pub struct Plan {
 /// How many nodes a role has in the emitted deployment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Size {
-    /// Instances; parts have those of their whole.
+    /// The number of instances. A part has the instances of its role.
     pub instances: Option<u32>,
     /// Partitions of each instance.
     pub partitions: Option<u32>,
@@ -52,16 +52,16 @@ pub struct Size {
 /// One rewrite with its arguments.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// What to do.
+    /// The rewrite.
     pub rewrite: Rewrite,
-    /// Where in the plan's text it stands, in bytes.
+    /// The step's byte range in the plan's text.
     pub place: Range<usize>,
 }
 
 /// A rewrite with its arguments.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rewrite {
-    /// Gives what rules send an event of its own.
+    /// Introduces an event for the contents of a message or response.
     Naming(crate::Naming),
     /// Moves rules to a part of their own, by the decoupling of this name ([`crate::cuts::DECOUPLINGS`]). The name
     /// [`crate::hoist::NAME`] only prepares the cut. [`crate::shard::NAME`] stands for a [`Shard`](crate::shard::Shard), and
@@ -73,10 +73,10 @@ pub enum Rewrite {
         role: String,
         /// The key, as [`crate::routing::Key`] reads it.
         key: String,
-        /// What keys need not have in common.
+        /// The assumptions about what keys need not share.
         assume: crate::cohash::Assume,
     },
-    /// Partitions a role by a key, with a sequencer for what has no key.
+    /// Partitions a role by a key, with a sequencer for the state without that key.
     Partial {
         /// The role.
         role: String,

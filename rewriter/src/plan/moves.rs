@@ -1,4 +1,4 @@
-//! The rewrites that the [`search`](super::search) may take next, with their results remembered.
+//! The rewrites that the [`search`](super::search) may take next, with memoized results.
 
 use super::Rewrite;
 use super::allocate::{Carrying, Sharding};
@@ -35,7 +35,7 @@ const TWO_KEYS: f64 = 0.1;
 /// Nanoseconds for which a key is away: a round trip in a local network, without and with two fsyncs.
 const ROUND_TRIP: [f64; 2] = [100_000.0, 500_000.0];
 
-/// A protocol that splits made of the original.
+/// A protocol derived from the original by splits.
 pub(super) struct State {
     pub p: Protocol,
     /// The splits, each with what it assumes.
@@ -101,7 +101,7 @@ impl<'a> Moves<'a> {
         found
     }
 
-    /// The cuts across which nothing crosses once a message is split by its guards, as [`promising_cuts`] gives them.
+    /// The cuts that become independent once a message is split by its guards, in the format of [`promising_cuts`].
     fn behind_split_messages(&self, state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> {
         let independent = |state: &State| {
             let cuts = promising_cuts(state, role)
@@ -247,7 +247,7 @@ impl<'a> Moves<'a> {
         state.load.commonest(&self.model, &state.p, routings.iter().map(|(rel, routing)| (*rel, routing)))
     }
 
-    /// What the inputs with two keys cost. `after` is the result of `carry`.
+    /// The cost of the inputs with two keys. `after` is the result of `carry`.
     fn carrying(&self, state: &State, role: RoleId, key: &str, after: &Protocol) -> Carrying {
         let p = &state.p;
         let logged = |p: &Protocol| p.relations.iter().filter(|relation| relation.delivery.logged).count();
@@ -420,7 +420,7 @@ fn senders(p: &Protocol, role: RoleId) -> Vec<Cut> {
     by_event.into_values().filter(|(broadcasts, _)| *broadcasts).map(cut).collect()
 }
 
-/// A candidate's name without the number that tells it from other candidates.
+/// A candidate's name without its distinguishing number.
 fn stem(part: &str) -> &str {
     let number = |tail: &str| tail.bytes().all(|b| b.is_ascii_digit());
     part.rsplit_once('_').filter(|(_, tail)| number(tail)).map_or(part, |(stem, _)| stem)

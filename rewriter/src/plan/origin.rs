@@ -28,7 +28,7 @@ pub(super) fn origin(rule: &Rule) -> Option<usize> {
     rule.docs.iter().find_map(|line| line.trim().strip_prefix(TAG.trim_start())?.parse().ok())
 }
 
-/// Carries out a rewrite on a tagged protocol. After `naming`, the rule that declares the new event keeps its number.
+/// Applies a rewrite to a tagged protocol. After `naming`, the rule that declares the new event keeps its number.
 pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     let mut done = carry_out(p, rewrite)?;
     let (Rewrite::Naming(naming), after) = (rewrite, &mut done.protocol) else { return Ok(done) };
@@ -46,7 +46,7 @@ pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     Ok(done)
 }
 
-/// Moves the places of a refusal to the user's source. It stays as it is if it points at generated text.
+/// Maps the locations of a refusal to the user's source. A refusal that points at generated text is unchanged.
 pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: Stuck) -> Stuck {
     let relocated = || {
         let then = |p, step| carry_out_tagged(&p, step).ok().map(|done| done.protocol);

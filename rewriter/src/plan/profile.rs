@@ -1,4 +1,4 @@
-//! What a protocol does for one operation of a workload: the input of the [`search`](super::search).
+//! The work that a protocol does per operation of a workload: the input of the [`search`](super::search).
 //!
 //! A list of figures has one entry for each instance of the role, summed over that instance's partitions. A list with a
 //! single entry stands for every instance.

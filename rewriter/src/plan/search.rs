@@ -30,7 +30,7 @@ const BEAM: usize = 2;
 const DEPTH: usize = 6;
 /// Without a budget, the partitions of a role that carries rows. Fewer would gain little beyond what carrying costs.
 const CARRYING_PARTITIONS: u32 = 8;
-/// What a split must gain to be worth its latency and its nodes.
+/// The factor that a split must gain to be worth its latency and its nodes.
 const SPLIT_PENALTY: f64 = 1.06;
 /// The least predicted gain for which a plan is proposed.
 pub const LEAST_GAIN: f64 = 1.1;
@@ -103,7 +103,7 @@ pub fn reading_the_clock(base: &Protocol, scaled: &Protocol, role: &str) -> Vec<
     Vec::from_iter(readers.flat_map(|(rule, _)| traffic.requests_firing(rule)).collect::<BTreeSet<String>>())
 }
 
-/// What a plan must keep to.
+/// The constraints on a plan.
 #[derive(Clone, Debug, Default)]
 pub struct Limits {
     /// The budget. Without one, every role that can be partitioned gets [`PARTITIONS`] partitions.
@@ -119,13 +119,13 @@ pub struct Limits {
 /// The numbers of nodes of the original's deployment.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {
-    /// By role that is no part.
+    /// By role, excluding parts.
     pub instances: BTreeMap<String, u32>,
     /// By role that is already partitioned; 1 if absent.
     pub partitions: BTreeMap<String, u32>,
 }
 
-/// What the cost model expects of a deployment.
+/// The cost model's prediction for a deployment.
 #[derive(Clone, Debug)]
 pub struct Prediction {
     /// The throughput relative to the original's, with a machine for each node.
@@ -156,11 +156,11 @@ pub struct RoleCost {
 pub struct Found {
     /// The best plan. It has no steps if nothing gains.
     pub plan: Plan,
-    /// What is expected of it.
+    /// Its predicted performance.
     pub prediction: Prediction,
-    /// What its steps assume.
+    /// The assumptions of its steps.
     pub assumptions: BTreeSet<Assumption>,
-    /// For each step that was passed over for want of grants, those grants.
+    /// For each step that was skipped because grants were missing, those grants.
     pub withheld: BTreeSet<BTreeSet<Grant>>,
 }
 
@@ -180,7 +180,7 @@ impl Subject {
     }
 }
 
-/// Searches that share what they have checked, so that repeating one with other limits is quick.
+/// A search that caches its checks, so that repeating it with other limits is quick.
 pub struct Search<'a> {
     subject: &'a Subject,
     moves: Moves<'a>,
@@ -271,7 +271,7 @@ impl<'a> Search<'a> {
         }
         all.sort_by(|a, b| a.score().total_cmp(&b.score()));
         let gaining = all.iter().filter(|candidate| self.prediction(candidate).gain >= LEAST_GAIN);
-        // Keys were checked for each role separately; only the whole plan shows whether they go together.
+        // Keys were checked for each role separately. Only applying the whole plan shows whether they are compatible.
         let mut accepted = gaining.filter_map(|candidate| {
             let plan = self.plan(candidate);
             let steps = apply(&self.subject.base, &plan).ok()?.steps;
@@ -292,8 +292,8 @@ impl<'a> Search<'a> {
         Found { plan, prediction, assumptions: BTreeSet::new(), withheld }
     }
 
-    /// What is expected of a plan: with its own numbers of partitions, then with the best numbers for each budget that is large
-    /// enough. `None` if the model cannot follow the plan.
+    /// Predicts a plan's performance: with its own numbers of partitions, and with the best numbers for each budget
+    /// that is large enough. `None` if the model cannot evaluate the plan.
     pub fn predict(&self, plan: &Plan, budgets: &[u32]) -> Option<(Prediction, Vec<Prediction>)> {
         let derivation = apply(&self.subject.base, plan).ok()?;
         if derivation.protocol.is_sharded() {
@@ -427,7 +427,7 @@ impl<'a> Search<'a> {
 }
 
 impl Limits {
-    /// Whether a step may be taken. Notes the grants that it lacks.
+    /// Whether a step may be taken. Records the grants that it lacks.
     fn permit(
         &self,
         step: &Rewrite,
@@ -479,7 +479,7 @@ impl Candidate {
         self.costs.iter().map(|ns| ns.powi(4)).sum::<f64>().powf(0.25)
     }
 
-    /// The busiest roles, as far as more partitions would not relieve them.
+    /// The busiest roles that more partitions would not relieve.
     fn stuck(&self) -> Vec<RoleId> {
         let is_stuck = |role: &RoleId| {
             let divides = |sharding: Sharding| {

@@ -1,7 +1,8 @@
-//! What a role has to do for a request, as far as the rules tell: messages that it sends and receives, and calls of the
-//! user's functions. `explain` ranks cuts by it, and it stands in for a measured [`Profile`].
+//! Estimates a role's work per request from the rules alone: the messages that it sends and receives, and its calls of
+//! user functions. `explain` ranks cuts by this estimate, which also substitutes for a measured [`Profile`].
 //!
-//! Each kind of request is followed separately, and has one response. What only timers trigger is rare, and does not count.
+//! Each kind of request is followed separately, and has one response. Work that only timers trigger is rare, and is
+//! ignored.
 
 use super::auto::INSTANCES;
 use super::profile::{Input, Profile};
@@ -16,9 +17,9 @@ pub struct Traffic<'p> {
     p: &'p Protocol,
     requests: Vec<Asked>,
     statics: BTreeSet<RelId>,
-    /// By role that is no part.
+    /// By role, excluding parts.
     instances: BTreeMap<String, u32>,
-    /// By rule: what it reads.
+    /// By rule: the relations that it reads.
     reads: Vec<Vec<RelId>>,
     /// By rule: its calls of the user's functions.
     calls: Vec<i64>,
@@ -161,7 +162,7 @@ impl<'p> Traffic<'p> {
         (messages.map(|rel| self.arriving(*rel, asked)).max().unwrap_or(1) * self.sent(rule).max(1)) as f64
     }
 
-    /// How much a cut takes off its role, less what must cross.
+    /// The work that a cut takes off its role, minus the cost of the crossing facts.
     pub fn saving(&self, cut: &Cut) -> i64 {
         let Some(role) = self.p.roles.iter().position(|r| r.name == cut.role) else { return 0 };
         let role = RoleId(role as u32);
@@ -220,7 +221,7 @@ impl<'p> Traffic<'p> {
         roles.filter(|role| !self.called.contains(role)).map(|role| self.instances(role)).max().unwrap_or(1)
     }
 
-    /// How many instances of a role to reckon with.
+    /// The assumed number of instances of a role.
     fn instances(&self, role: RoleId) -> i64 {
         self.instances[&self.p.role(self.p.family(role)).name].into()
     }
@@ -245,7 +246,7 @@ pub fn broadcasts(p: &Protocol, rule: &Rule) -> bool {
     })
 }
 
-/// Calls of functions that the user wrote: constructors and associated functions cost next to nothing.
+/// The number of user functions that an expression calls. Constructors and associated functions count as free.
 pub fn calls(e: &Expr) -> i64 {
     crate::analysis::rust::functions(e)
         .iter()

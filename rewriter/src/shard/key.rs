@@ -1,4 +1,4 @@
-//! The key of a request: one of its arguments, or what a state machine makes of its command.
+//! The key of a request: one of its arguments, or the key that a state machine assigns to its command.
 
 use super::{MEMBERSHIP, requests};
 use crate::analysis::Against;
@@ -141,7 +141,7 @@ impl Key {
         }
     }
 
-    /// What a request is routed by, given its column with the key.
+    /// The routing expression of a request, given the column that has the key.
     pub fn expression(&self, column: &Column) -> Expr {
         let variable = Expr::variable(&column.name, column.place);
         let Key::Command { machine, .. } = self else { return variable };

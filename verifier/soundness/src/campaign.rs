@@ -1,4 +1,4 @@
-//! Random programs, one seed after the other: what is accepted is compared, what differs is made small.
+//! Runs random programs seed by seed: compares each accepted rewrite with the original, and shrinks any difference.
 
 use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
@@ -13,21 +13,21 @@ use anabranch_verifier::world::{Call, Scope};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-/// For each comparison.
+/// The budget of each comparison.
 const BUDGET: Budget = Budget { derived: 20_000, base: 60_000 };
-/// At most so many comparisons to make a difference small.
+/// The maximum number of comparisons for shrinking one difference.
 const SHRINK: usize = 400;
-/// So many differences of a rewrite are made small; of the others the seeds are told.
+/// The number of differences to shrink per rewrite. For the others, only the seed is reported.
 const SHOWN: usize = 3;
 
-/// What a pair came to.
+/// The outcome of comparing a rewritten protocol with its original.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Came {
-    /// Nobody can tell.
+    /// No difference is observable.
     Matched,
-    /// A bound was reached first.
+    /// The budget ran out first.
     Budget,
-    /// It differs, and the rewrite says on what trust; or the program breaks a rule of its own.
+    /// It differs, but an assumption of the rewrite covers that, or the original itself halts on an error.
     Apart,
     /// It differs.
     Different,
@@ -35,10 +35,10 @@ pub enum Came {
     Failed,
 }
 
-/// Figures of one rewrite.
+/// The counts for one rewrite.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Row {
-    /// How often it was asked for.
+    /// How often it was attempted.
     pub asked: usize,
     /// How often it was accepted.
     pub accepted: usize,
@@ -46,7 +46,7 @@ pub struct Row {
     pub came: [usize; 5],
 }
 
-/// Figures by rewrite; prints and reads as a table, so that parts of a campaign can be added up.
+/// Counts by rewrite. Prints and parses as a table, so that the parts of a campaign can be added up.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Table(pub BTreeMap<String, Row>);
 
@@ -98,20 +98,20 @@ impl Table {
     }
 }
 
-/// What a campaign found.
+/// The results of a campaign.
 #[derive(Default, Debug)]
 pub struct Report {
-    /// Figures.
+    /// The counts by rewrite.
     pub table: Table,
     /// The pairs that need each of the [`RELAXATIONS`](crate::pairs::RELAXATIONS), by [`Came`].
     pub relaxations: BTreeMap<&'static str, [usize; 5]>,
     /// Programs that the checks accept.
     pub programs: usize,
-    /// Comparisons: rewrites that give one text are compared once.
+    /// The number of comparisons. Rewrites with identical results are compared once.
     pub compared: usize,
-    /// States of bases and of derived protocols.
+    /// The states explored in the original and in the rewritten protocols.
     pub states: (usize, usize),
-    /// Pairs that differ, made small: some for each rewrite, each of another program.
+    /// Shrunk pairs that differ: a few for each rewrite, each from a different program.
     pub failures: Vec<Failure>,
     /// Seeds of programs with a difference, by rewrite.
     pub seeds: BTreeMap<String, Vec<u64>>,
@@ -119,18 +119,18 @@ pub struct Report {
     pub problems: Vec<String>,
 }
 
-/// A pair that differs, as `programs.md` has it.
+/// A pair that differs, in the format of `programs.md`.
 #[derive(Debug)]
 pub struct Failure {
     /// The seed of the program that it was found in.
     pub seed: u64,
     /// The rewrite.
     pub rewrite: String,
-    /// In words.
+    /// The report.
     pub text: String,
 }
 
-/// What clients ask, and the faults: one scope for all pairs of a seed.
+/// The requests and faults for all pairs of a seed.
 fn scope(seed: u64, source: &Source) -> Scope {
     let mut dice = Dice::part(seed, 22);
     let call = |dice: &mut Dice| {
@@ -144,7 +144,7 @@ fn scope(seed: u64, source: &Source) -> Scope {
         1 => vec![vec![call(d), call(d)], vec![call(d)]],
         _ => vec![vec![call(d)], vec![call(d)]],
     };
-    // Somebody looks at the end.
+    // Read the peer's state at the end.
     if source.calls.iter().any(|(name, _)| name == "get") && d.percent(70) {
         clients[0].push(Call { request: "get".into(), at: 0, args: Vec::new() });
     }
@@ -158,12 +158,12 @@ fn scope(seed: u64, source: &Source) -> Scope {
 /// Whether a rewrite's assumptions cover a difference. `contradicts`: the original gives two responses to one request.
 pub(crate) fn covered(assumptions: &[Assumption], contradicts: bool) -> bool {
     assumptions.iter().any(|a| match a {
-        // Timers here fire whenever they may.
+        // In this model, timers may fire at any time anyway.
         Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
         Assumption::Key { .. } => true,
         // It would cover any difference of a program with such a rule.
         Assumption::Late { .. } => false,
-        // Which of two answers comes first.
+        // This covers only the order of two responses.
         Assumption::Answers { .. } => contradicts,
         Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
         // The numbers here are small.
@@ -196,7 +196,8 @@ fn compare(source: &Source, permitted: &mut Permitted, derived: &Protocol) -> Re
 }
 
 impl Report {
-    /// Goes through the programs of some seeds. With `compare`, what is accepted is compared; otherwise only counted.
+    /// Runs the programs of these seeds. With `comparing`, accepted rewrites are compared; otherwise they are only
+    /// counted.
     pub fn run(
         &mut self,
         seeds: impl IntoIterator<Item = u64>,
@@ -205,7 +206,7 @@ impl Report {
     ) {
         for seed in seeds {
             self.seed(seed, comparing, tell);
-            // Places are in texts that are kept: some thousand programs would fill the memory.
+            // Spans keep every parsed text alive, so a few thousand programs would exhaust memory.
             proc_macro2::extra::invalidate_current_thread_spans();
         }
     }
@@ -277,7 +278,7 @@ impl Report {
     }
 }
 
-/// A difference, if the pair still is one.
+/// The difference, if the pair still has one.
 fn differs(source: &Source, steps: &Rewriting, scope: &Scope) -> Option<(Rewriting, Compared)> {
     let base = parse(&source.to_string()).ok()?;
     let again = steps.replay(&base)?;
@@ -286,7 +287,7 @@ fn differs(source: &Source, steps: &Rewriting, scope: &Scope) -> Option<(Rewriti
     (judge(&again, &permitted, &compared) == Came::Different).then(|| (again, compared.expect("it differs")))
 }
 
-/// The smallest pair that taking away one thing at a time leads to and that still differs, in words.
+/// Shrinks a differing pair by removing one element at a time, and describes the result.
 fn shrink(mut source: Source, mut steps: Rewriting, mut scope: Scope) -> String {
     let mut left = SHRINK;
     let mut best = None;
@@ -295,7 +296,7 @@ fn shrink(mut source: Source, mut steps: Rewriting, mut scope: Scope) -> String 
             if left == 0 {
                 break 'again;
             }
-            // What the checks refuse costs nothing.
+            // Invalid programs do not count against the limit.
             if parse(&source_.to_string()).is_err() {
                 continue;
             }

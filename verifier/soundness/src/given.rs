@@ -1,5 +1,5 @@
-//! Programs that somebody wrote: every rewrite that is accepted is compared as `anabranch rewrite` does, with requests and faults
-//! that follow from the program.
+//! Tries programs from a file. Every accepted rewrite is compared as in `anabranch rewrite`, with requests and faults
+//! that are derived from the program.
 
 use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
@@ -8,20 +8,20 @@ use anabranch_verifier::eval::Items;
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
 
-/// What came of one program.
+/// The results for one program.
 #[derive(Debug, Default)]
 pub struct Tried {
     /// The program's name.
     pub name: String,
-    /// Its first mistake; then nothing else is known.
+    /// Its first error, if it is invalid. The other fields are then empty.
     pub mistake: Option<String>,
-    /// Rewrites that were asked for, and accepted ones.
+    /// The numbers of attempted and of accepted rewrites.
     pub asked: (usize, usize),
-    /// Results that were compared: rewrites that give one text are compared once.
+    /// The number of results that were compared. Identical results are compared once.
     pub compared: usize,
     /// Results in which no request was answered.
     pub vacuous: usize,
-    /// Those that differ, or could not be run, in words.
+    /// A report for each result that differs, or could not be run.
     pub different: Vec<String>,
 }
 

@@ -1,12 +1,14 @@
-//! Random soundness of the rewriter: small random programs, every rewrite that claims to hold, and the result compared
-//! with the original ([`anabranch_verifier::equivalence`]).
+//! Randomized soundness tests for the rewriter. They apply every accepted rewrite to small random programs, and compare
+//! each result with its original ([`anabranch_verifier::equivalence`]).
 //!
-//! [`program`] makes programs that are near the rewrites' preconditions, since a rewriter that refuses everything
-//! proves nothing; [`pairs`] asks the rewriter for all cuts and keys of a program, alone and in compositions, and
-//! [`campaign`] compares them and says how many were accepted. [`items`] has a program for each item of each precondition, [`pinned`] those that were
-//! once accepted wrongly; [`given`] tries programs that somebody wrote, and [`mutants`] perturbs those of the rewriter's tests.
+//! - [`program`] generates programs near the rewrites' preconditions, since refused rewrites test nothing.
+//! - [`pairs`] tries all cuts and keys of a program, alone and in compositions.
+//! - [`campaign`] compares the results, and counts how many were accepted.
+//! - [`items`] has a program for each item of each precondition.
+//! - [`pinned`] runs the regression programs, for which a rewrite was found to be wrong.
+//! - [`given`] tries programs from a file, and [`mutants`] perturbs the programs of the rewriter's tests.
 //!
-//! It stands apart because the verifier knows no rewriter, and the rewriter runs nothing.
+//! This is a separate crate because the verifier does not depend on the rewriter, and the rewriter runs nothing.
 
 #![allow(clippy::arc_with_non_send_sync)]
 
@@ -27,7 +29,7 @@ fn ones(p: &Protocol) -> Vec<u32> {
     with_sizes::<&str>(p, &[])
 }
 
-/// One instance of every role but of some; parts have those of their whole.
+/// One instance of every role, except those in `sizes`. A part has the instances of its role.
 fn with_sizes<S: AsRef<str>>(p: &Protocol, sizes: &[(S, u32)]) -> Vec<u32> {
     let size = |i: usize| {
         let whole = &p.role(p.family(RoleId(i as u32))).name;
@@ -36,7 +38,7 @@ fn with_sizes<S: AsRef<str>>(p: &Protocol, sizes: &[(S, u32)]) -> Vec<u32> {
     (0..p.roles.len()).map(size).collect()
 }
 
-/// A protocol with so many instances of its roles, and two partitions of those that are partitioned.
+/// A protocol with the given numbers of instances, and two partitions for each partitioned role.
 fn system((p, sizes): (&Protocol, &[u32])) -> Result<System, String> {
     let mut system = System::of_protocol(Arc::new(p.clone()), sizes, true)?;
     for role in p.roles.iter().filter(|r| r.partitioned) {

@@ -1,4 +1,4 @@
-//! What the rewriter makes of a program.
+//! Enumerates the rewrites of a program, and their compositions.
 
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 use anabranch_lang::print::print;
@@ -7,16 +7,16 @@ use anabranch_rewriter::{Assumption, Cut, Moved, Naming, carry, cuts, split_mess
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
 
-/// Rewrites that were accepted one after the other, and what they gave.
+/// A sequence of accepted rewrites, with its result.
 #[derive(Clone, Debug)]
 pub struct Rewriting {
     /// The rewrites.
     pub steps: Vec<Rewrite>,
     /// The result.
     pub protocol: Protocol,
-    /// Its text: equal ones need not be compared twice.
+    /// The result's text, by which duplicates are detected.
     pub text: String,
-    /// What was taken on trust.
+    /// The assumptions of the steps.
     pub assumptions: Vec<Assumption>,
     /// Which of the [`RELAXATIONS`] the steps needed.
     pub relaxations: BTreeSet<&'static str>,
@@ -53,7 +53,7 @@ impl Rewriting {
         }
     }
 
-    /// The same with one more step, if the rewriter accepts it.
+    /// Appends a step, if the rewriter accepts it.
     pub fn then(&self, step: Rewrite) -> Option<Rewriting> {
         let rewritten = carry_out(&self.protocol, &step).ok()?;
         let text = print(&rewritten.protocol);
@@ -65,12 +65,12 @@ impl Rewriting {
         Some(next)
     }
 
-    /// All steps again, on another program.
+    /// Applies the same steps to another program.
     pub fn replay(&self, base: &Protocol) -> Option<Rewriting> {
         self.steps.iter().try_fold(Rewriting::none(base), |done, step| done.then(step.clone()))
     }
 
-    /// What it counts as in the table.
+    /// The name of its row in the table.
     pub fn name(&self) -> String {
         match &self.steps[..] {
             [one] => one.name().into(),
@@ -86,8 +86,8 @@ impl Rewriting {
     }
 }
 
-/// Every rewrite that may be asked for: all decouplings along all cuts of all roles, co-hashing, `carry` and partial partitioning
-/// by every column that an input has, every message that guards split, and an event for whatever is sent.
+/// Every rewrite to attempt: all decouplings along all cuts of all roles; co-hashing, `carry` and partial partitioning
+/// by every column of an input; every split of a message by guards; and naming of every message and response.
 pub fn all(p: &Protocol) -> Vec<Rewrite> {
     let mut steps = Vec::new();
     for (i, role) in p.roles.iter().enumerate() {
@@ -124,7 +124,7 @@ pub fn all(p: &Protocol) -> Vec<Rewrite> {
     steps
 }
 
-/// An event for each head that leaves: for all its rules together, and for each of several.
+/// The naming steps for each message and response: for all its rules together and, if there are several, for each rule.
 pub fn namings(p: &Protocol) -> Vec<Rewrite> {
     let mut out = Vec::new();
     let leaves =
@@ -150,8 +150,8 @@ pub fn namings(p: &Protocol) -> Vec<Rewrite> {
     out
 }
 
-/// The accepted rewritings of a program: each single one, what one follows with after a naming, and up to three compositions of up
-/// to four. `asked` is told of every single rewrite, and whether it was accepted.
+/// The accepted rewritings of a program: each single rewrite, the splits that follow one naming step, and up to three
+/// compositions of up to four steps. `asked` is called for every single rewrite, with whether it was accepted.
 pub fn rewritings(base: &Protocol, dice: &mut Dice, asked: &mut dyn FnMut(&Rewrite, bool)) -> Vec<Rewriting> {
     let start = Rewriting::none(base);
     let mut found = Vec::new();
@@ -164,7 +164,7 @@ pub fn rewritings(base: &Protocol, dice: &mut Dice, asked: &mut dyn FnMut(&Rewri
     let named: Vec<usize> =
         (0..single).filter(|i| matches!(found[*i].steps[0], Rewrite::Naming(_))).collect();
     if !named.is_empty() {
-        // What is named is there to be moved.
+        // Naming prepares a split, so try to move the named head.
         let first = found[*dice.pick(&named)].clone();
         let Rewrite::Naming(naming) = &first.steps[0] else { unreachable!("filtered") };
         let moves = |step: &Rewrite| match step {
@@ -180,7 +180,7 @@ pub fn rewritings(base: &Protocol, dice: &mut Dice, asked: &mut dyn FnMut(&Rewri
     found
 }
 
-/// One rewrite after the other, up to four, as long as any is accepted.
+/// Appends random accepted rewrites, up to a total of four.
 fn composition(first: Rewriting, dice: &mut Dice) -> Option<Rewriting> {
     let mut now = first;
     let most = dice.within(2, 4);
@@ -189,7 +189,7 @@ fn composition(first: Rewriting, dice: &mut Dice) -> Option<Rewriting> {
         let mut next = None;
         while next.is_none() && !more.is_empty() {
             let step = more.swap_remove(dice.below(more.len()));
-            // Naming changes nothing: one is enough.
+            // Naming changes no behaviour, so one such step is enough.
             next = if matches!(step, Rewrite::Naming(_)) { None } else { now.then(step) };
         }
         let Some(next) = next else { break };

@@ -1,7 +1,7 @@
-//! `programs.md`: programs that some rewrite once got wrong, each with the plan, what must come of it, and the wrong
-//! result, which the verifier must still be able to tell from the program.
+//! Runs the regression programs in `programs.md`, for which a rewrite was found to be wrong. Each has a plan, its
+//! expected outcome, and the wrong result, which the verifier must distinguish from the program.
 //!
-//! The page says how it is written. Its places are those of the page.
+//! That page describes its own format. Line numbers refer to the page.
 
 use crate::{system, with_sizes};
 use anabranch_core::value::Value;
@@ -12,14 +12,14 @@ use anabranch_verifier::equivalence::{Budget, Compared, Pair, Verdict, exhaustiv
 use anabranch_verifier::world::{Call, Scope};
 use std::fmt;
 
-/// What a plan must come to.
+/// The expected outcome of a plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
     /// It is refused for this item; for any, if none is named.
     Refused(Option<String>),
-    /// It is accepted, and clients cannot tell the result from the program.
+    /// It is accepted, and clients cannot distinguish the result from the program.
     Same,
-    /// It is accepted, and what comes of it does not run in the abstract world.
+    /// It is accepted, but the model checker cannot run the result.
     Accepted,
 }
 
@@ -34,24 +34,24 @@ pub struct Pinned {
     pub program: String,
     /// The plan.
     pub plan: String,
-    /// What must come of it.
+    /// The expected outcome.
     pub wanted: Wanted,
-    /// Whether it does not yet.
+    /// Whether the expectation is known not to hold yet.
     pub open: bool,
-    /// What clients ask, and the faults.
+    /// The requests and faults.
     pub scope: Scope,
     /// Instances of roles that have more than one.
     pub sizes: Vec<(String, u32)>,
-    /// What a rewrite once gave.
+    /// The wrong result of a rewrite.
     pub wrong: Option<String>,
-    /// The same where no message promises to arrive `once`, if that must come to something else.
+    /// The expectation and `open` flag for the program without `once`, if they differ.
     pub plain: Option<(Wanted, bool)>,
 }
 
-/// What came of a plan.
+/// The actual outcome of a plan.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The item, and the refusal in words.
+    /// The item, and the refusal's text.
     Refused(String, String),
     /// The result, compared with the program; an error if one of them does not run.
     Accepted(Box<Protocol>, Result<Compared, String>),
@@ -67,7 +67,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A program's rules, or its first mistake.
+/// Parses a program, or returns its first error.
 pub fn parse(text: &str) -> Result<Protocol, String> {
     let parsed = anabranch_lang::parse_str(text);
     match parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
@@ -77,7 +77,7 @@ pub fn parse(text: &str) -> Result<Protocol, String> {
 }
 
 impl Pinned {
-    /// Carries the plan out, and compares.
+    /// Applies the plan, and compares the result with the program.
     pub fn run(&self) -> Result<Outcome, String> {
         let base = parse(&self.program)?;
         let plan = plan::parse(&self.plan).map_err(|e| e.to_string())?;
@@ -106,7 +106,7 @@ impl Pinned {
         Some(Pinned { program, wanted, open, wrong: None, plain: None, ..self.clone() })
     }
 
-    /// What is wrong, if anything: the outcome is not the one that is wanted, or the wrong form cannot be told from the
+    /// Fails if the outcome is not the expected one, or the verifier cannot distinguish the wrong result from the
     /// program.
     pub fn judge(&self) -> Result<(), String> {
         if let Some(plain) = self.without_once() {
@@ -182,7 +182,8 @@ pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
     Ok(found)
 }
 
-/// `refused`, `refused: item`, `same` or `accepted`; with `to be` before it if it is not so yet.
+/// Parses `refused`, `refused: item`, `same` or `accepted`. The prefix `to be` marks an expectation that does not hold
+/// yet.
 fn expected(said: &str) -> Option<(Wanted, bool)> {
     let (said, open) = said.strip_prefix("to be ").map_or((said, false), |said| (said, true));
     let wanted = match said.split_once(": ") {
@@ -195,7 +196,7 @@ fn expected(said: &str) -> Option<(Wanted, bool)> {
     Some((wanted, open))
 }
 
-/// `go(1, 2), get() | go(3); crashes 1; node 2`: what each client asks, faults, and instances of roles.
+/// Parses `go(1, 2), get() | go(3); crashes 1; node 2`: each client's requests, the faults, and the instances of roles.
 fn asked(text: &str) -> Result<(Scope, Vec<(String, u32)>), String> {
     let mut parts = text.split(';');
     let call = |text: &str| -> Result<Call, String> {

@@ -69,7 +69,7 @@ impl Search<'_> {
             .unwrap_or(1)
     }
 
-    /// What is expected of a number of shards.
+    /// The prediction for a number of shards.
     pub(super) fn with_shards(&self, sharded: &Protocol, shards: u32) -> Prediction {
         let hottest = self.hottest(sharded);
         let share = |shards: u32| hottest + (1.0 - hottest) / f64::from(shards);

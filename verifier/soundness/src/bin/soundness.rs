@@ -1,12 +1,12 @@
 //! Soundness campaigns.
 //!
 //! ```sh
-//! soundness 50000 2000          # programs of 2,000 seeds from 50,000: what is accepted, and what came of comparing it
-//! soundness 50000 2000 count    # only what is accepted
-//! soundness add a.txt b.txt     # the tables in the outputs of several parts, added up
-//! soundness pinned programs.md [words]   # what comes of the plans of a page, under titles that have these words
-//! soundness show 50007          # the program of a seed
-//! soundness try programs.txt [300000]    # every rewrite of each program of a file, compared within so many moves
+//! soundness 50000 2000          # generate, rewrite and compare the programs of 2,000 seeds from 50,000
+//! soundness 50000 2000 count    # only count the accepted rewrites
+//! soundness add a.txt b.txt     # add up the tables of several partial runs
+//! soundness pinned programs.md [words]   # run the plans of a page whose titles contain these words
+//! soundness show 50007          # print the program of a seed
+//! soundness try programs.txt [300000]    # compare every rewrite of each program, within this number of moves
 //! soundness mutants target/tmp/accepted  # all mutants of the programs that the rewriter's tests have recorded
 //! soundness mutants DIR 3/50 [20000]     # the fourth of 50 parts of them, each compared within a number of moves
 //! ```

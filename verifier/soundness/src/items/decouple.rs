@@ -4,9 +4,9 @@ use super::Forced::{Differs, Same, Unbuilt};
 use super::How::Split;
 use super::{Entry, asks};
 
-/// Asks `a`, then `b`, one after the other.
+/// Requests `a`, then `b`.
 const A_B: super::Small = asks(&[&[("a", 1), ("b", 1)]]);
-/// Asks `a` once.
+/// Requests `a` once.
 const A: super::Small = asks(&[&[("a", 1)]]);
 
 /// A machine that an event feeds.

@@ -1,7 +1,7 @@
-//! Every item of every precondition, with a program that satisfies the others and not this one: it is refused there, and if
-//! the rewrite is forced the verifier finds the difference, or the entry says why it cannot be seen.
+//! For every item of every precondition, a program that violates only that item. The rewrite must be refused at that
+//! item. If it is forced, the verifier must find the difference, or the entry says why it cannot.
 //!
-//! `tests/items.rs` judges all entries, and compares the items that they name with those in the rewriter's source.
+//! `tests/items.rs` checks all entries, and compares the items that they name with those in the rewriter's source.
 
 mod decouple;
 mod partition;
@@ -31,25 +31,26 @@ pub enum How {
     Partial(&'static str),
 }
 
-/// What comes of forcing the rewrite.
+/// The expected result of forcing the rewrite.
 #[derive(Clone, Copy, Debug)]
 pub enum Forced {
     /// The verifier finds the difference within this scope.
     Differs(Small),
-    /// It finds none: the item is cautious here, or this world cannot tell; the reason.
+    /// The verifier finds no difference, for the given reason: the item is conservative here, or the model cannot show
+    /// it.
     Same(Small, &'static str),
-    /// There is nothing to run: why.
+    /// There is no result to run, for the given reason.
     Unbuilt(&'static str),
 }
 
 /// A small scope.
 #[derive(Clone, Copy, Debug)]
 pub struct Small {
-    /// What each client asks: request and argument.
+    /// Each client's requests, with their arguments.
     pub clients: &'static [&'static [(&'static str, u64)]],
     /// Crashes.
     pub crashes: u32,
-    /// Timer rows that fire while anything else is under way.
+    /// The number of timer rows that may fire while other events are in flight.
     pub timers: u32,
 }
 
@@ -58,14 +59,14 @@ pub struct Small {
 pub struct Entry {
     /// The item: `functional.one-atom`.
     pub item: &'static str,
-    /// Declarations and rules of `node`, in the frame of [`Entry::text`]; what comes before a `|||` stands before
-    /// the roles' rules.
+    /// Declarations and rules of `node`, for the template in [`Entry::text`]. Text before a `|||` goes before the
+    /// roles' rules.
     pub rules: &'static str,
     /// The rewrite.
     pub how: How,
     /// Where the refusal points.
     pub at: &'static str,
-    /// And if it is forced.
+    /// The expected result of forcing the rewrite.
     pub forced: Forced,
 }
 
@@ -106,7 +107,7 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("checks", "a fault of the rewriter, reported instead of a panic"),
 ];
 
-/// All of them.
+/// All entries.
 pub fn all() -> Vec<Entry> {
     decouple::ALL.iter().chain(partition::ALL).copied().collect()
 }
@@ -150,7 +151,7 @@ impl Entry {
         )
     }
 
-    /// Carries out the rewrite; forced, without its precondition.
+    /// Applies the rewrite; if `forced`, without checking its precondition.
     pub fn rewrite(&self, p: &Protocol, forced: bool) -> Result<Protocol, Box<Refusal>> {
         match self.how {
             How::Split(name, heads) => {
@@ -172,7 +173,7 @@ impl Entry {
         }
     }
 
-    /// What is wrong with the entry, if anything.
+    /// Checks the entry's refusal, and the result of forcing it.
     pub fn judge(&self) -> Result<(), String> {
         let text = self.text();
         let parsed = anabranch_lang::parse_str(&text);
@@ -232,7 +233,7 @@ impl Entry {
             (Pair { base, derived: parts, scope }, Budget { derived: 100_000, base: 300_000 });
         let compared = exhaustive(&pair, budget)?;
         match compared.verdict {
-            // Sequencers come with many states: random runs see further.
+            // Sequencers have many states, so random runs reach deeper.
             Verdict::NotMatched { .. } => sampled(&pair, Runs { count: 400, ..Runs::default() }, budget),
             _ => Ok(compared),
         }

@@ -4,7 +4,7 @@ use super::Forced::{Differs, Same, Unbuilt};
 use super::How::{Cohash, Partial, Routed};
 use super::{Entry, asks};
 
-/// Four keys, one after the other: some lie in different partitions.
+/// Four keys in sequence, some of them in different partitions.
 const FOUR: super::Small = asks(&[&[("a", 1), ("a", 2), ("a", 3), ("b", 4)]]);
 const A: super::Small = asks(&[&[("a", 1)]]);
 const A_B: super::Small = asks(&[&[("a", 1), ("b", 1)]]);

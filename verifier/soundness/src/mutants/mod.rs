@@ -20,7 +20,7 @@ use anabranch_verifier::validation::{Validation, validate};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What came of a mutant.
+/// The outcome for a mutant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outcome {
     /// The checks of the language reject it.

@@ -1,8 +1,8 @@
-//! Random programs: near the preconditions of the rewrites, and small, so that all orders of events can be tried.
+//! Generates random programs near the preconditions of the rewrites, small enough to explore all orders of events.
 //!
-//! [`wires`] puts few rules together at random, by the types of what they read and say, between clients and a peer that
-//! can tell how often, in which order and with what it was reached. [`shapes`] makes programs of the parts that the
-//! finer preconditions speak of, and [`relaxed`] of those that their exceptions speak of.
+//! [`wires`] combines a few rules at random, by the types of their columns, between clients and a peer that observes
+//! the number, order and contents of its messages. [`shapes`] builds programs from the constructs that the finer
+//! preconditions mention, and [`relaxed`] from those that their exceptions mention.
 
 mod relaxed;
 mod shapes;
@@ -11,7 +11,7 @@ mod wires;
 use anabranch_verifier::random::Dice;
 use std::fmt;
 
-/// A program in lines that can be taken away, and what may be asked of it.
+/// A program as removable lines, with the requests that clients may make.
 #[derive(Clone, Debug)]
 pub struct Source {
     /// Parameters, requests and messages.
@@ -20,7 +20,7 @@ pub struct Source {
     pub roles: Vec<(&'static str, Vec<String>)>,
     /// The requests that clients may make, with the number of their arguments.
     pub calls: Vec<(String, usize)>,
-    /// The arguments that they choose from: few, so that keys meet, and near the program's constants.
+    /// The argument values: few, so that keys collide, and near the program's constants.
     pub values: Vec<u64>,
     /// Roles with more than one instance.
     pub sizes: Vec<(&'static str, u32)>,
@@ -51,7 +51,7 @@ impl Source {
         self.frame.iter_mut().chain(self.roles.iter_mut().flat_map(|(_, lines)| lines))
     }
 
-    /// Programs with a little less: without a line, or without a literal of a body.
+    /// The programs with one line or one body literal removed.
     pub fn smaller(&self) -> Vec<Source> {
         let count = self.clone().lines_mut().count();
         let mut all = Vec::new();
@@ -102,7 +102,7 @@ fn without_literal(rule: &str) -> Vec<String> {
     if literals.len() < 2 { Vec::new() } else { (0..literals.len()).map(less).collect() }
 }
 
-/// A name for a column: a plain one, or one that means something where rules are generated.
+/// A name for a column: usually `plain`, otherwise one that could clash with generated rules.
 fn column(d: &mut Dice, plain: &'static str) -> &'static str {
     let dangerous = ["partition", "instance", "me_", "base_", "x0", "c0", "number", "part", "unit"];
     if d.percent(70) { plain } else { d.pick::<&str>(&dangerous) }

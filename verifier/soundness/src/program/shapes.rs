@@ -1,16 +1,16 @@
 //! Programs near the preconditions of monotone, echo and partial splits, and of co-hashing.
 //!
-//! A role `node` takes two requests, asks a role `peer` that answers, and keeps tables and views in between. What
-//! carries the identity of a request is kept apart by request, so that answers have the right type. Every construct that
-//! a precondition names comes up: maps, stores, joins, edges, thresholds, exact tests, deletions, replacement,
-//! negation, timers, echoes, lattices, durable and volatile tables. On top of that a program may have something of
-//! one *flavour*: state without a key beside what has one (for partial partitioning and sealing), rows that meet on a
-//! function of the key (for dependencies), a counter of events (for state machines). In some the peer counts what it is sent.
+//! A role `node` takes two requests, queries a role `peer`, and keeps tables and views in between. Relations that hold
+//! a `Req` are separate for each request, so that responses have the right type. Every construct that a precondition
+//! names occurs: maps, stores, joins, edges, thresholds, exact tests, deletions, replacement, negation, timers, echoes,
+//! lattices, durable and volatile tables. A program may also have one *flavour*: keyless state beside keyed state (for
+//! partial partitioning and sealing), rows that are joined on a function of the key (for dependencies), or a counter of
+//! events (for state machines). In some programs the peer counts the messages that it receives.
 
 use super::{Source, column};
 use anabranch_verifier::random::Dice;
 
-/// What goes into `node`, and what clients may ask.
+/// The contents of `node`, and the requests that clients may make.
 struct Node {
     declarations: Vec<String>,
     rules: Vec<String>,
@@ -18,10 +18,10 @@ struct Node {
     keys: u64,
 }
 
-/// Relations with a request's identity, by request: events, tables, views.
+/// The events that carry a `Req`. Each request has its own copies.
 const EVENTS: [&str; 2] = ["got", "next"];
 
-/// A program.
+/// Generates a program.
 pub fn program(d: &mut Dice) -> Source {
     let node = node(d);
     let key = column(d, "k");
@@ -128,7 +128,7 @@ fn node(d: &mut Dice) -> Node {
         }
     }
     flavour(d, &mut source);
-    // What touches keys alone.
+    // Rules over keys alone, without a `Req`.
     for _ in 0..d.within(1, 3) {
         let q = *d.pick(&["a", "b"]);
         let rule = match d.below(7) {
@@ -147,7 +147,7 @@ fn node(d: &mut Dice) -> Node {
             source.rules.push("seen(k) <= pong(k);".into());
         }
     }
-    // What comes of no message: a start, and a client that goes.
+    // Rules that no message triggers: `start` and `gone`.
     if d.percent(25) {
         let rules = [
             "ping(k) @ p <~ start(_), seen(k), peer(p);",
@@ -164,7 +164,7 @@ fn node(d: &mut Dice) -> Node {
     source
 }
 
-/// What only some programs have.
+/// Adds one optional feature.
 fn flavour(d: &mut Dice, source: &mut Node) {
     let q = *d.pick(&["a", "b"]);
     let mut declare = |line: &str| source.declarations.push(line.into());
@@ -201,7 +201,7 @@ fn flavour(d: &mut Dice, source: &mut Node) {
                 rules.push("top(3) <= pulse();".into());
             }
         }
-        // Rows that meet on a function of the key.
+        // Rows that are joined on a function of the key.
         3 | 4 => {
             let kept = if d.percent(30) { "durable " } else { "" };
             source.declarations.push(format!("{kept}table by(h: u64, k: u64);"));
@@ -215,12 +215,12 @@ fn flavour(d: &mut Dice, source: &mut Node) {
             } else {
                 rules.push(format!("reply {q}(r, j) <~ {}, let h = k % 2, by(h, j);", event(d, q)));
             }
-            // The rest would have to meet by the key itself.
+            // The other relations would have to be routed by the key itself.
             if d.percent(60) {
                 rules.retain(|r| !["spent", "last", "many", "enough"].iter().any(|w| r.contains(w)));
             }
         }
-        // A counter: who comes when is told.
+        // A counter, which reveals the order of requests.
         5 | 6 => {
             declare("var hits(n: u64) = 0;");
             let rules = &mut source.rules;
@@ -254,7 +254,7 @@ fn guard(d: &mut Dice) -> &'static str {
     d.pick::<&str>(&guards)
 }
 
-/// An event with a request's identity.
+/// An event that carries a `Req`.
 fn event(d: &mut Dice, q: &str) -> String {
     match d.below(4) {
         0 => format!("{q}(r, k)"),

@@ -1,18 +1,18 @@
-//! Few rules, put together by the types of their columns.
+//! Generates programs of a few rules, combined by the types of their columns.
 //!
-//! Clients ask `node`, which derives events and keeps tables, and sends to `peer`, which counts and remembers what comes,
-//! tells clients, and may answer with its count. So a message that comes twice, or in another order, is told. Rules
-//! with one head are often near copies of each other: they then give the same fact, in one tick or in two.
+//! Clients call `node`, which derives events, keeps tables and sends to `peer`. The peer counts and stores its
+//! messages, reports to clients, and may respond with its count. So duplicated or reordered messages are observable.
+//! Rules with one head are often near copies of each other, and then derive the same fact in one tick or in two.
 
 use super::{Source, column};
 use anabranch_verifier::random::Dice;
 
-/// What a column holds.
+/// The type of a column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Ty {
     /// The identity of a request, by its number.
     Req(usize),
-    /// What keys and values are alike: a number.
+    /// A number, used for both keys and values.
     Number,
 }
 
@@ -30,7 +30,7 @@ struct Sig {
 struct Rule {
     head: String,
     args: Vec<String>,
-    /// The operator; for messages with the receiver before it.
+    /// The operator, preceded by the receiver for messages.
     op: String,
     body: Vec<String>,
 }
@@ -54,7 +54,7 @@ struct Maker<'d> {
     relations: Vec<Sig>,
 }
 
-/// A program.
+/// Generates a program.
 pub fn program(d: &mut Dice) -> Source {
     let first = column(d, "k");
     let second = match column(d, "v") {
@@ -171,7 +171,7 @@ impl Maker<'_> {
         }
     }
 
-    /// An event that comes of what there is.
+    /// Adds an event that is derived from existing relations.
     fn event(&mut self, i: usize) {
         let source = self.driver(None);
         let mut columns = Vec::new();
@@ -198,7 +198,7 @@ impl Maker<'_> {
         self.node.push(rule.text());
     }
 
-    /// An event of `node`; one that knows a certain request, if asked for.
+    /// Picks an event of `node`, which carries the `Req` of `request` if that is given.
     fn driver(&mut self, request: Option<usize>) -> Sig {
         let fits = |r: &&Sig| request.is_none_or(|q| r.columns.contains(&Ty::Req(q)));
         let events: Vec<Sig> = self.relations.iter().filter(|r| r.event).filter(fits).cloned().collect();
@@ -246,14 +246,14 @@ impl Maker<'_> {
         match self.d.below(36) {
             0..=2 => format!("{var} + 1"),
             3..=5 => format!("{var} % 2"),
-            // Other values in a role that is partitioned later.
+            // These values change if the role is partitioned later.
             6 => "partition".into(),
             7 => "node.partitions()".into(),
             _ => var,
         }
     }
 
-    /// What else a body may ask.
+    /// An optional further literal for a body.
     fn more(&mut self, bound: &mut Vec<(String, Ty)>) -> Option<String> {
         let numbers: Vec<String> =
             bound.iter().filter(|(_, t)| *t == Ty::Number).map(|(v, _)| v.clone()).collect();
@@ -296,7 +296,7 @@ impl Maker<'_> {
         let args = to.columns.iter().map(|ty| match ty {
             Ty::Req(q) => {
                 let name = format!("r{q}");
-                // The driver knows it, but may have left it out.
+                // The driving event has the `Req`, but its atom may have omitted it.
                 if !bound.iter().any(|(b, _)| *b == name) {
                     let place = source.columns.iter().position(|t| t == ty);
                     if let Some(place) = place {
@@ -309,7 +309,7 @@ impl Maker<'_> {
             Ty::Number => self.number(&bound),
         });
         let args = args.collect();
-        // An edge beside state, or of both together: then either may come last.
+        // Keep the edge beside the state, or make it an edge of the join, so that either may arrive last.
         if let [edge, other] = &body[..]
             && let Some(edge) = edge.strip_prefix("new ")
             && !["!", "old ", "if "].iter().any(|start| other.starts_with(start))
@@ -320,13 +320,13 @@ impl Maker<'_> {
         Rule { head: to.name.clone(), args, op: op.into(), body }
     }
 
-    /// Another rule for the same head: a near copy, or one of its own.
+    /// Another rule for the same head: a near copy, or an unrelated rule.
     fn twin(&mut self, rule: &Rule, to: &Sig) -> Rule {
         let mut twin = rule.clone();
         match self.d.below(6) {
             // The same columns, swapped.
             0 if twin.args.len() > 1 && to.columns.iter().all(|t| *t == Ty::Number) => twin.args.reverse(),
-            // A condition more.
+            // One more condition.
             1 => twin.body.push(format!("if {} > 0", self.constants[0])),
             2 if rule.op == " <=" => twin.op = " <+".into(),
             _ => {
@@ -398,12 +398,12 @@ impl Maker<'_> {
         peer
     }
 
-    /// How a request is answered.
+    /// Adds the rules that respond to a request.
     fn answers(&mut self, q: usize, answers: bool) {
         let name = ["a", "b"][q];
         let to = Sig { name: format!("reply {name}"), columns: vec![Ty::Req(q), Ty::Number], event: true };
         if answers && self.d.percent(50) {
-            // When the peer has counted.
+            // Respond once the peer has counted.
             self.node.push(format!("table held{q}(r{q}: Req, k: u64);"));
             let wild = if self.relations[q].columns.len() == 3 { ", _" } else { "" };
             self.node.push(format!("held{q}(r, k) <= {name}(r, k{wild});"));
@@ -419,7 +419,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Who calls the function outside, and perhaps a client that waits for its answer.
+    /// Adds an external call, and perhaps a client that waits for its result.
     fn outside(&mut self) {
         let source = self.driver(Some(0));
         let to = Sig { name: "far".into(), columns: vec![Ty::Number], event: true };
@@ -439,11 +439,11 @@ impl Maker<'_> {
         self.node.push(failed.into());
     }
 
-    /// What only some programs have: ids that are shared, redirects, counters, aggregates.
+    /// Adds an optional feature: shared ids, redirects, counters or aggregates.
     fn extras(&mut self, calls: &mut Vec<(String, usize)>) -> Vec<(&'static str, u32)> {
         let wild = if self.relations[0].columns.len() == 3 { ", _" } else { "" };
         match self.d.below(12) {
-            // One id for what is stored and what is sent.
+            // The same id is stored and sent.
             0 | 1 => {
                 self.frame.push("request c(k: u64) -> (n: u64) at node;".into());
                 self.frame.push("message ask(id: Id, k: u64) to peer;".into());
@@ -457,7 +457,7 @@ impl Maker<'_> {
                 calls.push(("c".into(), 1));
                 Vec::new()
             }
-            // Who takes it is told by another.
+            // The peer redirects the request to another instance.
             2 => {
                 self.frame.push("message tell(r: Req) to peer;".into());
                 self.node.push(format!("tell(r) @ p <~ a(r, _{wild}), if me == node.at(0), peer(p);"));
@@ -471,7 +471,7 @@ impl Maker<'_> {
                 self.frame.push("at peer { redirect a(r, node.at(1)) <~ tell(r); }".into());
                 vec![("node", 2)]
             }
-            // Who came when.
+            // A counter, which reveals the order of requests.
             3 | 4 => {
                 let source = self.driver(Some(0));
                 let place = source.columns.iter().position(|t| *t == Ty::Req(0)).unwrap_or(0);
@@ -482,7 +482,7 @@ impl Maker<'_> {
                 self.node.push(format!("reply a(r, n) <~ {event}, hits(n);"));
                 Vec::new()
             }
-            // What one tick brings together.
+            // An aggregate over the requests of one tick.
             5 => {
                 self.node.push("event all(n: u64);".into());
                 let what = *self.d.pick(&["count(r)", "count()", "max(k)", "choose(k)"]);
