@@ -24,7 +24,7 @@ const AT_ONCE: usize = 4 << 20;
 const DAY: &[u8] = b"86400";
 
 /// How long a backup retries a request that gets `-TRYAGAIN`.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_FOR: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection to a store.
@@ -136,7 +136,7 @@ impl Store {
             self.next.push(words);
             self.send()?;
             match self.line()? {
-                line if line.starts_with("-TRYAGAIN") && began.elapsed() < PATIENCE => {
+                line if line.starts_with("-TRYAGAIN") && began.elapsed() < RETRY_FOR => {
                     std::thread::sleep(PAUSE)
                 }
                 line if line.starts_with('-') => return Err(unexpected(&line)),

@@ -329,7 +329,7 @@ struct Waiting {
     /// The deadline at which `jobs` are sent, however few they are.
     until: Option<Instant>,
     /// Number of units in flight on lanes.
-    under_way: usize,
+    in_flight: usize,
 }
 
 struct Job {
@@ -341,7 +341,7 @@ impl Waiting {
     /// Whether to send a batch now. Even a small batch costs a dozen messages and three fsyncs, so it waits until it
     /// has as many units as are in flight. With nothing in flight, it is sent at once.
     fn are_enough(&self) -> bool {
-        self.jobs.len() >= self.under_way || self.bytes >= BATCH_BYTES
+        self.jobs.len() >= self.in_flight || self.bytes >= BATCH_BYTES
     }
 
     fn take(&mut self) -> Vec<Job> {
@@ -353,7 +353,7 @@ impl Waiting {
         };
         let count = self.jobs.iter().take_while(fits).count();
         self.bytes -= bytes;
-        self.under_way += count;
+        self.in_flight += count;
         self.until = self.until.filter(|_| count < self.jobs.len());
         self.jobs.drain(..count).collect()
     }
@@ -393,7 +393,7 @@ impl Queue {
 
     /// Waits for the units of the next batch. `ended` is the number of units that the calling lane has just completed.
     async fn next(&self, ended: usize) -> Vec<Job> {
-        self.waiting().under_way -= ended;
+        self.waiting().in_flight -= ended;
         loop {
             let until = {
                 let mut waiting = self.waiting();

@@ -160,7 +160,7 @@ pub struct KvStore {
     /// Collects the rows of `due` while a snapshot loads. Sorting once at the end is faster than inserting each.
     loaded_due: Vec<(u64, Bytes, ())>,
     /// RNG state, seeded with the slot number for each batch.
-    dice: u64,
+    rng: u64,
     /// Snapshots for backups in progress. They are not saved with the state, so commands in the log must not depend on
     /// them.
     copies: Vec<Frozen>,
@@ -210,7 +210,7 @@ impl Machine for KvStore {
 
     fn apply(&mut self, slot: u64, command: &Command) -> Outcome {
         self.now = self.now.max(command.now);
-        self.dice = slot;
+        self.rng = slot;
         self.copies.retain(|copy| copy.due > self.now);
         self.expire();
         let mut ahead = self.ahead(&command.batch);
@@ -549,30 +549,30 @@ fn scanned(out: &mut Replies, next: u64, items: usize) {
 
 /// Returns the next pseudorandom number, which is the same on all replicas (Steele, Lea, Flood: *Fast splittable
 /// pseudorandom number generators*, OOPSLA 2014).
-fn roll(dice: &mut u64) -> u64 {
-    *dice = dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let z = (*dice ^ *dice >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+fn next_random(rng: &mut u64) -> u64 {
+    *rng = rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let z = (*rng ^ *rng >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ z >> 31
 }
 
 /// Yields all names in random order. This is a lazy Fisher-Yates shuffle that stores only the swapped positions.
-fn shuffled<V>(dict: &Sorted<V>, mut dice: u64) -> impl Iterator<Item = &Bytes> {
+fn shuffled<V>(dict: &Sorted<V>, mut rng: u64) -> impl Iterator<Item = &Bytes> {
     let mut moved = BTreeMap::new();
     (0..dict.len()).rev().filter_map(move |last| {
-        let at = (roll(&mut dice) % (last as u64 + 1)) as usize;
+        let at = (next_random(&mut rng) % (last as u64 + 1)) as usize;
         let spare = moved.remove(&last).unwrap_or(last);
         dict.nth(if at == last { spare } else { moved.insert(at, spare).unwrap_or(at) })
     })
 }
 
 /// Removes and returns a random member.
-fn pop(op: Op, members: &mut Sorted<()>, dice: u64) -> Option<Bytes> {
+fn pop(op: Op, members: &mut Sorted<()>, rng: u64) -> Option<Bytes> {
     let member = match op {
         Op::SPopByHash => {
-            members.rows_from(dice & u64::from(u32::MAX)).chain(members.iter()).next()?.0.1.clone()
+            members.rows_from(rng & u64::from(u32::MAX)).chain(members.iter()).next()?.0.1.clone()
         }
-        _ => shuffled(members, dice).next()?.clone(),
+        _ => shuffled(members, rng).next()?.clone(),
     };
     members.remove(place(&member));
     Some(member)
@@ -777,7 +777,7 @@ impl KvStore {
             None => &mut Sorted::new(),
         };
         let before = members.len();
-        take(members, &mut self.dice);
+        take(members, &mut self.rng);
         let left = members.len();
         self.count_changes(key, before - left);
         if left == 0 {
@@ -1050,8 +1050,8 @@ impl KvStore {
                 out.int(free.into());
             }
             (Op::RandomKey, []) => {
-                let dice = roll(&mut self.dice);
-                out.maybe(shuffled(&self.keys, dice).next());
+                let rng = next_random(&mut self.rng);
+                out.maybe(shuffled(&self.keys, rng).next());
             }
             (Op::FlushDb | Op::FlushAll, options) => {
                 let known =
@@ -1146,27 +1146,27 @@ impl KvStore {
                 );
             }
             (Op::SPop | Op::SPopByHash, [key]) => {
-                let dice = roll(&mut self.dice);
-                self.shrink(key, |set, _| out.maybe(pop(op, set, dice)))?;
+                let rng = next_random(&mut self.rng);
+                self.shrink(key, |set, _| out.maybe(pop(op, set, rng)))?;
             }
             (Op::SPop | Op::SPopByHash, [key, count]) => {
                 let (count, mut popped) = (natural(count)? as usize, Vec::new());
-                self.shrink(key, |set, dice| {
-                    popped.extend(from_fn(|| pop(op, set, roll(dice))).take(count))
+                self.shrink(key, |set, rng| {
+                    popped.extend(from_fn(|| pop(op, set, next_random(rng))).take(count))
                 })?;
                 out.set(popped.len());
                 popped.iter().for_each(|member| out.bulk(member));
             }
             (Op::SRandMember, [key]) => {
-                let dice = roll(&mut self.dice);
-                out.maybe(shuffled(self.members(key)?, dice).next());
+                let rng = next_random(&mut self.rng);
+                out.maybe(shuffled(self.members(key)?, rng).next());
             }
             (Op::SRandMember, [key, count]) => {
                 let count = natural(count)? as usize;
-                let dice = roll(&mut self.dice);
+                let rng = next_random(&mut self.rng);
                 let members = self.members(key)?;
                 out.array(count.min(members.len()));
-                shuffled(members, dice).take(count).for_each(|member| out.bulk(member));
+                shuffled(members, rng).take(count).for_each(|member| out.bulk(member));
             }
             (Op::SMove, [from, to, member]) => {
                 let there = self.members(from)?.get(place(member)).is_some();

@@ -23,7 +23,7 @@ const UNIT_BYTES: usize = 64 << 10;
 /// Replies above this size are sent before more requests are parsed.
 const REPLY_BYTES: usize = 1 << 20;
 /// Maximum size of a request before authentication.
-const STRANGER_BYTES: usize = 16 << 10;
+const UNAUTHENTICATED_BYTES: usize = 16 << 10;
 /// Memory overhead counted for each buffered key or command.
 const KEPT_BYTES: usize = 40;
 /// No key ever has this version.
@@ -181,7 +181,7 @@ impl Session {
         Ok(shard(own, self.shards))
     }
 
-    fn is_stranger(&self) -> bool {
+    fn needs_auth(&self) -> bool {
         self.password.is_some() && !self.known
     }
 
@@ -206,7 +206,7 @@ impl Session {
                 self.aside_bytes = 0;
                 return (at, Next::Send);
             }
-            let most = if self.is_stranger() { STRANGER_BYTES } else { WHOLE_BYTES };
+            let most = if self.needs_auth() { UNAUTHENTICATED_BYTES } else { WHOLE_BYTES };
             let length = match self.parser.request(&input[at..], most, &mut words) {
                 Ok(Some(length)) => length,
                 // Earlier commands get their replies first.
@@ -221,7 +221,7 @@ impl Session {
                 at += length;
                 continue;
             };
-            let op = Op::named(name).filter(|op| op.takes(args.len()) && !self.is_stranger());
+            let op = Op::named(name).filter(|op| op.takes(args.len()) && !self.needs_auth());
             let next = match op {
                 Some(op) if self.transaction.is_none() => {
                     let shard = self.shard(op, args, false);
@@ -398,14 +398,14 @@ impl Session {
 
     /// Handles connection commands, transactions and invalid commands.
     fn answer(&mut self, op: Option<Op>, name: &[u8], args: &[&[u8]]) -> Option<Next> {
-        if op.is_none() && !self.is_stranger() {
+        if op.is_none() && !self.needs_auth() {
             warn_about_scripts(name);
         }
         match (name.to_ascii_uppercase().as_slice(), args) {
             // Guards against cross-protocol attacks: a web page can make a browser send an HTTP request with commands
             // in its body.
             (b"POST" | b"HOST:", _) => return Some(Next::Close),
-            (upper, _) if self.is_stranger() && !matches!(upper, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") => {
+            (upper, _) if self.needs_auth() && !matches!(upper, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") => {
                 self.out.error("NOAUTH Authentication required.");
             }
             (b"QUIT", _) => {
@@ -500,7 +500,7 @@ impl Session {
                             true => {
                                 self.out.error("ERR this command cannot stand between MULTI and EXEC here")
                             }
-                            false => self.out.error(&mistake(name, args)),
+                            false => self.out.error(&invalid_command(name, args)),
                         }
                     }
                 }
@@ -633,7 +633,7 @@ impl Session {
                      # Persistence\r\nloading:0\r\n# Replication\r\nrole:master\r\n# Cluster\r\ncluster_enabled:0\r\n")
                     .as_bytes(),
             ),
-            _ => out.error(&mistake(name, args)),
+            _ => out.error(&invalid_command(name, args)),
         }
     }
 
@@ -669,7 +669,7 @@ impl Session {
                 Err(why) => return self.out.error(why),
             }
         }
-        if self.is_stranger() {
+        if self.needs_auth() {
             return self
                 .out
                 .error("NOAUTH HELLO must be called with the client already authenticated, or with AUTH");
@@ -751,7 +751,7 @@ fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
 }
 
 /// The error message for an unknown command, or for a known one with the wrong number of arguments.
-fn mistake(name: &[u8], args: &[&[u8]]) -> String {
+fn invalid_command(name: &[u8], args: &[&[u8]]) -> String {
     let known = Op::named(name).is_some() || own(name).is_some();
     let name = String::from_utf8_lossy(name);
     if known {

@@ -1,8 +1,8 @@
-//! How often somebody sees half of an update: counted over storage as it is, and through the shims, with equal clients.
+//! Counts read anomalies, by running the same workload directly on the storage and through the shims.
 //!
-//! A transaction is a few functions with a pause between them; each writes some keys and reads some. Keys follow Zipf's law. A value
-//! says who wrote it, when, and what else; so each reader can tell what it has seen ([`crate::check`]). Over storage as it is, the
-//! time is that at which the transaction began.
+//! A transaction is a few functions with pauses between them. Each function writes and reads keys from a Zipf
+//! distribution. A value records its writer, its time and the transaction's other keys, so that readers can detect
+//! fractured reads ([`crate::check`]). Directly on the storage, that time is the start of the transaction.
 
 use crate::Version;
 use crate::check::{Seen, fracture};
@@ -14,29 +14,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
 
-/// What all keys begin with.
+/// The prefix of all keys that the workload uses.
 pub const KEYS: &str = "anomalies/";
 
-/// What clients do.
+/// The workload's parameters.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// All transactions together.
+    /// Total number of transactions.
     pub transactions: u32,
-    /// Clients at the same time, each with one transaction after the other.
+    /// Number of concurrent clients. Each runs one transaction at a time.
     pub clients: u32,
-    /// Different keys.
+    /// Number of distinct keys.
     pub keys: u32,
-    /// Zipf's exponent: the greater, the more often the first keys are taken.
+    /// The Zipf exponent. A larger value concentrates accesses on the first keys.
     pub skew: f64,
-    /// Of a transaction, one after the other.
+    /// Number of functions that a transaction runs in sequence.
     pub functions: u32,
-    /// Keys that a function writes …
+    /// Number of keys that each function writes.
     pub writes: u32,
-    /// … and then reads.
+    /// Number of keys that each function reads after its writes.
     pub reads: u32,
-    /// Between two functions of a transaction.
+    /// The pause between two functions of a transaction.
     pub pause: Duration,
-    /// Of a value, about.
+    /// Approximate size of a value.
     pub bytes: usize,
 }
 
@@ -57,25 +57,25 @@ impl Default for Load {
     }
 }
 
-/// What was counted.
+/// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
-    /// Transactions that ended.
+    /// Number of completed transactions.
     pub transactions: u32,
-    /// Those that read another value of a key than they had written.
+    /// Number of transactions that violated read-your-writes.
     pub own: u32,
-    /// Those that saw half of another.
+    /// Number of transactions with a fractured read.
     pub fractured: u32,
-    /// How often one had to begin again, since nothing went with what it had read.
+    /// Number of restarts, for example because no version was compatible with a transaction's earlier reads.
     pub again: u32,
-    /// How long they took, pauses included, in order.
+    /// The latency of each transaction, including pauses, in ascending order.
     pub took: Vec<Duration>,
-    /// From the first one's begin to the last one's end.
+    /// The time from the start of the first transaction to the end of the last.
     pub lasted: Duration,
 }
 
 impl Counted {
-    /// The time within which so many percent of the transactions ended.
+    /// The latency at the given percentile.
     pub fn percentile(&self, percent: usize) -> Duration {
         self.took.get(self.took.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default()
     }
@@ -89,22 +89,22 @@ impl Counted {
     }
 }
 
-/// How values are reached.
+/// The access path to the values.
 #[derive(Clone)]
 pub enum Way {
-    /// Straight, as without the shims.
+    /// Directly on the storage, without the shims.
     Plain(Arc<dyn Storage>),
-    /// By transactions.
+    /// Through transactions.
     Shim(Client),
 }
 
-/// Who wrote a value, when, and what else.
+/// The header of a value: its writer's time and ID, and all keys that the writer's transaction writes.
 type Stamp = (Version, Vec<String>);
 
-/// Keys by Zipf's law, from a seed.
+/// A seeded generator of Zipf-distributed keys.
 struct Keys {
     prefix: &'static str,
-    /// For each key, the weight of it and all before it.
+    /// The cumulative weights of the keys.
     upto: Arc<[f64]>,
     state: u64,
 }
@@ -116,7 +116,7 @@ impl Keys {
             sum += f64::from(rank).powf(-load.skew);
             sum
         };
-        // There are enough for a transaction to write different ones.
+        // There must be enough keys for a transaction's writes to be distinct.
         (1..=load.keys.max(2 * load.functions * load.writes)).map(weight).collect()
     }
 
@@ -135,7 +135,7 @@ impl Keys {
     }
 }
 
-/// One way to the values, during one transaction.
+/// The access path of one transaction.
 enum Open<'a> {
     Plain(&'a Arc<dyn Storage>),
     Shim(Transaction),
@@ -149,7 +149,7 @@ impl Open<'_> {
         }
     }
 
-    /// What stands in a value, and which version it is.
+    /// Reads a key, and returns the value's header and version.
     async fn get(&self, key: &str) -> Result<(Stamp, Version), Error> {
         let (value, version) = match self {
             Open::Plain(storage) => {
@@ -172,7 +172,7 @@ fn failed(error: impl ToString) -> Error {
     Error::Storage(error.to_string())
 }
 
-/// One transaction: whether it read another value than its own, and whether it saw half of another.
+/// Runs one transaction. Returns whether it violated read-your-writes, and whether it had a fractured read.
 async fn transaction(way: &Way, load: &Load, keys: &mut Keys) -> Result<(bool, bool), Error> {
     let mut beside: Vec<String> = Vec::new();
     while beside.len() < (load.functions * load.writes) as usize {
@@ -217,11 +217,11 @@ async fn transaction(way: &Way, load: &Load, keys: &mut Keys) -> Result<(bool, b
     Ok((own, fracture(&seen).is_some()))
 }
 
-/// Runs all clients and counts. What was written is left there.
+/// Runs the workload and counts anomalies. The written keys stay in the storage.
 pub async fn count(way: &Way, load: &Load) -> Result<Counted, Error> {
     let upto = Keys::weights(load);
     let (clients, started) = (load.clients.max(1), Instant::now());
-    // What is there under a plain name would be version 0 to the shims.
+    // Uses separate keys, because the shims would read a directly written key as version 0.
     let prefix = if matches!(way, Way::Plain(_)) { "anomalies/plain/" } else { KEYS };
     let mut tasks = JoinSet::new();
     for client in 0..clients {
@@ -241,7 +241,7 @@ pub async fn count(way: &Way, load: &Load) -> Result<Counted, Error> {
                         took: vec![began.elapsed()],
                         lasted: Duration::ZERO,
                     }),
-                    // Without an answer nobody knows whether it was committed: who reads its values finds out.
+                    // After `Unclear`, the transaction may have committed. Readers of its values still check them.
                     Err(Error::Again | Error::Ended | Error::Unclear(_)) => counted.again += 1,
                     Err(error) => return Err(error),
                 }

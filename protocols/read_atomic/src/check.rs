@@ -1,27 +1,29 @@
-//! Whether what a transaction has seen is read atomic: if it has seen one write of another, it has seen all of that one's
-//! writes, or newer ones. A key without a version was seen at version `(0, 0)`, older than all: who sees nothing of a key, and
-//! then what was written together with it, has seen half.
+//! Checks a transaction's reads for read atomicity: if it saw one write of another transaction, it must see all of that
+//! transaction's writes, or newer ones.
+//!
+//! An absent key has version `(0, 0)`, which is older than all others. Seeing a key absent, and also a value that was
+//! written together with that key, is therefore a fractured read.
 
 use crate::Version;
 use std::fmt;
 
-/// A read of something that the transaction had not written itself.
+/// A read of a key that the transaction had not written itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// What was read.
+    /// The key that was read.
     pub key: String,
-    /// The version that was there; `(0, 0)` if there was none.
+    /// The version that was read; `(0, 0)` if there was none.
     pub version: Version,
     /// All keys that this version's transaction wrote.
     pub beside: Vec<String>,
 }
 
-/// A transaction has seen half of another.
+/// A fractured read: a transaction saw only some of another transaction's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fracture {
-    /// This was seen of the other …
+    /// The read that saw a write of the other transaction.
     pub seen: Seen,
-    /// … and this was seen older than the other wrote it.
+    /// The read that returned an older version than the other transaction wrote.
     pub missed: Seen,
 }
 
@@ -36,7 +38,7 @@ impl fmt::Display for Fracture {
     }
 }
 
-/// The first fracture among the reads of one transaction.
+/// Returns the first fractured read among the reads of one transaction.
 pub fn fracture(reads: &[Seen]) -> Option<Fracture> {
     let pairs = reads.iter().flat_map(|seen| reads.iter().map(move |missed| (seen, missed)));
     let mut torn =

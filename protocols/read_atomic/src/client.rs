@@ -1,7 +1,8 @@
 //! The typed client.
 //!
-//! A transaction is a number. It can be printed, sent to the next function of a chain, and [taken up](Client::resume) there.
-//! A function that was interrupted does its part again under the same number: what it writes replaces what it had written.
+//! A transaction is identified by an [`Id`], which can be printed, passed to the next function of a chain, and
+//! [resumed](Client::resume) there. An interrupted function repeats its work under the same ID, and its new writes
+//! replace the earlier ones.
 
 use crate::{Refusal, State, Version, read_atomic};
 use anabranch::client::{CallError, ConnectError};
@@ -16,33 +17,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// How often a new transaction is tried at another shim, and for how long.
+/// Limits on the number and the total duration of attempts to begin a transaction at some shim.
 const TRIES: u32 = 20;
 const TRYING: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
-/// For so long it is looked in storage whether a commit has happened.
+/// How long a commit with an unknown outcome polls the storage for its record.
 const LOOKS: Duration = Duration::from_secs(5);
-/// For what another shim can do as well: one that is down must not hold up its share of all transactions.
+/// Timeout for requests that another shim can also serve, so that a dead shim does not stall its share of transactions.
 const BRIEF: Duration = Duration::from_secs(1);
 
-/// The longest value, in bytes: what a request has room for.
+/// Maximum size of a value in bytes, so that it fits in a request.
 pub const VALUE: usize = 15 << 20;
 
-/// Why something was not done.
+/// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// What the transaction has read does not go with any version that is left. Nothing was written: begin it again.
+    /// No remaining version is compatible with the transaction's earlier reads. Nothing was written; restart the
+    /// transaction.
     Again,
-    /// There is no such open transaction: it has ended, took too long, or its shim has died. Nothing was written, unless it had
-    /// been committed: begin it again.
+    /// The transaction is not open: it has ended or timed out, or its shim has crashed. Unless it had already
+    /// committed, nothing was written; restart it.
     Ended,
-    /// Storage does not do what it should, in its own words. The transaction goes on.
+    /// The storage failed with this message. The transaction stays open.
     Storage(String),
-    /// This cannot be written or read, and why. The transaction goes on.
+    /// The key or value is invalid, for this reason. The transaction stays open.
     Unfit(String),
-    /// No shim takes requests. Nothing was done.
+    /// No shim accepts requests. The operation had no effect.
     Unavailable(String),
-    /// No answer came: it may have been done, or may yet be. To do it again does no harm.
+    /// The outcome is unknown: no response arrived, and the operation may still take effect. Retrying is safe.
     Unclear(String),
 }
 
@@ -82,12 +84,12 @@ impl From<CallError<Refusal>> for Error {
     }
 }
 
-/// The name of a transaction: 32 hexadecimal digits when printed.
+/// A transaction ID. It prints as 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub u128);
 
 impl Id {
-    /// One that nobody else draws.
+    /// Generates a random, unique ID.
     fn draw() -> Id {
         let draw = |i: u8| u128::from(RandomState::new().hash_one(i));
         Id(draw(0) << 64 | draw(1))
@@ -109,25 +111,26 @@ impl FromStr for Id {
     }
 }
 
-/// A value as it was read.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// What is there, if anything.
+    /// The value, or `None` if the key is absent.
     pub value: Option<Bytes>,
-    /// Which version it is. Its time is 0 for what was there before all transactions, and for what this one wrote itself.
+    /// The value's version. Its time is 0 for a value that predates all transactions, and for the transaction's own
+    /// write.
     pub version: Version,
 }
 
-/// What the collector knows of all shims.
+/// The collector's statistics for all shims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Figures {
-    /// Commits that shims have told it of since it started.
+    /// Number of commits that shims have announced since the collector started.
     pub commits: u64,
-    /// Transactions that are in storage …
+    /// Number of transactions in the storage.
     pub kept: u64,
-    /// … and those of them that others have replaced, and that wait to be deleted.
+    /// Number of stored transactions that are superseded and await deletion.
     pub superseded: u64,
-    /// How old commits were when it last heard of some.
+    /// The age of the most recently announced commits when they reached the collector.
     pub lag: Duration,
 }
 
@@ -135,7 +138,7 @@ pub struct Figures {
 #[derive(Clone)]
 pub struct Client {
     shims: read_atomic::Client,
-    /// Which of them have not answered, and are left alone until they do.
+    /// For each shim, whether it is unresponsive. New transactions avoid such a shim until it recovers.
     silent: Arc<[AtomicBool]>,
 }
 
@@ -147,12 +150,12 @@ impl Client {
         Ok(Client { shims, silent })
     }
 
-    /// The same connections, for whoever does not wait long.
+    /// The same connections, with a short timeout.
     fn briefly(&self) -> read_atomic::Client {
         self.shims.with_timeout(BRIEF)
     }
 
-    /// Whether the shim of a transaction has not answered.
+    /// Whether the shim of a transaction is marked unresponsive.
     fn silent(&self, id: Id) -> &AtomicBool {
         &self.silent[self.shim_of(id)]
     }
@@ -161,7 +164,7 @@ impl Client {
         instance_of(id.0.route(), self.silent.len() as u32) as usize
     }
 
-    /// Leaves the shim of a transaction alone until it takes transactions.
+    /// Marks the shim of a transaction as unresponsive, and probes it in the background until it accepts transactions.
     fn await_shim(&self, id: Id) {
         if self.silent(id).swap(true, Ordering::Relaxed) {
             return;
@@ -170,10 +173,10 @@ impl Client {
         let shim = self.shim_of(id);
         tokio::spawn(async move {
             let (began, mut told) = (Instant::now(), false);
-            // Nobody needs to know when there is no client any more.
+            // Stops probing once the client has been dropped.
             while let Some(silent) = silent.upgrade() {
                 let client = Client { shims: shims.clone(), silent };
-                // Not that one itself: it would go on without what it had written.
+                // Probes with a fresh ID. Reusing `id` would reopen that transaction without its earlier writes.
                 let same = |other: &Id| client.shim_of(*other) == shim;
                 let trial = std::iter::repeat_with(Id::draw).find(same).expect("there is no end of them");
                 let Err(error) = shims.begin(trial.0).await.map_err(Error::from) else {
@@ -181,7 +184,7 @@ impl Client {
                     if told {
                         tracing::info!("shim.{shim} takes transactions again");
                     }
-                    // It ends by itself, too.
+                    // If the abort fails, the transaction times out.
                     let _ = shims.abort(trial.0).await;
                     return;
                 };
@@ -194,13 +197,13 @@ impl Client {
         });
     }
 
-    /// Begins a transaction at some shim that is there.
+    /// Begins a transaction at any available shim.
     pub async fn begin(&self) -> Result<Transaction, Error> {
         let shims = self.briefly();
         let mut last = Error::Unavailable("there is none".into());
         let began = Instant::now();
         for _ in (0..TRIES).take_while(|_| began.elapsed() < TRYING) {
-            // Whether one is begun that nobody uses does not matter: it ends by itself.
+            // A failed attempt may leave an unused transaction open, which times out.
             let mut ids = (0..64).map(|_| Id::draw());
             let id = ids.find(|id| !self.silent(*id).load(Ordering::Relaxed)).unwrap_or_else(Id::draw);
             match shims.begin(id.0).await.map_err(Error::from) {
@@ -216,8 +219,10 @@ impl Client {
         Err(last)
     }
 
-    /// Begins a transaction of this name, or goes on with it; `None` if it was committed. So whoever does not know whether something was written
-    /// does it again under the same name, and it is written once. Storage knows the name for a minute after all of its keys were replaced.
+    /// Begins or continues the transaction `id`. Returns `None` if it has already committed.
+    ///
+    /// A caller that does not know the outcome can retry with the same `id`, and the writes happen once. The storage
+    /// remembers an ID for a minute after all of the transaction's keys were overwritten.
     pub async fn once(&self, id: Id) -> Result<Option<Transaction>, Error> {
         match self.shims.begin(id.0).await.map_err(Error::from) {
             Ok(()) => Ok(Some(self.resume(id))),
@@ -226,18 +231,18 @@ impl Client {
         }
     }
 
-    /// Takes up a transaction that was begun elsewhere.
+    /// Continues a transaction that was begun elsewhere.
     pub fn resume(&self, id: Id) -> Transaction {
         Transaction { client: self.clone(), id }
     }
 
-    /// What the shims have done together, or what is wrong with storage.
+    /// Returns the statistics of all shims, or the storage's current error.
     pub async fn figures(&self) -> Result<Figures, Error> {
         let (commits, kept, superseded, lag) = self.briefly().figures().await?;
         Ok(Figures { commits, kept, superseded, lag: Duration::from_millis(lag) })
     }
 
-    /// What became of a transaction. If its own shim has died, another one looks in storage.
+    /// Returns a transaction's status. If its own shim has crashed, another shim looks in the storage.
     pub async fn status(&self, id: Id) -> Result<State, Error> {
         if self.briefly().is_open(id.0).await.is_ok_and(|yes| yes) {
             return Ok(State::Open);
@@ -250,7 +255,7 @@ impl Client {
     }
 }
 
-/// An open transaction. Its writes are seen by itself, and by others once it is committed: all or none.
+/// An open transaction. It sees its own writes. Other transactions see all of them after the commit, or none.
 #[derive(Clone)]
 pub struct Transaction {
     client: Client,
@@ -258,13 +263,13 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// The only shim that knows it, which is not waited for long if it does not answer others either.
+    /// The connection to the transaction's shim, with a short timeout if that shim is marked unresponsive.
     fn shim(&self) -> read_atomic::Client {
         let silent = self.client.silent(self.id).load(Ordering::Relaxed);
         if silent { self.client.briefly() } else { self.client.shims.clone() }
     }
 
-    /// If its shim cannot be reached, what it has written is as good as gone, and was seen by nobody.
+    /// Maps an unreachable shim to `Ended`: the buffered writes are effectively lost, and were never visible.
     fn lost(&self, error: Error) -> Error {
         if !matches!(error, Error::Unavailable(_)) {
             return error;
@@ -273,7 +278,7 @@ impl Transaction {
         Error::Ended
     }
 
-    /// Its name, for the next function.
+    /// The transaction's ID, to pass to the next function.
     pub fn id(&self) -> Id {
         self.id
     }
@@ -283,14 +288,14 @@ impl Transaction {
         Ok(self.find(key).await?.value)
     }
 
-    /// Reads a key, and tells which version it is.
+    /// Reads a key, and also returns its version.
     pub async fn find(&self, key: &str) -> Result<Found, Error> {
         let asked = self.shim().get(self.id.0, key.to_string()).await.map_err(Error::from);
         let (value, version) = asked.map_err(|error| self.lost(error))?;
         Ok(Found { value, version })
     }
 
-    /// Writes a key. The last value counts.
+    /// Writes a key. The last write to a key wins.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<(), Error> {
         let value = value.into();
         if value.len() > VALUE {
@@ -303,20 +308,20 @@ impl Transaction {
         asked.map_err(|error| self.lost(error))
     }
 
-    /// Writes several keys, and waits once for all of them. If it fails, any of them may have been written.
+    /// Writes several keys concurrently. After an error, any of them may have been written.
     pub async fn put_all(&self, pairs: impl IntoIterator<Item = (String, Bytes)>) -> Result<(), Error> {
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         for (key, value) in pairs {
             let transaction = self.clone();
-            under_way.spawn(async move { transaction.put(&key, value).await });
+            in_flight.spawn(async move { transaction.put(&key, value).await });
         }
-        while let Some(done) = under_way.join_next().await {
+        while let Some(done) = in_flight.join_next().await {
             done.map_err(|error| Error::Unclear(error.to_string()))??;
         }
         Ok(())
     }
 
-    /// Makes all writes visible together, and gives the time of it. It can be repeated, and happens once.
+    /// Makes all writes visible atomically, and returns the commit time. Retrying is safe: the commit happens once.
     pub async fn commit(&self) -> Result<u64, Error> {
         let unclear = match self.shim().commit(self.id.0).await.map_err(Error::from) {
             Err(Error::Unclear(why)) => why,
@@ -326,7 +331,8 @@ impl Transaction {
             }
             settled => return settled,
         };
-        // The record is in storage, or on its way there, or its shim died before. Any other shim can look.
+        // The record is stored or in flight, or the shim crashed before writing it. Any other shim can check the
+        // storage.
         let found = async {
             loop {
                 if let Ok(Some(at)) = self.client.recorded(self.id).await {
@@ -338,7 +344,7 @@ impl Transaction {
         tokio::time::timeout(LOOKS, found).await.map_err(|_| Error::Unclear(unclear))
     }
 
-    /// Forgets all writes.
+    /// Aborts the transaction, and discards its writes.
     pub async fn abort(&self) -> Result<(), Error> {
         let asked = self.shim().abort(self.id.0).await.map_err(Error::from);
         asked.map_err(|error| self.lost(error))

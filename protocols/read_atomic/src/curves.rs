@@ -1,4 +1,4 @@
-//! How time and throughput change with what transactions do, and with what the shims are given: measured.
+//! Benchmarks of latency and throughput as the workload and the shims' configuration vary.
 
 use crate::anomalies::{Counted, Load, Way, count};
 use crate::client::Error;
@@ -9,13 +9,13 @@ use anabranch::deploy::Deployment;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Lines over one axis.
+/// A chart of several lines over one x-axis.
 pub struct Chart {
-    /// What changes.
+    /// The label of the x-axis: the varied parameter.
     pub x: &'static str,
-    /// What is measured.
+    /// The label of the y-axis: the measured quantity.
     pub y: &'static str,
-    /// Names of the lines, and their points: for each place on the axis what every round has measured.
+    /// Each line's name and points. A point is an x value and the measurements of all rounds.
     pub lines: Vec<(&'static str, Vec<(u32, Vec<f64>)>)>,
 }
 
@@ -50,7 +50,7 @@ impl Chart {
 }
 
 fn start(storage: &Arc<dyn Storage>, nodes: u32, cache: usize, collects: bool) -> Result<Service, Error> {
-    // Soon, so that much is deleted while somebody measures; or not at all.
+    // Either collects garbage early, so that deletions happen during the measurement, or not at all.
     let remember = if collects { 500 } else { 86_400_000 };
     let change = |deployment: Deployment| {
         deployment.with_param("retention", Value::Int(200)).with_param("remember", Value::Int(remember))
@@ -63,7 +63,8 @@ fn median(counted: &Counted) -> f64 {
     counted.percentile(50).as_secs_f64() * 1000.0
 }
 
-/// Measures all, so many rounds, each of which goes through everything: whatever else happens on the machine meets all of it.
+/// Measures all charts `rounds` times. Each round covers every point, so that background noise affects all points
+/// alike.
 pub async fn measure(
     storage: &Arc<dyn Storage>,
     rounds: u32,
@@ -74,7 +75,7 @@ pub async fn measure(
     let mut functions = Chart::new("functions of 1 write and 2 reads", ms);
     let mut nodes = Chart::new("nodes", "thousands a second that they allow");
     let load = Load { transactions, pause: Duration::ZERO, ..Load::default() };
-    // The nodes try again what fails; so must those who do without them.
+    // The nodes retry failed operations, so the baseline must too.
     let plain = Way::Plain(Arc::new(Patient::new(storage.clone())));
     for _ in 0..rounds {
         for (name, cache) in [("with a cache", CACHE), ("without", 0)] {
@@ -106,8 +107,8 @@ pub async fn measure(
     Ok([reads, functions, nodes])
 }
 
-/// Runs transactions. Gives, besides what was counted, how many a second the shims would allow if each had a CPU of its own: as many
-/// as the busiest one's CPU time has room for.
+/// Runs the workload. Returns its results, and the transactions per second that the shims could sustain with one CPU
+/// each, estimated from the CPU time of the busiest shim.
 pub async fn allowed(service: &Service, way: &Way, load: &Load) -> Result<(Counted, f64), Error> {
     let before = service.cpu();
     let counted = count(way, load).await?;

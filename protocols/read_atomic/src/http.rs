@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Health checks give up after some seconds, too.
+/// The timeout of `GET /`. It is short, because health checks time out after a few seconds.
 const SOON: Duration = Duration::from_secs(3);
 
-/// Takes requests for as long as it is polled. If the shims are in this process, their `versions` tell how many reads came from
-/// memory.
+/// Serves requests for as long as the future is polled. If the shims run in this process, pass their `versions` to
+/// include cache hits in the statistics.
 pub async fn serve(listener: TcpListener, client: Client, versions: Option<Arc<Versions>>) {
     serve_with(listener, Access::default(), client, versions).await
 }
@@ -35,7 +35,7 @@ pub async fn serve_with(
     anabranch_http::serve_with(listener, access, VALUE, respond).await
 }
 
-/// A stored value. Clients choose its bytes, so no browser may render it.
+/// The response for a stored value. Clients choose its bytes, so browsers must not render it.
 fn stored(value: Bytes) -> Answer {
     let mut response = respond(StatusCode::OK, value);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -100,18 +100,18 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
         )),
     };
     done.unwrap_or_else(|error| match error {
-        // Whoever has only read has nothing to be unclear about.
+        // A read has no effect, so its outcome is never unknown.
         Error::Unclear(why) if parts.method == Method::GET => refused(&Error::Unavailable(why)),
         error => refused(&error),
     })
 }
 
-/// Whoever asks may only want to know whether transactions are taken, and soon.
+/// Handles `GET /`. The caller may be a health check, so this first tests quickly that transactions are accepted.
 async fn condition(client: &Client, versions: Option<&Versions>) -> Result<Answer, Error> {
     let begun = tokio::time::timeout(SOON, client.begin()).await;
     let transaction =
         begun.map_err(|_| Error::Unavailable(format!("no node has responded within {SOON:?}")))??;
-    // Whether it is ended does not matter.
+    // If the abort fails, the transaction times out.
     let _ = transaction.abort().await;
     if let Some(why) = versions.and_then(Versions::trouble) {
         return Err(Error::Storage(why));
@@ -137,7 +137,7 @@ fn told(figures: &Figures, versions: Option<&Versions>) -> String {
     text
 }
 
-/// `/`, `/ID` or `/ID/KEY`
+/// Parses a path of the form `/`, `/ID` or `/ID/KEY`.
 fn target(path: &str) -> Result<(Option<Id>, Option<String>), String> {
     let path = path.strip_prefix('/').unwrap_or(path);
     if path.is_empty() {
@@ -149,7 +149,7 @@ fn target(path: &str) -> Result<(Option<Id>, Option<String>), String> {
     Ok((Some(id.parse()?), key.transpose()?))
 }
 
-/// Text with `%2F` for `/` and so on.
+/// Decodes percent-encoding, such as `%2F` for `/`. Returns `None` if the result is not UTF-8.
 pub fn decoded(text: &str) -> Option<String> {
     let mut out = Vec::new();
     let mut rest = text.as_bytes();

@@ -1,4 +1,5 @@
-//! Read-atomic transactions over storage that has no transactions: a reader never sees half of another's update.
+//! Read-atomic transactions over storage that has no transactions: a reader never sees part of another transaction's
+//! writes.
 //!
 //! ```no_run
 //! use anabranch_read_atomic::client::Client;
@@ -32,38 +33,39 @@ pub mod versions;
 use anabranch::Data;
 use std::time::Duration;
 
-/// A version of a key: when it was committed, in microseconds since 1970 (or a little more, see [`later`]), and by which
-/// transaction. `(0, 0)` is what was there before all transactions, or nothing.
+/// A version of a key: its commit time in microseconds since 1970 (possibly a little later, see [`later`]), and its
+/// transaction. `(0, 0)` stands for the value before any transaction, or for an absent key.
 pub type Version = (u64, u128);
 
-/// Why a request was not carried out.
+/// Why a request was refused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Refusal {
-    /// The shim still reads which transactions there are. It takes new ones soon.
+    /// The shim is still loading the commit records, and will accept transactions soon.
     Starting,
-    /// There is no such open transaction: it has ended, took too long, or was lost with its shim.
+    /// The transaction is not open: it has ended, timed out, or was lost when its shim crashed.
     Unknown,
-    /// No version of this key goes with what the transaction has read. Begin it again: nothing was written.
+    /// No version of the key is compatible with the transaction's earlier reads. Nothing was written; restart the
+    /// transaction.
     Again,
-    /// Storage does not do what it should, in its own words.
+    /// The storage failed. Holds its error message.
     Storage(String),
-    /// This cannot be written, or read, and why.
+    /// The key or value is invalid. Holds the reason.
     Unfit(String),
 }
 
-/// What became of a transaction.
+/// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It goes on.
+    /// The transaction is open, or is being committed.
     Open,
-    /// All that it has written is visible, since then.
+    /// The transaction committed at this time, and all its writes are visible.
     Committed(u64),
-    /// Nothing of it is in storage. If its shim has just died, a commit that was under way can still arrive there.
+    /// The storage has no commit record. If the shim has just crashed, a commit that was in flight may still arrive.
     Unrecorded,
 }
 
-/// The time of a commit: that of the clock, but after every commit that is known. So a transaction's version is later than
-/// all that it has read, however wrong the clocks are.
+/// Returns a commit time: the clock's time, but later than `known`, the newest known commit. A transaction's version is
+/// therefore later than every version that it has read, whatever the clock skew.
 pub fn later(known: u64, now_ms: u64) -> u64 {
     now_ms.saturating_mul(1000).max(known.saturating_add(1))
 }
@@ -72,19 +74,19 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Before this time no commit is under way any more: so long ago by the clock, and by the newest commit that is known. Each new
-/// one is later than those, so a single wrong clock deletes nothing.
+/// Returns the time before which no commit is still in flight: `age` before the earlier of the clock and the `newest`
+/// known commit. New commits are later than known ones, so a single wrong clock cannot cause a deletion.
 pub fn settled_before(now_ms: u64, newest: u64, age: Duration) -> u64 {
     now_ms.saturating_mul(1000).min(newest).saturating_sub(micros(age))
 }
 
-/// How old a commit is, in milliseconds.
+/// The age in milliseconds of a commit at time `at`.
 pub fn age_ms(now_ms: u64, at: u64) -> u64 {
     now_ms.saturating_sub(at / 1000)
 }
 
-/// Where to read on after a page of commit records: behind its last one. At the end, who reads the `whole` begins again, and the
-/// other goes back a little, since the clocks of those who commit differ, and storage takes its time.
+/// Returns the cursor for the next page of commit records: the last record in `found`. After an empty page, a full scan
+/// (`whole`) restarts from the beginning. A tail scan steps back by `overlap`, to allow for clock skew and slow writes.
 pub fn read_on(after: Version, found: &[(Version, Vec<String>)], whole: bool, overlap: Duration) -> Version {
     match found.last() {
         Some((last, _)) => *last,
@@ -93,14 +95,14 @@ pub fn read_on(after: Version, found: &[(Version, Vec<String>)], whole: bool, ov
     }
 }
 
-/// The longest key, in bytes: with what stands before it, what S3 takes.
+/// Maximum key length in bytes. Together with its prefix, a key must fit S3's limit on names.
 const LONGEST: usize = 900;
 
-/// What the names begin with that nodes have in storage beside the keys.
+/// The reserved prefix of the names that nodes use in the storage.
 const OWN: &str = "anabranch";
 
-/// Why there can be no such key in some storage. It is refused in all: what storage does not take would be tried in vain until the
-/// commit is given up.
+/// Returns the reason if `key` is invalid on some engine. Such a key is rejected on all engines: a write that the
+/// storage never accepts would be retried until the commit times out.
 pub fn unfit(key: &str) -> Option<String> {
     let why = if key.is_empty() {
         "a key has at least one character".into()
@@ -111,7 +113,7 @@ pub fn unfit(key: &str) -> Option<String> {
     } else if key.contains('\0') {
         "a key has no zero byte".into()
     } else if key.split('/').any(|part| matches!(part, "." | "..")) {
-        // On its way to S3 it would become another one.
+        // URL normalization would turn it into a different S3 key.
         "`.` and `..` cannot stand between the slashes of a key".into()
     } else {
         return None;
@@ -119,7 +121,7 @@ pub fn unfit(key: &str) -> Option<String> {
     Some(why)
 }
 
-/// What is said of a value that was committed and is not there.
+/// The error message for a committed value that is missing from the storage.
 pub fn lost(key: &str) -> String {
     format!(
         "storage accepted a value of {key:?} and has none now: check that all nodes have the same \
@@ -127,31 +129,31 @@ pub fn lost(key: &str) -> String {
     )
 }
 
-/// What a shim says that has not found the collector's storage yet.
+/// The alarm of a shim that has not yet found the storage that the collector uses.
 pub const SEEKS: &str = "it takes no transactions until it has found the collector's storage: check that the collector is \
      running, that storage responds, and that all nodes are given the same storage";
 
-/// What it says while it reads the commit records.
+/// The alarm of a shim that is loading the commit records.
 pub const LOADS: &str = "it takes no transactions until it has read from storage what was committed";
 
-/// What a node says whose storage is no longer the one that it began with.
+/// The alarm of a node whose storage no longer has the identifier that it had at startup.
 pub const ASTRAY: &str = "storage is not the one that this node started with: it has lost everything, was exported, or its \
      address leads elsewhere; fix that, or restart all nodes to continue with its present contents";
 
-/// What a shim says that has other storage than most.
+/// The alarm of a shim whose storage differs from that of most nodes.
 pub const APART: &str = "this node has other storage than most nodes: check which is right (ANABRANCH_STORAGE), and restart \
      the nodes that have the wrong one";
 
-/// What a shim says whose storage works, and takes seconds.
+/// The alarm of a shim whose storage works, but takes seconds to respond.
 pub const SLOW: &str = "storage takes more than 3 s for a read and a write: check the storage and the network path to it; \
      if only this node reports this, stop this node";
 
-/// What a write takes of a transaction's room.
+/// The bytes that one write counts toward a transaction's size limit, `room`.
 pub fn size(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
 }
 
-/// What is said when that is full.
+/// The error message for a transaction that exceeds `room`.
 pub fn full(room: u64) -> String {
     format!("a transaction writes at most {room} bytes: commit it, and go on in another one")
 }
@@ -161,22 +163,24 @@ anabranch::protocol! {
     protocol read_atomic;
     use crate::{APART, ASTRAY, LOADS, Refusal, SEEKS, SLOW, age_ms, full, later, lost, read_on, settled_before, size, unfit};
 
-    type Txn = u128;                                 // drawn by the client
-    type Version = (u64, u128);                      // (0, 0): what was there before, or nothing
+    type Txn = u128;                                 // generated randomly by the client
+    type Version = (u64, u128);                      // (0, 0): the value before any transaction, or none
     type Records = Vec<(Version, Vec<String>)>;
 
     role shim;
     role collector;
     require collector.len() == 1;
-    param lifetime: Duration = 300s;                 // of a transaction that nobody ends
-    param room: u64 = 67108864;                      // bytes that a transaction may write
-    param give_up: Duration = 3600s;                 // of a commit that storage does not take
+    param lifetime: Duration = 300s;                 // an open transaction is aborted after this time
+    param room: u64 = 67108864;                      // size limit of a transaction's writes, in bytes
+    param give_up: Duration = 3600s;                 // how long a failing commit is retried
     param gossip_every: Duration = 200ms;
-    param retention: Duration = 5s;                  // how long a shim remembers what is superseded: for long readers
-    param remember: Duration = 60s;                  // how long storage does: for those who ask what became of a commit
+    param retention: Duration = 5s;                  // how long shims keep superseded commits, for long readers
+    param remember: Duration = 60s;                  // how long the storage keeps them, for status queries
+    // The interval of storage checks and heartbeats.
     param survey_every: Duration = 2s;
-    param overlap: Duration = 10s;                   // by how much the clocks of shims may differ until commits are found late
-    param orphan_age: Duration = 86400s;             // longer than `give_up`
+    param overlap: Duration = 10s;                   // tolerated clock skew; with more, commits are found late
+    // Versions without a commit record are deleted at this age.
+    param orphan_age: Duration = 86400s;             // must exceed `give_up`
 
     request begin(txn: Txn) -> () else Refusal at shim by txn;
     request get(txn: Txn, key: String) -> (value: Option<Bytes>, version: Version) else Refusal at shim by txn;
@@ -184,41 +188,57 @@ anabranch::protocol! {
     request commit(txn: Txn) -> (at: u64) else Refusal at shim by txn;
     request abort(txn: Txn) -> () else Refusal at shim by txn;
     request is_open(txn: Txn) -> (yes: bool) at shim by txn;
+    // Returns the commit time, if the transaction has a commit record.
     request recorded_at(txn: Txn) -> (time: Option<u64>) else Refusal at shim;
+    // Returns statistics.
     request figures() -> (commits: u64, kept: u64, superseded: u64, lag_ms: u64) else Refusal at collector;
 
+    // Calls to the storage; see `versions.rs`. `name` and `home` are the storage's identifier.
+    // A shim's health check: reads the identifier, and writes a heartbeat. `refused` is the error of that write.
     call attend(asked_ms: u64) -> (name: Option<u128>, refused: Option<String>) at shim;
     call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
     call write(version: Version => home: Option<u128>, pairs: Vec<(String, Bytes)>) -> () at shim;
     call record(version: Version => home: Option<u128>, keys: Vec<String>) -> () at shim;
     call list(after: Version) -> (found: Records) at shim;
     call find(txn: Txn) -> (version: Option<Version>) at shim;
+    // Reads the identifier. If there is none and `first` is set, creates one.
     call claim(first: bool) -> (name: Option<u128>) at collector;
+    // The collector's `list`, which also checks that the `awaited` commit records exist.
     call survey(name: u128, after: Version, awaited: Vec<Version>) -> (found: Records, refused: Option<String>) at collector;
+    // Deletes a transaction that is superseded `by` others.
     call erase(version: Version => keys: Vec<String>, by: Vec<Version>) -> () at collector;
+    // Deletes old versions that have no commit record.
     call sweep(before: u64) -> (removed: u64) at collector;
 
+    // Heartbeats, which carry the storage identifier: `greet` to the collector, which responds with `welcome`, and
+    // `uses` between shims. A starting shim sends `hello` to request `uses` at once.
     message greet(by: shim, name: Option<u128>) to collector;
     message uses(by: shim, name: u128) to shim;
     message welcome(name: u128) to shim;
     message hello(by: shim) to shim;
-    // With the name of the storage that has it: elsewhere its values are not.
+    // Announce a commit to a shim (`learn`) or to the collector (`tell`). `name` identifies the storage that has its
+    // values.
     message learn(name: u128, version: Version, keys: Vec<String>) to shim;
     message tell(name: u128, version: Version, keys: Vec<String>, by: shim) to collector;
+    // Garbage collection: the collector asks a shim to release a transaction (`may_go`), and the shim confirms
+    // (`went`).
     message may_go(from: collector, version: Version, keys: Vec<String>) to shim;
     message went(txn: Txn, by: shim) to collector;
 
     at shim {
-        // What is known of storage. A commit's keys enter together, so that nobody chooses among half of them.
+        // --- Commit index ---
+        // The commits known to this shim. A commit's keys are added in one tick, so no read sees only some of them.
         table commits(txn: Txn => version: Version, keys: Vec<String>);
         table wrote(key: String, version: Version);
         table newest(key: String, version: Max<Version>);
+        // The latest commit time known or issued here.
         var clock(at: Max<u64>);
         event learned(version: Version, keys: Vec<String>);
+        // A commit that is added to the index in this tick.
         event fresh(txn: Txn, version: Version, keys: Vec<String>);
         learned(version, keys) <= learn(name, version, keys), home(name);
         fresh(txn, (at, txn), keys) <= learned((at, txn), keys), counts(txn), !old commits(txn, ..);
-        fresh(txn, version, keys) <= recorded(txn, version, keys), !old commits(txn, ..);     // its clients may ask what became of it
+        fresh(txn, version, keys) <= recorded(txn, version, keys), !old commits(txn, ..);     // even if superseded, for status queries
         on fresh(txn, version, keys) {
             commits(txn, version, keys) <=;
             wrote(key, version) <= for key in keys;
@@ -226,8 +246,8 @@ anabranch::protocol! {
             clock(version.0) <=;
         }
 
-        // A transaction counts if for one of its keys nothing newer is known here. What others tell of one that does not is left out:
-        // it may be deleted already.
+        // A commit `counts` if no newer version is known for at least one of its keys. Announcements (`told`) of other
+        // commits are ignored, because those may already be deleted.
         event told(version: Version, keys: Vec<String>);
         event counts(txn: Txn);
         told(version, keys) <= learned(version, keys);
@@ -235,10 +255,14 @@ anabranch::protocol! {
         counts(txn) <= told((_, txn), keys), for key in keys, !old newest(key, _);
         counts(txn) <= told((at, txn), keys), for key in keys, old newest(key, top), if top <= (at, txn);
 
-        // Storage has a name, which a collector gave it. A shim begins where it finds the name that the collector has told it; if that is
-        // away, any name will do. And it takes transactions for as long as it finds the same: else clients are better off elsewhere.
+        // --- Storage identity and health ---
+        // The collector gives the storage an identifier. A shim starts once it finds the identifier that the collector
+        // sent (`expected`), or any identifier if the collector is down. It accepts transactions only while it keeps
+        // finding the same identifier, so that clients otherwise move to another shim.
         table expected(=> name: u128);
+        // The identifier that this shim started with.
         table home(=> name: u128);
+        // The identifier that the last health check found.
         var found(name: Option<u128>) = None;
         timer probe every survey_every;
         greet(me, None) @ c <~ start(_), collector(c);
@@ -252,27 +276,35 @@ anabranch::protocol! {
         hello(me) @ s <~ start(_), shim(s), if s != me;
         uses(me, name) @ s <~ hello(s), found(Some(name));
         found(max(name)) <+ attend.done(_, name, _);
+        // Holds the error while the storage is unreachable.
         table cut_off(=> why: String);
         cut_off(max(why)) <+ attend.failed(_, why), !attend.done(..);
         cut_off(_) <- attend.done(..);
         timer reprobe every 100ms..1s while cut_off(_);
         attend(now_ms()) <~ reprobe();
-        // Where shims differ all the same, most of them are right; and among as many, those with the collector.
+        // If shims disagree on the identifier, the majority wins. In a tie, the side that agrees with the collector
+        // wins.
+        // The identifier that each peer reported in a recent heartbeat.
         table beside(by: shim => name: u128, since: u64);
         timer outdated(by: shim, since: u64) after survey_every * 3 while beside(by, _, since);
         beside(by, max(name), now_ms()) <+ uses(by, name);
         beside(by, ..) <- outdated(by, _), !uses(by, _);
+        // The number of peers that report each identifier.
         view voices(name => count(by)) <= beside(by, name, _);
         view outvoted(name) <= home(name), voices(other, n), let ours = voices[name].unwrap_or(0) + 1,
             if other != name && (n > ours || n == ours && expected[] != Some(name));
+        // The reasons why this shim accepts no transactions.
         view unwell(why: String);
         unwell(why) <= cut_off(why);
         unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
         unwell(String::from(APART)) <= outvoted(name), found(Some(name)), !cut_off(_);
+        // The duration of the last health check, and the error of its write, if any.
         var took(ms: u64) = 0;
         var refused(why: Option<String>) = None;
         took(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, ..);
         refused(max(why)) <+ attend.done(_, _, why);
+        // The alarms: slow storage, failing writes, `unwell`, storage not yet found (`SEEKS`), and still loading
+        // (`LOADS`).
         view alarm(why: String);
         alarm(String::from(SLOW)) <= took(ms), refused(None), !cut_off(_), if ms > 3000;
         alarm(format!("its commits wait, since storage takes no writes: {why}")) <= refused(Some(why)), !cut_off(_);
@@ -280,7 +312,8 @@ anabranch::protocol! {
         alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
         alarm(String::from(LOADS)) <= loading(_), !ready(_);
 
-        // It begins with what others have committed before.
+        // --- Startup ---
+        // A shim loads all commit records, page by page, before it accepts transactions.
         table ready(yes: bool);
         table loading(after: Version);
         timer reload(after: Version) every 1s..5s while loading(after);
@@ -301,12 +334,18 @@ anabranch::protocol! {
             list(last) <~;
         }
 
-        // If neither the collector nor some shim is heard, nobody tells of that one's commits: they are read from storage, too.
+        // --- Polling for unannounced commits ---
+        // If neither the collector nor some other shim sends heartbeats, no node announces that shim's commits. This
+        // shim then polls the storage for them.
+        // Set if the collector has responded since the last probe.
         table welcomed(yes: bool);
+        // The value of `clock` at the last `welcome` or poll. The next poll starts `overlap` before it.
         var informed(until: u64) = 0;
         welcomed(true) <= welcome(_);
         welcomed(_) <- probe();
+        // The number of peers with a recent heartbeat.
         view company(=> count(by)) <= beside(by, _, _);
+        // Triggers a poll.
         event alone(until: u64);
         alone(until) <= probe(), ready(_), !welcomed(_), !loading(_), informed(until), if company[].unwrap_or(0) + 1 < shim.len();
         informed(last) <+ welcome(_), clock(last);
@@ -316,7 +355,8 @@ anabranch::protocol! {
             list(after) <~;
         }
 
-        // Open transactions: what they have written, and which versions they have read. A crash takes them.
+        // --- Open transactions ---
+        // Their buffered writes, and the versions that they have read. A crash loses both.
         table running(txn: Txn);
         table buffer(txn: Txn, key: String => value: Bytes);
         table read(txn: Txn, key: String => version: Version);
@@ -327,15 +367,20 @@ anabranch::protocol! {
         reply begin(req) <~ begun(req, _);
         refuse begin(req, Refusal::Starting) <~ begin(req, _), !ready(_), !unwell(_);
         refuse begin(req, Refusal::Storage(why)) <~ begin(req, _), unwell(why);
-        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !unwell(_), !begun(req, txn);      // it was committed already
+        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !unwell(_), !begun(req, txn);      // already committed, or committing
 
+        // --- Writes ---
+        // The size of a transaction's buffered writes.
         view weight(txn: Txn => bytes: u64);
         weight(txn, sum(n)) <= buffer(txn, key, value), let n = size(&key, &value);
+        // The reason to refuse a `put`.
         event objection(req: Req, why: Refusal);
         objection(req, Refusal::Unknown) <= put(req, txn, _, _), !running(txn);
         objection(req, Refusal::Unfit(why)) <= put(req, txn, key, _), running(txn), let Some(why) = unfit(&key);
-        // Of a client's writes to a key that come together, the last counts. They take room together.
+        // The writes of this tick. The last write to a key wins, and all of a transaction's writes are checked against
+        // `room` together.
         event offer(txn, key => max(req => value)) <= put(req, txn, key, value), running(txn), if unfit(&key).is_none();
+        // The bytes that these writes add (`more`) and replace (`less`).
         event growth(txn: Txn => more: u64, less: u64);
         growth(txn, sum(n), sum(before)) <= offer(txn, key, value), let n = size(&key, &value),
             let before = buffer[txn, key].map_or(0, |value| size(&key, &value));
@@ -345,9 +390,12 @@ anabranch::protocol! {
         reply put(req) <~ put(req, ..), !objection(req, _);
         refuse put(req, why) <~ objection(req, why);
 
-        // Reads. A transaction's take turns, since each depends on those before.
+        // --- Reads ---
+        // A transaction gets one read per tick (`turn`), because each read depends on the earlier ones. The rest stay
+        // in `asked`.
         event asked(req: Req, txn: Txn, key: String);
         event turn(txn => choose(req)) <= asked(req, txn, _), running(txn);
+        // A read of an invalid key.
         event misnamed(req: Req, why: String);
         misnamed(req, why) <= get(req, _, key), let Some(why) = unfit(&key);
         refuse get(req, Refusal::Unfit(why)) <~ misnamed(req, why);
@@ -355,7 +403,9 @@ anabranch::protocol! {
         asked(req, txn, key) <+ asked(req, txn, key), turn(txn, first), if first != req;
         refuse get(req, Refusal::Unknown) <~ asked(req, txn, _), !running(txn);
         reply get(req, Some(value), (0, txn)) <~ asked(req, txn, key), turn(txn, req), buffer(txn, key, value);
+        // The version chosen for a read.
         event pick(req: Req, txn: Txn, key: String, version: Version);
+        // The first read of a key in a transaction, for which a version must be chosen.
         event seek(req: Req, txn: Txn, key: String);
         on asked(req, txn, key), turn(txn, req), !buffer(txn, key, _) {
             pick(req, txn, key, version) <= read(txn, key, version);
@@ -363,9 +413,12 @@ anabranch::protocol! {
         }
         pick(req, txn, key, (0, 0)) <= seek(req, txn, key), !newest(key, _);
 
-        // The newest version nearly always goes with what was read; if not, the newest one that does. If one was read of which this
-        // key was written, too, that version goes with it, so an older one is never taken: it is known here as long as it is read.
+        // Choose the newest version that is compatible with the earlier reads, which is nearly always the newest of
+        // all. If the transaction has read from a commit that also wrote this key, that commit's version is compatible.
+        // An older version is therefore never chosen, because the index keeps a commit while any transaction has read
+        // from it.
         event candidate(req: Req, txn: Txn, key: String, version: Version);
+        // A candidate that would cause a fractured read: its commit also wrote a key that was read at an older version.
         event torn(req: Req, version: Version);
         candidate(req, txn, key, version) <= seek(req, txn, key), newest(key, version);
         candidate(req, txn, key, version) <= seek(req, txn, key), newest(key, top), torn(req, top), wrote(key, version);
@@ -374,6 +427,7 @@ anabranch::protocol! {
         pick(req, txn, key, version) <= best(req, txn, key, version);
         refuse get(req, Refusal::Again) <~ torn(req, _), !best(req, ..);
 
+        // Reads that wait for their value from the storage.
         table waits(req: Req => key: String, version: Version);
         on pick(req, txn, key, version) {
             read(txn, key, version) <+;
@@ -383,16 +437,19 @@ anabranch::protocol! {
         event got(req: Req, key: String, version: Version, value: Option<Bytes>);
         got(req, key, version, value) <= fetch.done(key, version, Ok(value)), waits(req, key, version);
         reply get(req, value, version) <~ got(req, _, version, value), if value.is_some() || version.0 == 0;
-        // The version was superseded and deleted while this shim did not look; if it is still the newest, storage has lost it.
+        // A missing version was superseded and deleted without this shim noticing. If it is still the newest, the
+        // storage has lost it.
         refuse get(req, Refusal::Again) <~ got(req, key, version, None), if version.0 > 0, !newest(key, version);
         refuse get(req, Refusal::Storage(lost(&key))) <~ got(req, key, version, None), if version.0 > 0, newest(key, version);
         waits(req, ..) <- got(req, ..);
+        // Newest versions that the storage has lost. The alarm names one of their keys.
         table lacks(key: String, version: Version);
         lacks(key, version) <= got(_, key, version, None), if version.0 > 0, newest(key, version);
         lacks(key, version) <- got(_, key, version, Some(_));
         lacks(key, version) <- probe(), lacks(key, version), !newest(key, version);
         view lacking(min(key)) <= lacks(key, _);
         alarm(lost(&key)) <= lacking(key);
+        // A failed fetch.
         event unread(key: String, version: Version, why: Refusal);
         unread(key, version, Refusal::Unfit(why)) <= fetch.done(key, version, Err(why));
         unread(key, version, Refusal::Storage(why)) <= fetch.failed(key, version, why);
@@ -401,22 +458,28 @@ anabranch::protocol! {
             waits(req, ..) <-;
         }
 
-        // Commits: all versions, and when storage has them the record. Whatever fails is done again from the beginning.
+        // --- Commit ---
+        // Write all versions. Once the storage has acknowledged them, write the commit record. After a failure, retry
+        // both.
         table committing(txn: Txn => version: Version);
+        // Commit requests that wait for their reply.
         table awaits(req: Req => txn: Txn);
+        // Commits whose last attempt failed. `again` retries them, and `hopeless` is their final timeout.
         table troubled(txn: Txn);
         timer again(txn: Txn) after 1s while troubled(txn);
         timer hopeless(txn: Txn) after give_up while committing(txn, _);
+        // Assigns the commit's version.
         event stamp(txn: Txn => version: Version);
         event attempt(txn: Txn, version: Version);
         event finished(txn: Txn, version: Version);
+        // The transaction has ended, and its state is deleted.
         event over(txn: Txn);
         stamp(txn, (later(last, now_ms()), txn)) <= commit(_, txn), running(txn), old clock(last);
         on stamp(txn, version) {
             clock(version.0) <=;
             running(txn) <-;
             committing(txn, version) <+;
-            attempt(txn, version) <+;                // then what was put in this tick is in the buffer
+            attempt(txn, version) <+;                // next tick, so that this tick's writes are in the buffer
         }
         attempt(txn, version) <= again(txn), committing(txn, version);
         event batch(txn: Txn, version: Version => pairs: Vec<(String, Bytes)>);
@@ -428,7 +491,7 @@ anabranch::protocol! {
         event recorded(txn: Txn, version: Version => keys: Vec<String>);
         recorded(txn, version, collect(key)) <= record.done((_, txn)), committing(txn, version), buffer(txn, key, _);
         finished(txn, version) <= recorded(txn, version, _);
-        finished(txn, version) <= attempt(txn, version), !buffer(txn, _, _);     // it has only read
+        finished(txn, version) <= attempt(txn, version), !buffer(txn, _, _);     // read-only
 
         troubled(txn) <= write.failed((_, txn), _), committing(txn, _);
         troubled(txn) <= record.failed((_, txn), _), committing(txn, _);
@@ -449,6 +512,8 @@ anabranch::protocol! {
             awaits(req, _) <-;
         }
 
+        // --- Abort ---
+        // The transaction is aborted, on request or by timeout. A commit in the same tick takes precedence.
         event quits(txn: Txn);
         quits(txn) <= abort(_, txn), running(txn), !stamp(txn, _);
         quits(txn) <= overdue(txn), !stamp(txn, _);
@@ -456,7 +521,7 @@ anabranch::protocol! {
         refuse abort(req, Refusal::Unknown) <~ abort(req, txn), !quits(txn);
         on quits(txn) {
             running(txn) <-;
-            over(txn) <+;                            // then what was put in this tick goes, too
+            over(txn) <+;                            // next tick, so that this tick's writes are deleted too
         }
         over(txn) <= finished(txn, _);
         on over(txn) {
@@ -465,10 +530,14 @@ anabranch::protocol! {
             read(txn, ..) <-;
         }
 
-        // What became of a transaction: its own shim knows whether it goes on, and storage whether it was committed. That, any shim can tell.
+        // --- Transaction status ---
+        // Only a transaction's own shim knows whether it is open. Any shim can look in the storage for its commit
+        // record.
         reply is_open(req, true) <~ is_open(req, txn), running(txn);
         reply is_open(req, true) <~ is_open(req, txn), !running(txn), committing(txn, _);
         reply is_open(req, false) <~ is_open(req, txn), !running(txn), !committing(txn, _);
+        // A `doubt` is a request for an outcome: `recorded_at`, or a retried `commit`. `doubts` holds those that wait
+        // for the storage, and `settled` has the result.
         table doubts(req: Req => txn: Txn, commit: bool);
         event doubt(req: Req, txn: Txn, commit: bool);
         event settled(req: Req, commit: bool, version: Option<Version>);
@@ -490,7 +559,8 @@ anabranch::protocol! {
             doubts(req, ..) <-;
         }
 
-        // Other shims need not hear of what is superseded already. The collector hears of all.
+        // --- Gossip ---
+        // Announce this shim's commits: all of them to the collector, and those not yet superseded to the other shims.
         table outbox(version: Version);
         timer gossip every gossip_every;
         outbox(version) <= recorded(_, version, _);
@@ -500,7 +570,9 @@ anabranch::protocol! {
             outbox(version) <-;
         }
 
-        // Superseded: for each of its keys there is a newer version. It stays while somebody has read of it.
+        // --- Garbage collection ---
+        // A commit is `stale` (superseded) once all its keys have newer versions, and `shown` until then. A stale
+        // commit stays in the index while any open transaction has read from it.
         view shown(version) <= newest(_, version);
         view stale(txn, version) <= commits(txn, version, _), !shown(version);
         timer expire(txn: Txn, version: Version) every retention while stale(txn, version);
@@ -512,6 +584,9 @@ anabranch::protocol! {
     }
 
     at collector {
+        // --- Storage identity and health ---
+        // The identifier that the collector started with. `astray` is set while the storage has a different one, or
+        // none.
         table named(=> name: u128);
         table astray(name: u128);
         claim(true) <~ start(_);
@@ -521,9 +596,11 @@ anabranch::protocol! {
         astray(name) <- claim.done(_, Some(name));
         welcome(name) @ s <~ new named(name), shim(s);
         welcome(name) @ s <~ greet(s, _), named(name);
+        // Shims that report a different identifier.
         table apart(who: shim);
         apart(s) <= greet(s, Some(other)), named(name), if other != name;
         apart(s) <- greet(s, found), named(name), if found.unwrap_or(name) == name;
+        // The time of each shim's last heartbeat. A shim is `missing` once that has timed out.
         table greeted(who: shim => at: u64);
         table missing(who: shim);
         timer overdue(who: shim, at: u64) after survey_every * 5 while greeted(who, at);
@@ -531,17 +608,22 @@ anabranch::protocol! {
         greeted(s, now_ms()) <+ greet(s, _);
         missing(s) <= overdue(s, _), !greet(s, _);
         missing(s) <- greet(s, _);
+        // Garbage collection waits for every member slot ("seat"), including empty ones.
         view warning(why: String);
         warning(format!("nothing is deleted from storage until shim.{} is back; to do without it, or without empty seats, change `instances`", s.index())) <=
             missing(s);
+        // The alarms: the collector's storage has changed, or a shim uses a different storage.
         view alarm(why: String);
         alarm(String::from(ASTRAY)) <= astray(_);
         alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= apart(s), !astray(_);
 
+        // --- Commit index ---
+        // All commits in the storage, the newest version of each key (`top`), and the latest commit time.
         table known(txn: Txn => version: Version, keys: Vec<String>);
         table top(key: String, version: Max<Version>);
         var latest(at: Max<u64>);
         event committed(version, keys, by) <= tell(name, version, keys, by), named(name);
+        // A commit that is added to the index in this tick.
         event heard(txn: Txn, version: Version, keys: Vec<String>);
         heard(txn, (at, txn), keys) <= committed((at, txn), keys, _), !old known(txn, ..);
         on heard(txn, version, keys) {
@@ -550,9 +632,12 @@ anabranch::protocol! {
             latest(version.0) <=;
         }
 
-        // Commits whose shim died before it could tell are in storage. One reader follows the newest records. Another goes through
-        // all of them, again and again, a page at a time: storage may take a record long after the time that it bears.
+        // --- Scanning for unannounced commits ---
+        // A shim may crash before it announces a commit. A tail scan follows the newest records. A full scan (`whole`)
+        // cycles through all records, a page at a time, because a record may reach the storage long after its commit
+        // time.
         table cursor(whole: bool => after: Version);
+        // Starts the next `survey` of each scan.
         timer look every survey_every;
         on start(_) {
             cursor(false, (0, 0)) <=;
@@ -567,17 +652,21 @@ anabranch::protocol! {
         survey(name, last, Vec::new()) <~ page_of(false, _, found), named(name), let Some((last, _)) = found.last().cloned();
         heard(txn, (at, txn), keys) <= page_of(_, _, found), for ((at, txn), keys) in found, !old known(txn, ..);
 
-        // Storage may come back with less than it had acknowledged, and take new commits at once. So whatever a shim has told of is awaited
-        // until it was found there; and the newest one always, which shows that it still has those before.
+        // --- Detecting data loss ---
+        // The storage may restart without some acknowledged writes, and accept new commits at once. So an announced
+        // commit is `awaited` until a scan has found it. The newest commit is always awaited: it shows that the earlier
+        // ones still exist.
         table awaited(txn: Txn => version: Version);
         awaited(txn, (at, txn)) <= committed((at, txn), _, _);
         awaited(txn, version) <= heard(txn, version, _), latest(at), if version.0 == at;
         awaited(txn, _) <- page_of(_, _, found), for ((at, txn), _) in found, latest(last), if at < last;
+        // The commits whose records the next `survey` must find.
         event awaits(=> versions: Vec<Version>);
         awaits(collect(version)) <= look(), awaited(txn, version), !free(txn), latest(last), if version.0 == last || age_ms(now_ms(), version.0) > 5000;
 
-        // A shim tells the others what it has committed, and may die before all have heard. So each is told once more of what still
-        // counts, but for the one that said it.
+        // --- Repeating announcements ---
+        // A shim may crash before all peers have received its announcement. So the collector announces each new commit
+        // (`untold`) once more, unless it is superseded. It skips the shim that reported the commit (`knows`).
         table untold(txn: Txn);
         table knows(txn: Txn, who: shim);
         untold(txn) <= heard(txn, _, _);
@@ -588,7 +677,9 @@ anabranch::protocol! {
             knows(txn, _) <-;
         }
 
-        // What is superseded is deleted once every shim has said that it reads nothing of it any more.
+        // --- Garbage collection ---
+        // A superseded (`spare`) transaction is deleted once every shim has confirmed that it no longer reads from it.
+        // The shims that have released a transaction. It is `free` once all of them have.
         table left(txn: Txn, by: shim);
         view needed(version) <= top(_, version);
         view spare(txn, version) <= known(txn, version, _), !needed(version);
@@ -597,10 +688,11 @@ anabranch::protocol! {
         view agreed(txn => count(by)) <= left(txn, by);
         view free(txn) <= agreed(txn, n), if n >= shim.len();
         may_go(me, version, keys) @ s <~ collect(txn, version), known(txn, _, keys), shim(s), !left(txn, s);
+        // The transaction is to be deleted now.
         event gone(txn: Txn, version: Version);
         gone(txn, version) <= went(txn, _), free(txn), known(txn, version, _);
-        gone(txn, version) <= collect(txn, version), free(txn);      // the first attempt has failed
-        // With what superseded it: storage that has lost that still needs this one.
+        gone(txn, version) <= collect(txn, version), free(txn);      // retries a failed deletion
+        // `erase` first checks that the superseding commits exist. A storage that has lost them still needs this one.
         event superseded(txn: Txn, version: Version => by: Vec<Version>);
         superseded(txn, version, collect(last)) <= gone(txn, version), known(txn, _, keys), for key in keys, top(key, last);
         erase(version, keys, by) <~ superseded(txn, version, by), known(txn, _, keys);
@@ -609,19 +701,21 @@ anabranch::protocol! {
             left(txn, _) <-;
             awaited(txn, _) <-;
         }
-        on erase.failed(..) {}                       // it is collected again
+        on erase.failed(..) {}                       // the `collect` timer retries
 
+        // --- Statistics ---
         view kept(=> count(txn)) <= known(txn, _, _);
         view spares(=> count(txn)) <= spare(txn, _);
         var commits_heard(n: u64) = 0;
         event came(txn: Txn);
         came(txn) <= committed((_, txn), _, _);
         commits_heard(n + count(txn)) <+ came(txn), commits_heard(n);
-        var lag(ms: u64) = 0;                        // how old commits were when they were last heard of
+        var lag(ms: u64) = 0;                        // age of the most recently announced commits
         event delay(ms: u64);
         delay(age_ms(now_ms(), at)) <= committed((at, _), _, _);
         lag(max(ms)) <+ delay(ms);
-        table trouble(=> why: String);               // that the last look at storage has met
+        table trouble(=> why: String);               // the error of the last storage check
+        // A storage error in this tick.
         event met(why: String);
         met(why) <= survey.failed(_, _, _, why);
         met(why) <= survey.done(_, _, _, _, Some(why));
@@ -631,19 +725,23 @@ anabranch::protocol! {
         reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !trouble(_), commits_heard(n), lag(ms);
         refuse figures(req, Refusal::Storage(why)) <~ figures(req), trouble(why);
 
-        // Versions whose transaction never got its record.
+        // --- Orphaned versions ---
+        // Delete the versions whose transaction never wrote its commit record.
         timer clean every 600s;
         sweep(settled_before(now_ms(), last, orphan_age)) <~ clean(), latest(last);
         on sweep.done(..) {}
         on sweep.failed(..) {}
 
+        // --- Properties ---
         ghost table erased(version: Version);        // for the invariant only
         erased(version) <= gone(_, version);
     }
 
+    // Safety: no version is deleted while a ready shim still has it as the newest of a key.
     /// Nothing is deleted that a shim would still give to a new reader.
     never too_soon(version) <= erased(version) at _, newest(_, version) at s, ready(_) at s;
     sometimes deleted(version) <= erased(version) at _;
+    // Convergence: all shims learn the same newest versions, even if a shim crashes while announcing a commit.
     /// Whoever died amid telling: all shims come to know the same.
     eventually in_step() within 15s <=
         let behind = count(<= newest(key, a) at _, newest(key, b) at _, if a < b),

@@ -1,4 +1,4 @@
-//! What the shims cost a function that writes: beside writing straight to storage, key by key and all at once.
+//! Measures the write latency of a transaction, compared with direct writes to the storage, separate or batched.
 
 use crate::anomalies::{Counted, KEYS};
 use crate::client::{Client, Error};
@@ -6,10 +6,11 @@ use crate::storage::Storage;
 use anabranch::Bytes;
 use std::time::Instant;
 
-/// The ways to write, in the order of what [`measure`] gives.
+/// The labels of the write methods, in the order of the results of [`measure`].
 pub const WAYS: [&str; 3] = ["storage, key by key", "storage, one batch", "read-atomic"];
 
-/// One client writes so many keys, again and again. The ways take turns, so that whatever else happens on the machine meets all of them.
+/// Writes `writes` keys from one client, `rounds` times with each method. The methods alternate, so that background
+/// noise affects all of them alike.
 pub async fn measure(
     storage: &dyn Storage,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Shims and collector: as threads of this process, over one connection to storage, or as processes, each with its own.
+//! Runs the shims and the collector, either as threads that share one storage connection, or as separate processes.
 
 use crate::client::{self, Client};
 use crate::storage::{self, Answer, Change, Patient, Storage};
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
-/// Bytes of versions that are kept in memory.
+/// The default size of the version cache, in bytes.
 pub const CACHE: usize = 256 << 20;
 
-/// How long the shims may read what was committed until [`Service::client`] gives up.
+/// How long [`Service::client`] waits for the shims to load the commit records.
 const START: Duration = Duration::from_secs(60);
 
 /// A running service.
@@ -27,7 +27,7 @@ pub struct Service {
     versions: Arc<Versions>,
 }
 
-/// Opens storage. Its connection has a thread of its own, so that it does not depend on who asks.
+/// Opens the storage. The connection runs on its own thread, so that it does not depend on the caller's runtime.
 pub fn connect(url: &str) -> io::Result<Arc<dyn Storage>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (tell, told) = channel();
@@ -36,7 +36,7 @@ pub fn connect(url: &str) -> io::Result<Arc<dyn Storage>> {
         runtime.block_on(async {
             let opened = storage::open(&url).await;
             let good = opened.is_ok();
-            // Who asked waits for this.
+            // The caller is blocked on the receiver, so the send cannot fail.
             let _ = tell.send(opened);
             if good {
                 std::future::pending::<()>().await;
@@ -46,17 +46,17 @@ pub fn connect(url: &str) -> io::Result<Arc<dyn Storage>> {
     told.recv().unwrap_or_else(|_| Err(io::Error::other("the thread of the connection has ended")))
 }
 
-/// The variable of the environment that names storage to nodes which are processes.
+/// The environment variable that gives the storage URL to nodes that run as processes.
 pub const STORAGE: &str = "ANABRANCH_STORAGE";
 
-/// The protocol for nodes that are processes, on one machine or several. Each connects to this storage, or else to that which
-/// [`STORAGE`] names, when it first needs it.
+/// The protocol for nodes that run as processes, on one host or several. Each node connects on first use to `url` or,
+/// if that is `None`, to the URL in [`STORAGE`].
 pub fn processes(url: Option<String>) -> &'static dyn Protocol {
     let storage = Arc::new(Later { url, opened: OnceCell::new() });
     protocol(&Arc::new(Versions::new(Arc::new(Patient::new(storage)), CACHE)))
 }
 
-/// Storage that is connected to when it is needed. While that fails, the next call tries again.
+/// A storage that connects on first use. If connecting fails, the next call tries again.
 struct Later {
     url: Option<String>,
     opened: OnceCell<Arc<dyn Storage>>,
@@ -93,12 +93,12 @@ impl Storage for Later {
 }
 
 impl Service {
-    /// Starts so many shims, and a collector, over this storage.
+    /// Starts `shims` shims and a collector over `storage`, with a cache of `cache` bytes.
     pub fn start(storage: Arc<dyn Storage>, shims: u32, cache: usize) -> Result<Service, StartError> {
         Service::start_with(storage, shims, cache, |deployment| deployment)
     }
 
-    /// The same with a deployment that has other parameters.
+    /// Like [`start`](Self::start), but `change` can adjust the deployment, for example its parameters.
     pub fn start_with(
         storage: Arc<dyn Storage>,
         shims: u32,
@@ -111,7 +111,7 @@ impl Service {
         Ok(Service { cluster: LocalCluster::start(protocol, deployment)?, versions })
     }
 
-    /// A client, once the shims take transactions: at first they read from storage what was committed before.
+    /// Returns a client once the shims have loaded the commit records and accept transactions.
     pub async fn client(&self) -> Result<Client, client::Error> {
         let connected = Client::connect(self.deployment()).await;
         let client = connected.map_err(|error| client::Error::Unavailable(error.to_string()))?;
@@ -126,22 +126,23 @@ impl Service {
         }
     }
 
-    /// Where clients connect.
+    /// The deployment that clients connect to.
     pub fn deployment(&self) -> &Deployment {
         self.cluster.deployment()
     }
 
-    /// What is in storage, and what has been done since the start.
+    /// The service's access to the storage, with its counters.
     pub fn versions(&self) -> &Arc<Versions> {
         &self.versions
     }
 
-    /// The CPU time that each shim has used so far, with that of its calls. None where the system does not tell.
+    /// The CPU time that each shim has used so far, including its calls. Empty if the operating system does not report
+    /// it.
     pub fn cpu(&self) -> Vec<Duration> {
         let mut used = BTreeMap::new();
         for thread in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
             let read = |file| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
-            // `shim.0` and `shim.0.calls`
+            // A shim's threads are named like `shim.0` and `shim.0.calls`.
             let name = read("comm").trim_end().trim_end_matches(".calls").to_string();
             let spent = read("schedstat").split(' ').next().and_then(|ns| ns.parse().ok());
             if let Some(ns) = spent.filter(|_| name.starts_with("shim.")) {

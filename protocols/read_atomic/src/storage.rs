@@ -1,13 +1,13 @@
-//! Where versions lie: what an engine owes, and the engines that there are.
+//! The [`Storage`] trait, and the engines that implement it.
 //!
-//! | URL | engine | what is relied on |
+//! | URL | Engine | Requirements |
 //! |---|---|---|
-//! | `memory:` | this process | nothing survives it: for tests |
-//! | `file:PATH` | an embedded store in one file | the disk keeps what was synced |
+//! | `memory:` | this process's memory | for tests only: nothing survives the process |
+//! | `file:PATH` | an embedded store in one file | the disk honours fsync |
 //! | `redis://[:PASSWORD@]HOST[:PORT][/DB]` | Redis 6 or later | `appendonly yes`, `appendfsync always`, and no eviction |
-//! | `rediss://…` | the same over TLS (feature `tls`) | the same |
+//! | `rediss://…` | Redis over TLS (feature `tls`) | as for `redis://` |
 //! | `postgres://…` | PostgreSQL (feature `postgres`) | `fsync` and `synchronous_commit` are on |
-//! | `s3://BUCKET[/PREFIX]` | an S3-compatible store (feature `s3`) | reads and listings see what was written before, as S3's do |
+//! | `s3://BUCKET[/PREFIX]` | an S3-compatible store (feature `s3`) | strongly consistent reads and listings, as in S3 |
 
 mod embedded;
 mod memory;
@@ -37,53 +37,54 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What storage answers, some time later.
+/// The future result of a storage operation.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
-/// A name and its new value; none if it is to be removed.
+/// A name and its new value. `None` deletes the name.
 pub type Change = (String, Option<Bytes>);
 
-/// Storage that is full still takes such changes, which make room: they are kept apart from writes, and do not fail with them.
+/// Whether a batch only deletes. A full storage still accepts deletions, so they are kept apart from writes, which
+/// fail.
 fn only_removes(changes: &[Change]) -> bool {
     changes.iter().all(|(_, value)| value.is_none())
 }
 
-/// An engine. Names are text without a zero byte; they sort by their bytes.
+/// A storage engine. Names are text without a zero byte, and sort by their bytes.
 ///
-/// What has been written and acknowledged is found by every later read and listing, and survives crashes of this process and,
-/// if the engine promises that, its own. Nothing is asked for about several names together: of a batch that fails, or is
-/// interrupted, any part may have been written.
+/// An acknowledged write must be visible to every later read and listing. It must survive a crash of this process and,
+/// if the engine promises durability, of the engine. Batches need not be atomic: if one fails or is interrupted, any
+/// part of it may have been written.
 pub trait Storage: Send + Sync + 'static {
-    /// The values of these names, in their order.
+    /// Reads the values of `names`, in the same order.
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>>;
-    /// Writes values, and removes names that are to have none. No name stands there twice.
+    /// Applies a batch of writes and deletions. No name occurs twice in a batch.
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()>;
-    /// The first so many names that begin with `prefix` and come after `after`, in order. Asked for names of the shim only,
-    /// which begin with [`OWN`].
+    /// Lists, in order, the first `most` names that begin with `prefix` and sort after `after`. It is called only for
+    /// the service's own names, which begin with [`OWN`].
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>>;
 
-    /// Writes all of them.
+    /// Writes all `pairs`.
     fn write(&self, pairs: Vec<(String, Bytes)>) -> Answer<'_, ()> {
         self.change(pairs.into_iter().map(|(name, value)| (name, Some(value))).collect())
     }
-    /// Why some writes fail now, though others may work, if that is known.
+    /// The error with which some writes currently fail, if known. Other writes may succeed.
     fn trouble(&self) -> Option<String> {
         None
     }
-    /// Whether anything has failed lately: a server may have started again, and lack what it had just acknowledged.
+    /// Whether any operation has failed recently. If so, the server may have restarted and lost acknowledged writes.
     fn faltered(&self) -> bool {
         false
     }
-    /// Removes those that are there.
+    /// Deletes `names`, and ignores those that do not exist.
     fn remove(&self, names: Vec<String>) -> Answer<'_, ()> {
         self.change(names.into_iter().map(|name| (name, None)).collect())
     }
 }
 
-/// What the names of the shim begin with. All others are the user's.
+/// The prefix of the service's own names. All other names belong to the user.
 pub const OWN: &str = "anabranch/";
 
-/// The engine of a URL. Logs a warning for each setting of the engine that can lose commits, or cannot be read.
+/// Opens the engine that `url` names. Logs a warning for each engine setting that can lose commits, or cannot be read.
 pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
     let wrong = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     let Some((scheme, rest)) = url.split_once(':') else {
@@ -132,15 +133,15 @@ pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
     Ok(storage)
 }
 
-/// For so long a server may neither take nor say anything. Then its connection is given up.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Idle timeout: a connection is dropped if the server neither accepts nor sends data for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether something goes on over a connection: what is large takes its time.
+/// Tracks progress on a connection, so that a large transfer does not time out while data still flows.
 #[derive(Clone, Default)]
-struct Moves(Arc<AtomicU64>);
+struct Progress(Arc<AtomicU64>);
 
-impl Moves {
-    /// Notes whenever this gets on, which reads or writes the connection.
+impl Progress {
+    /// Runs `work`, which reads or writes the connection, and counts each poll as progress.
     async fn noted<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -150,27 +151,29 @@ impl Moves {
         .await
     }
 
-    /// Waits for this as long as something moves.
+    /// Waits for `work`, and times out if the connection makes no progress.
     async fn wait<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let mut work = pin!(work);
         loop {
             let before = self.0.load(Ordering::Relaxed);
-            if let Ok(done) = tokio::time::timeout(PATIENCE, &mut work).await {
+            if let Ok(done) = tokio::time::timeout(IDLE_TIMEOUT, &mut work).await {
                 return done;
             }
-            // To begin and to look at the time count as well.
+            // The first poll, and the poll that the timeout causes, are counted too but are not progress.
             if self.0.load(Ordering::Relaxed) <= before + 2 {
                 return Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("no response within {PATIENCE:?}"),
+                    format!("no response within {IDLE_TIMEOUT:?}"),
                 ));
             }
         }
     }
 }
 
-/// Tries again what fails, after pauses that grow: a connection that was just lost is worth a second attempt. If that does not help
-/// either, it says so in the log: once, and when it works again. Storage that is full, say, still reads.
+/// Wraps a storage, and retries failed operations with exponential backoff, for example after a lost connection.
+///
+/// If the retries fail too, it logs that once, and logs again on recovery. Reads, writes and deletions are tracked
+/// separately, because a full storage, for example, still serves reads.
 pub struct Patient {
     storage: Arc<dyn Storage>,
     reads: Health,
@@ -178,22 +181,22 @@ pub struct Patient {
     deletes: Health,
 }
 
-/// Whether something works.
+/// The health of one kind of operation.
 struct Health {
     what: &'static str,
-    /// How long the shortest was that has failed, when that last happened, and why.
+    /// The size of the smallest operation that has failed, and the time and error of the last failure.
     fails: Mutex<Option<(usize, Instant, String)>>,
-    /// When an attempt last failed, though the next one may have worked.
+    /// When an attempt last failed, even if its retry succeeded.
     faltered: Mutex<Option<Instant>>,
 }
 
-/// What fails is tried anew within this time: that something shorter works meanwhile does not say that it does, too.
+/// A failed operation is retried within this time. Until then, the success of a smaller one does not count as recovery.
 const STILL: Duration = Duration::from_secs(10);
 
-/// A commit that waits for storage tries it again within this time.
+/// How long a failure counts as recent. A commit that waits for the storage retries within this time.
 const LATELY: Duration = Duration::from_secs(60);
 
-/// The pauses. After the last one the failure is told.
+/// The backoff delays. The failure is reported after the last one.
 const PAUSES: [Duration; 5] = [
     Duration::from_millis(10),
     Duration::from_millis(40),
@@ -203,7 +206,7 @@ const PAUSES: [Duration; 5] = [
 ];
 
 impl Patient {
-    /// The same storage, tried again and again.
+    /// Wraps `storage` with retries.
     pub fn new(storage: Arc<dyn Storage>) -> Patient {
         let health = |what| Health { what, fails: Mutex::default(), faltered: Mutex::default() };
         Patient { storage, reads: health("reads"), writes: health("writes"), deletes: health("deletes") }
@@ -229,13 +232,13 @@ impl Health {
                 }
                 Err(error) => error,
             };
-            // A name, not storage, is to blame.
+            // The fault is with the name, not with the storage.
             if error.kind() == io::ErrorKind::Unsupported {
                 return Err(error);
             }
             *self.faltered.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-            // One that hangs has had its time.
-            let hopeless = error.kind() == io::ErrorKind::InvalidInput || began.elapsed() >= PATIENCE;
+            // An attempt that hung has already used up the time for retries.
+            let hopeless = error.kind() == io::ErrorKind::InvalidInput || began.elapsed() >= IDLE_TIMEOUT;
             if let Some(pause) = pauses.next().filter(|_| !hopeless) {
                 tokio::time::sleep(*pause).await;
                 continue;
@@ -244,7 +247,7 @@ impl Health {
             if fails.is_none() {
                 tracing::warn!("storage fails when it {what}, retrying: {error}");
             }
-            // What has no bytes says nothing of what has some.
+            // Ignores a size of 0: the success of such an operation must not count as recovery for larger ones.
             let short = fails.take().map_or(bytes, |(short, ..)| match short.min(bytes) {
                 0 => short.max(bytes),
                 least => least,
@@ -261,7 +264,7 @@ impl Storage for Patient {
         fails.as_ref().filter(|(_, at, _)| at.elapsed() < STILL).map(|(.., why)| why.clone())
     }
     fn faltered(&self) -> bool {
-        // Whatever comes first meets the crash.
+        // Any kind of operation may be the first to notice a crash.
         [&self.reads, &self.writes, &self.deletes].iter().any(|health| {
             health
                 .faltered
@@ -274,9 +277,10 @@ impl Storage for Patient {
         Box::pin(self.reads.attempts(0, move || self.storage.read(names.clone())))
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        // `anabranch/alive`, say, is written over what it was: that works where nothing else finds room.
-        let anew = |name: &str| name.strip_prefix(OWN).is_some_and(|rest| !rest.contains('/'));
-        let new = changes.iter().filter(|(name, _)| !anew(name));
+        // Names like `anabranch/alive` are overwritten in place, which works even on a full storage. They count as 0
+        // bytes.
+        let is_overwritten = |name: &str| name.strip_prefix(OWN).is_some_and(|rest| !rest.contains('/'));
+        let new = changes.iter().filter(|(name, _)| !is_overwritten(name));
         let bytes = new.filter_map(|(_, value)| value.as_ref()).map(|value| value.len()).sum();
         let health = if only_removes(&changes) { &self.deletes } else { &self.writes };
         Box::pin(health.attempts(bytes, move || self.storage.change(changes.clone())))
@@ -290,9 +294,9 @@ impl Storage for Patient {
 mod tests {
     use super::*;
 
-    /// A full Redis still takes what is short.
+    /// A full Redis still accepts small writes.
     #[tokio::test]
-    async fn what_is_too_long_still_fails_though_shorter_works() {
+    async fn a_small_write_does_not_clear_the_failure_of_a_large_one() {
         let health = Health { what: "writes", fails: Mutex::default(), faltered: Mutex::default() };
         let hopeless = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
         let fine = || -> Answer<'_, ()> { Box::pin(async { Ok(()) }) };
@@ -302,7 +306,7 @@ mod tests {
         assert!(fails());
         health.attempts(1000, fine).await.unwrap();
         assert!(!fails());
-        // Nor does what is written over itself say that there is room.
+        // A successful overwrite in place does not show that there is free space either.
         assert!(health.attempts(10, hopeless).await.is_err() && health.attempts(0, hopeless).await.is_err());
         health.attempts(0, fine).await.unwrap();
         assert!(fails());

@@ -1,17 +1,17 @@
-//! What is in storage, and what the protocol calls.
+//! The layout of the data in the storage, and the functions that the rules call.
 //!
-//! | name | value | written |
+//! | Name | Value | Written |
 //! |---|---|---|
 //! | `anabranch/data/VERSION/KEY` | a version of a key | when its transaction commits |
-//! | `anabranch/commit/VERSION` | the keys that the transaction wrote | when storage has all of them: then it has happened |
-//! | `anabranch/name` | a random number, by which nodes know that they have the same storage | when a collector finds none |
-//! | `anabranch/void` | commits that were under way at an export: their records do not count | by [`Versions::export`] |
-//! | `anabranch/shims` | nothing: an export sees by it that shims are at work | every few seconds |
-//! | `anabranch/alive` | whose collector is at work | every few seconds, which also shows whether storage takes anything |
-//! | `KEY` | what was there before | never, but by [`Versions::export`] |
+//! | `anabranch/commit/VERSION` | the keys that the transaction wrote | after all its versions; this is the commit point |
+//! | `anabranch/name` | the storage's random identifier, which nodes compare | when a collector finds none |
+//! | `anabranch/void` | the commits in flight during an export, whose records are ignored | by [`Versions::export`] |
+//! | `anabranch/shims` | empty: a heartbeat that shows an export that shims are running | every few seconds |
+//! | `anabranch/alive` | the ID of the running collector: a heartbeat, and a test of writes | every few seconds |
+//! | `KEY` | the value before any transaction | only by [`Versions::export`] |
 //!
-//! `VERSION` is its time and transaction in hexadecimal digits, so that names sort by time. All values are written once and
-//! never changed, which is why any engine will do.
+//! `VERSION` is the commit time and the transaction ID in hexadecimal, so names sort by time. Versions and commit
+//! records are written once and never changed, which is why any engine works.
 
 use crate::storage::{OWN, Storage};
 use crate::{ASTRAY, Version, micros};
@@ -28,12 +28,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Commit records, in order.
+/// Commit records, in version order.
 pub type Records = Vec<(Version, Vec<String>)>;
 
-/// So many records are read at a time.
+/// Number of records read per page.
 const PAGE: usize = 1000;
-/// An export reads fewer values at a time when they have more bytes than this.
+/// An export halves its batch size when a batch of values exceeds this many bytes.
 const PORTION: usize = 4 << 20;
 
 /// See [`Versions::survey`].
@@ -46,7 +46,7 @@ fn name() -> String {
     format!("{OWN}name")
 }
 
-/// The name that stands there.
+/// Parses the storage's identifier.
 fn named(value: Option<Bytes>) -> io::Result<Option<u128>> {
     let Some(text) = value else { return Ok(None) };
     let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
@@ -60,26 +60,26 @@ fn void() -> String {
     format!("{OWN}void")
 }
 
-/// What nodes write again and again while they are at work: the collector, and shims.
+/// The names of the heartbeats that the collector and the shims write.
 fn signs() -> [String; 2] {
     [alive(), format!("{OWN}shims")]
 }
 
-/// It is written once in so many surveys: the collector begins two at a time.
+/// The collector writes its heartbeat once per this many surveys, because it starts two surveys at a time.
 const REFRESH: u64 = 2;
 
-/// A transaction without a record is not under way any more after this time: the parameter `orphan_age` of nodes.
+/// After this time, a commit without a record is no longer in flight. It matches the nodes' default `orphan_age`.
 const SETTLED: Duration = Duration::from_secs(86400);
 
-/// See [`Versions::shared`]. Both write their signs in turn.
+/// See [`Versions::shared`]. Two collectors overwrite each other's heartbeat, so not every survey sees the other's.
 const GONE: u64 = 3 * REFRESH;
 
-/// Within this time a node that works has written its sign again.
+/// A running node renews its heartbeat within this time.
 const SIGNS: Duration = Duration::from_secs(5);
 
 const SHARED: &str = "another service, or another deployment, uses this storage, and each deletes what the other still reads: stop one of them";
 
-/// Of so many commits it is asked at a time whether they are still there.
+/// Maximum number of commit records whose existence one survey checks.
 const AWAITED: usize = 100;
 
 fn commits() -> String {
@@ -90,7 +90,8 @@ fn data() -> String {
     format!("{OWN}data/")
 }
 
-/// A name in a folder of the nodes: a version, and what follows it. Each commit needs such names, and `format!` takes several times as long.
+/// Concatenates `OWN`, `folder`, the version and `rest`. Every commit needs such names, and `format!` is several times
+/// slower.
 fn versioned(folder: &str, (at, txn): Version, rest: [&str; 2]) -> String {
     let mut text = [b'-'; 49];
     let (time, number) = text.split_at_mut(16);
@@ -119,41 +120,41 @@ fn data_name(key: &str, version: Version) -> String {
 pub struct Versions {
     storage: Arc<dyn Storage>,
     cache: Mutex<Cache>,
-    /// Reads that the cache answered, and all.
+    /// The number of cache hits, and of all reads.
     reads: [AtomicU64; 2],
     writes: AtomicU64,
     surveys: AtomicU64,
-    /// What the collector leaves under [`alive`].
+    /// The ID that the collector writes under [`alive`].
     me: Bytes,
-    /// In which storage a shim has last left a sign, and when it began to.
+    /// The storage identifier at a shim's last successful heartbeat, and when that heartbeat began.
     signed: Mutex<Option<(u128, Instant)>>,
-    /// Whether a commit that was acknowledged is not there.
+    /// Whether an acknowledged commit was found missing.
     forgot: AtomicBool,
-    /// Whether another service has been seen.
+    /// Whether another service has ever been seen on this storage.
     met: AtomicBool,
-    /// Whether the log says that storage has lost something.
+    /// Whether data loss has been logged.
     lost: AtomicBool,
-    /// In so many surveys there must be no sign of others until they are taken to have gone.
+    /// Number of further surveys without another service's heartbeat until that service counts as gone.
     shared: AtomicU64,
 }
 
-/// Counts what is under way for as long as it is there.
-struct UnderWay<'a>(&'a AtomicU64);
+/// A guard that counts an operation as in flight until it is dropped.
+struct InFlight<'a>(&'a AtomicU64);
 
-impl UnderWay<'_> {
-    fn new(count: &AtomicU64) -> UnderWay<'_> {
+impl InFlight<'_> {
+    fn new(count: &AtomicU64) -> InFlight<'_> {
         count.fetch_add(1, Ordering::Relaxed);
-        UnderWay(count)
+        InFlight(count)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// An error that stands in the log once, however often it is met.
+/// Returns `why` as an error, and logs it only the first time.
 fn told_once(said: &AtomicBool, why: String) -> io::Error {
     if !said.swap(true, Ordering::Relaxed) {
         tracing::error!("{why}");
@@ -161,22 +162,23 @@ fn told_once(said: &AtomicBool, why: String) -> io::Error {
     io::Error::other(why)
 }
 
-/// What has been done since the start.
+/// Counters of storage activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
-    /// Versions that were read.
+    /// Number of versions read since the start.
     pub reads: u64,
-    /// Those of them that were still in memory.
+    /// Number of those reads that the cache served.
     pub hits: u64,
-    /// Commits that wait for storage now.
+    /// Number of commits currently waiting for the storage.
     pub writes: u64,
 }
 
-/// Versions never change, so a cache cannot be wrong. When the younger half is full, the older one is forgotten.
+/// A cache with two generations: when the young one is full, the old one is dropped. Versions are immutable, so never
+/// stale.
 struct Cache {
     young: HashMap<String, Bytes>,
     old: HashMap<String, Bytes>,
-    /// Bytes in the younger half, and how many may be.
+    /// The size of the young generation in bytes. `room` is its limit.
     size: usize,
     room: usize,
 }
@@ -214,7 +216,7 @@ impl Cache {
 }
 
 impl Versions {
-    /// Over an engine. Of what is read and written, so many bytes are kept in memory.
+    /// Wraps `storage`, with a cache of `cache` bytes for values that are read or written.
     pub fn new(storage: Arc<dyn Storage>, cache: usize) -> Versions {
         let cache = Cache { young: HashMap::new(), old: HashMap::new(), size: 0, room: cache / 2 };
         Versions {
@@ -232,7 +234,7 @@ impl Versions {
         }
     }
 
-    /// Storage no longer has what it had. The log says so once, since only a new start helps.
+    /// Returns the error for data loss in the storage. It is logged only once, because only a restart helps.
     fn has_lost(&self, what: &str) -> io::Error {
         let why = format!(
             "storage has lost {what}: if all nodes use the right storage, restart them, so that they \
@@ -241,12 +243,12 @@ impl Versions {
         told_once(&self.lost, why)
     }
 
-    /// Why storage does not take some commits, if so.
+    /// The error with which the storage currently rejects some commits, if any.
     pub fn trouble(&self) -> Option<String> {
         self.storage.trouble()
     }
 
-    /// What has been done since the start.
+    /// Returns the current counters.
     pub fn counts(&self) -> Counts {
         let [hits, reads] = [0, 1].map(|i| self.reads[i].load(Ordering::Relaxed));
         Counts { reads, hits, writes: self.writes.load(Ordering::Relaxed) }
@@ -256,7 +258,7 @@ impl Versions {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commit records. Those in memory are not asked for: the collector reads all of them again and again.
+    /// Reads commit records through the cache, because the collector scans all of them repeatedly.
     async fn records(&self, names: &[String]) -> io::Result<Vec<Option<Bytes>>> {
         let kept: Vec<_> = {
             let mut cache = self.cache();
@@ -276,12 +278,12 @@ impl Versions {
         Ok(names.iter().zip(kept).map(value).collect())
     }
 
-    /// The name of this storage, if it has one.
+    /// Reads the storage's identifier, if it has one.
     pub async fn name(&self) -> io::Result<Option<u128>> {
         named(self.storage.read(vec![name()]).await?.pop().flatten())
     }
 
-    /// The same for the collector, which gives storage a name the `first` time if it has none.
+    /// Reads the identifier for the collector. If there is none and `first` is set, creates one.
     pub async fn claim(&self, first: bool) -> io::Result<Option<u128>> {
         let found = self.name().await?;
         if found.is_some() || !first {
@@ -291,7 +293,8 @@ impl Versions {
         self.name().await
     }
 
-    /// The same for a shim, which leaves a sign that it is at work; and why storage took none, as one that is full and can still be read.
+    /// Reads the identifier for a shim, and writes the shim's heartbeat. Also returns the error of that write, if any:
+    /// a full storage, for example, can still be read.
     pub async fn attend(&self) -> io::Result<(Option<u128>, Option<String>)> {
         let (began, [_, shims]) = (Instant::now(), signs());
         let Some(name) = self.name().await? else { return Ok((None, None)) };
@@ -302,15 +305,15 @@ impl Versions {
         Ok((Some(name), signed.err().map(|error| error.to_string())))
     }
 
-    /// Fails unless storage has this name: it may have been exported while this process was paused or cut off. An export waits for signs, so
-    /// after a recent one nobody need ask.
+    /// Fails unless the storage has the identifier `home`: it may have been exported while this process was paused or
+    /// partitioned. Skips the read after a recent heartbeat, because an export waits for heartbeats to expire.
     async fn is_at(&self, home: Option<u128>) -> io::Result<()> {
         let signed = *self.signed.lock().unwrap_or_else(PoisonError::into_inner);
         let lately = signed.is_some_and(|(name, at)| Some(name) == home && at.elapsed() < SIGNS);
         if lately || self.name().await? == home { Ok(()) } else { Err(io::Error::other(ASTRAY)) }
     }
 
-    /// Commits whose records do not count.
+    /// Reads the commits that an export has invalidated. Their records are ignored.
     async fn void(&self) -> io::Result<Vec<Version>> {
         let Some(value) = self.storage.read(vec![void()]).await?.pop().flatten() else {
             return Ok(Vec::new());
@@ -320,7 +323,7 @@ impl Versions {
         Vec::decode_all(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, wrong(error)))
     }
 
-    /// A version of a key. What was there before may be changed by others, so it is not kept in memory.
+    /// Reads a version of a key. Version 0 is not cached, because other programs may change the plain key.
     pub async fn fetch(&self, key: String, version: Version) -> io::Result<Option<Bytes>> {
         let name = data_name(&key, version);
         self.reads[1].fetch_add(1, Ordering::Relaxed);
@@ -336,14 +339,15 @@ impl Versions {
         Ok(value)
     }
 
-    /// Writes what a transaction wrote, into the storage of this name. Nobody sees it before its record is there.
+    /// Writes a transaction's versions, if the storage has the identifier `home`. They are invisible until its record
+    /// exists.
     pub async fn write(
         &self,
         version: Version,
         home: Option<u128>,
         pairs: Vec<(String, Bytes)>,
     ) -> io::Result<()> {
-        let _under_way = UnderWay::new(&self.writes);
+        let _in_flight = InFlight::new(&self.writes);
         self.is_at(home).await?;
         let named: Vec<_> = pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
         self.storage
@@ -354,23 +358,23 @@ impl Versions {
         Ok(())
     }
 
-    /// Makes it happen.
+    /// Writes a transaction's commit record. This is the commit point.
     pub async fn record(&self, version: Version, home: Option<u128>, keys: Vec<String>) -> io::Result<()> {
-        let _under_way = UnderWay::new(&self.writes);
+        let _in_flight = InFlight::new(&self.writes);
         let mut value = Vec::new();
         keys.encode(&mut value);
         let (name, value) = (record_name(version), Bytes::from(value));
         self.is_at(home).await?;
         self.storage.change(vec![(name.clone(), Some(value.clone()))]).await?;
-        // An export that has not seen it has made it void.
+        // Checks again: an export that did not see this record has invalidated the commit.
         self.is_at(home).await?;
         self.cache().put(name, value);
-        if self.storage.faltered() { self.mend(version, &keys).await } else { Ok(()) }
+        if self.storage.faltered() { self.rewrite_missing(version, &keys).await } else { Ok(()) }
     }
 
-    /// A server that does not sync each write may have crashed between a commit's versions and its record. A record without them would
-    /// hide older values for good, so what is missing is written again from memory.
-    async fn mend(&self, version: Version, keys: &[String]) -> io::Result<()> {
+    /// Rewrites a commit's missing versions from the cache. A server that does not fsync each write may have crashed
+    /// between the versions and the record, and a record without its versions would hide older values permanently.
+    async fn rewrite_missing(&self, version: Version, keys: &[String]) -> io::Result<()> {
         let names: Vec<String> = keys.iter().map(|key| data_name(key, version)).collect();
         let found = self.storage.read(names.clone()).await?;
         let missing = names.into_iter().zip(found).filter(|(_, value)| value.is_none());
@@ -379,7 +383,7 @@ impl Versions {
         if again.is_empty() { Ok(()) } else { self.storage.write(again).await }
     }
 
-    /// The next commit records after a version; none only if there are none.
+    /// Returns the next page of commit records after `after`. The page is empty only if there are no more.
     pub async fn list(&self, after: Version) -> io::Result<Records> {
         let mut after = record_name(after);
         loop {
@@ -389,9 +393,10 @@ impl Versions {
             let values = self.records(&names).await?;
             let mut found = Vec::new();
             for (name, value) in names.iter().zip(values) {
-                // It may have been deleted just now.
+                // The record may have been deleted since the listing.
                 let Some(value) = value else { continue };
-                // Left out, it could be half of what somebody sees: nothing goes on before a person has looked.
+                // Skipping a corrupt record could cause a fractured read, so listing fails until an operator
+                // intervenes.
                 found.push(read_record(name, &value).inspect_err(|error| tracing::error!("{error}"))?);
             }
             let void = self.void().await?;
@@ -402,8 +407,10 @@ impl Versions {
         }
     }
 
-    /// The same for the collector, which asks all the time: that shows whether storage takes anything, and whether it still has what it
-    /// acknowledged. `awaited` must be there, the oldest first. Gives why storage takes no writes, too: deleting may be what helps then.
+    /// The collector's periodic [`list`](Self::list), which also checks that the storage accepts writes and has lost no
+    /// commits. The records of `awaited`, given oldest first, must exist.
+    ///
+    /// A write error is returned beside the records, and does not fail the call, because garbage collection may fix it.
     pub async fn survey(
         &self,
         home: u128,
@@ -412,18 +419,19 @@ impl Versions {
     ) -> io::Result<(Records, Option<String>)> {
         let awaited = awaited.into_iter().take(AWAITED).map(record_name);
         let mut found = self.storage.read(awaited.chain([alive(), name()]).collect()).await?;
-        // What other storage lacks says nothing of the right one, which may come back.
+        // Records missing from a different storage are not a loss: the right storage may come back.
         if named(found.pop().flatten())? != Some(home) {
             return Err(io::Error::other(ASTRAY));
         }
         let last = found.pop().flatten();
-        // Storage that comes back empty, or with an older copy, does not say so, and nodes would go on with what they remember. For good: what
-        // came since does not bring it back.
+        // A storage that restarts empty, or from an older copy, does not report that, and nodes would keep using their
+        // indexes. The flag is never cleared, because later commits do not restore the lost ones.
         self.forgot.fetch_or(found.contains(&None), Ordering::Relaxed);
         let forgot = self.forgot.load(Ordering::Relaxed);
-        // Until it has taken that, it is asked each time.
+        // The counter advances only after the heartbeat is written, so every survey retries a failed heartbeat.
         let surveys = self.surveys.load(Ordering::Relaxed);
-        // Another service is the likely cause of a loss, and has to be told of for as long as it runs.
+        // After a loss, heartbeats continue only if another service was seen. It is the likely cause, and is reported
+        // while it runs.
         let signs = !forgot || self.met.load(Ordering::Relaxed);
         if surveys.is_multiple_of(REFRESH)
             && signs
@@ -432,7 +440,8 @@ impl Versions {
             return Ok((self.list(after).await?, Some(error.to_string())));
         }
         self.surveys.fetch_add(1, Ordering::Relaxed);
-        // An older copy of storage has the sign of an earlier collector.
+        // The first surveys are exempt, because an older copy of the storage holds the heartbeat of an earlier
+        // collector.
         let others = surveys > REFRESH && signs && last.is_some_and(|last| last != self.me);
         self.met.fetch_or(others, Ordering::Relaxed);
         let before = self.shared.load(Ordering::Relaxed);
@@ -460,10 +469,11 @@ impl Versions {
         }
     }
 
-    /// The version that a transaction has committed.
+    /// Returns the version that `txn` committed, if it has a commit record.
     ///
     /// # Errors
-    /// If there is none and storage takes no writes: the record may be among those that it has begun and holds back, as for a standby.
+    /// If there is no record and the storage accepts no writes. The record may then be among the writes that the
+    /// storage is holding back, for example while it waits for a standby.
     pub async fn find(&self, txn: u128) -> io::Result<Option<Version>> {
         let (_, refused) = self.attend().await?;
         let mut after = commits();
@@ -474,7 +484,7 @@ impl Versions {
             };
             let mut versions = names.iter().filter_map(|name| version(name.strip_prefix(&commits())?));
             if let Some(found) = versions.rfind(|version| version.1 == txn) {
-                // In this order: an export takes the name away before it decides what is void.
+                // The order matters: an export deletes the identifier before it decides which commits to invalidate.
                 self.name().await?.ok_or_else(|| io::Error::other(ASTRAY))?;
                 if !self.void().await?.contains(&found) {
                     return Ok(Some(found));
@@ -484,11 +494,12 @@ impl Versions {
         }
     }
 
-    /// Deletes a transaction that others supersede: the record last, so that whoever is interrupted finds it again.
+    /// Deletes a transaction that the commits `by` supersede. The record goes last, so an interrupted deletion is found
+    /// again.
     ///
     /// # Errors
-    /// If storage does not have those others any more. Who came back from a crash or from a replica with less than it had acknowledged still has
-    /// this one, and deleting it would leave nothing.
+    /// If a record of `by` is missing. A storage that lost acknowledged writes in a crash or failover may have only
+    /// this transaction, and deleting it would leave its keys without a value.
     pub async fn erase(&self, version: Version, keys: Vec<String>, by: Vec<Version>) -> io::Result<()> {
         let heirs: BTreeSet<String> = by.into_iter().map(record_name).collect();
         if self.storage.read(heirs.into_iter().collect()).await?.contains(&None) {
@@ -501,7 +512,8 @@ impl Versions {
         self.storage.remove(vec![record]).await
     }
 
-    /// Deletes versions from before a time whose transaction has no record: its shim died before it could write that.
+    /// Deletes the versions older than `before` that have no commit record, because their shim crashed before writing
+    /// it. Returns their number.
     pub async fn sweep(&self, before: u64) -> io::Result<u64> {
         let (mut after, mut removed) = (data(), 0);
         loop {
@@ -530,7 +542,8 @@ impl Versions {
         }
     }
 
-    /// Writes the newest value of each key under the key itself, and then deletes all transactions. Gives the number of keys.
+    /// Writes each key's newest value under the plain key, and then deletes all transactions. Returns the number of
+    /// keys.
     ///
     /// # Errors
     /// If nodes still use this storage.
@@ -550,7 +563,8 @@ impl Versions {
             records.extend(found);
         }
         let seen: BTreeSet<Version> = records.iter().map(|(version, _)| *version).collect();
-        // Those of which nothing is newest go first, and the others in their order: whoever is interrupted leaves no older value newest.
+        // Deletes fully superseded transactions first, then the rest in version order, so that an interruption never
+        // leaves an older value as the newest.
         let (last, first): (Records, Records) =
             records.into_iter().partition(|(version, keys)| keys.iter().any(|key| newest[key] == *version));
         let keys: Vec<(String, Version)> =
@@ -567,13 +581,13 @@ impl Versions {
                 some.iter().map(|(key, _)| key.clone()).zip(values).partition(|(_, value)| value.is_some());
             lost.extend(missing.into_iter().map(|(key, _)| key));
             self.storage.change(there).await?;
-            // Values may be large, and nearly never are.
+            // Adapts the batch size, because values may be large but rarely are.
             portion = if bytes > PORTION { 1.max(portion / 2) } else { PAGE.min(portion * 2) };
         }
         if let Some(first) = lost.first() {
             return Err(io::Error::other(format!(
                 "storage has lost what was committed of {} keys, {first:?} among them; the others are under their own names, and nothing was \
-                 deleted\n  help: start a node, and write those keys anew",
+                 deleted\n  help: start a node, and write those keys again",
                 lost.len()
             )));
         }
@@ -592,7 +606,7 @@ impl Versions {
         }
         let mut rest = &last[..];
         while !rest.is_empty() {
-            // Of a batch any part may be done.
+            // Any part of a batch may take effect, so the transactions in one batch must not share a key.
             let mut among = BTreeSet::new();
             let alone =
                 rest.iter().take(PAGE).take_while(|(_, keys)| keys.iter().all(|key| among.insert(key)));
@@ -605,7 +619,7 @@ impl Versions {
         Ok(keys.len() as u64)
     }
 
-    /// Nothing is written over what cannot be read, such as a list: fails if there is that under some of these keys.
+    /// Fails if a plain key holds something unreadable, such as a Redis list, which an export must not overwrite.
     async fn are_free(&self, keys: &[(String, Version)]) -> io::Result<()> {
         let unread = async |keys: &[(String, Version)]| match self
             .storage
@@ -616,7 +630,7 @@ impl Versions {
             read => read.map(|_| None),
         };
         let mut wrong = Vec::new();
-        // Few at a time, since values may be large.
+        // Reads small batches, because values may be large.
         for some in keys.chunks(32) {
             if unread(some).await?.is_some() {
                 for one in some.chunks(1) {
@@ -631,10 +645,11 @@ impl Versions {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("{}\n  help: {help}", wrong.join("\n"))))
     }
 
-    /// Sees to it that no commit ever counts but these, unless there is another one already: then nothing is changed.
+    /// Ensures that no commit outside `seen` ever takes effect. Returns false, and changes nothing, if one already has.
     ///
-    /// A node that misses the name begins and acknowledges none. But a record may be on its way, and would count for newer than what
-    /// is exported: so those that have versions and no record are noted as void, until they are `settled`.
+    /// A node that finds no identifier neither begins nor acknowledges a commit. But a record may be in flight, and
+    /// would count as newer than the exported values. So transactions with versions but no record are listed in
+    /// `anabranch/void`, until they are older than `settled`.
     async fn close(&self, seen: &BTreeSet<Version>, settled: u64) -> io::Result<bool> {
         let was = self.storage.read(vec![name()]).await?.pop().flatten();
         self.storage.remove(vec![name()]).await?;
@@ -664,7 +679,8 @@ impl Versions {
         Ok(self.storage.read(signs().into()).await?.iter().any(Option::is_some))
     }
 
-    /// Deletes transactions whose values are elsewhere: the records first, so that none ever names what is gone.
+    /// Deletes transactions whose values are exported or superseded. Records go first, so none refers to a deleted
+    /// version.
     async fn forget(&self, transactions: &[(Version, Vec<String>)]) -> io::Result<()> {
         self.storage.remove(transactions.iter().map(|(version, _)| record_name(*version)).collect()).await?;
         let names = transactions.iter().flat_map(|(at, keys)| keys.iter().map(|key| data_name(key, *at)));
@@ -676,7 +692,7 @@ impl Versions {
     }
 }
 
-/// A commit record by its name and value.
+/// Parses a commit record from its name and value.
 pub fn read_record(name: &str, value: &[u8]) -> io::Result<(Version, Vec<String>)> {
     let wrong = |why: String| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{name} is no commit record: {why}"))
@@ -688,8 +704,8 @@ pub fn read_record(name: &str, value: &[u8]) -> io::Result<(Version, Vec<String>
 
 type Called<R> = Pin<Box<dyn Future<Output = io::Result<R>> + Send>>;
 
-/// What the protocol calls by a name. A simulator, which has no time to wait, calls the same: over [`crate::storage::Memory`] it
-/// answers at once.
+/// Defines the function for the rules' call `name`. The simulator runs the same code, but cannot wait, so it needs a
+/// storage that responds at once, such as [`crate::storage::Memory`].
 fn function<A: Data, R: Data>(
     name: &str,
     versions: &Arc<Versions>,
@@ -704,17 +720,17 @@ fn function<A: Data, R: Data>(
                 Poll::Pending => Err("this storage takes its time, and cannot be simulated".into()),
             }
         })
-        // Storage has limits of its own; this one is for what they forget.
+        // A backstop: the engines have their own timeouts.
         .within(Duration::from_secs(300))
         .at_once(4096)
 }
 
-/// The protocol over this storage.
+/// Returns the protocol, with its calls bound to `versions`.
 pub fn protocol(versions: &Arc<Versions>) -> &'static dyn Protocol {
     over(crate::read_atomic::protocol(), versions)
 }
 
-/// The same for any protocol that makes the same calls, such as one with a fault.
+/// Like [`protocol()`], for any protocol with the same calls, such as one with an injected bug.
 pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'static dyn Protocol {
     type Pairs = Vec<(String, Bytes)>;
     type Keys = Vec<String>;
@@ -726,7 +742,7 @@ pub fn over(protocol: &'static dyn Protocol, versions: &Arc<Versions>) -> &'stat
             function("fetch", versions, |v, (key, version): (String, Version)| {
                 Box::pin(async move {
                     match v.fetch(key, version).await {
-                        // The key, not storage, is to blame.
+                        // The fault is with the key, not with the storage.
                         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                             Ok(Err(error.to_string()))
                         }

@@ -1,7 +1,7 @@
-//! One file in which this process keeps everything: `redb`, a copy-on-write B-tree.
+//! The `file:` engine: a single file managed by `redb`, a copy-on-write B-tree.
 //!
-//! What comes while it waits for the disk goes into its next transaction, so that many commits share a sync. After a failure of
-//! the disk, which may have been full, `redb` takes nothing more until the file is opened anew.
+//! Changes that arrive during an fsync join the next transaction, so commits share one fsync (group commit). After
+//! an I/O error, such as a full disk, `redb` rejects further writes until the file is reopened.
 
 use super::queue::Queue;
 use super::{Answer, Change, Storage};
@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Bytes of the file in memory: versions that are read often are there already.
+/// The size of `redb`'s page cache. Frequently read versions are already in the version cache.
 const CACHE: usize = 64 << 20;
 
 const ALL: TableDefinition<&str, &[u8]> = TableDefinition::new("all");
@@ -25,9 +25,9 @@ pub struct Embedded {
 
 struct File {
     path: PathBuf,
-    /// Which file that was when it was opened.
+    /// The file's inode number when it was opened.
     number: Option<u64>,
-    /// `None` if it could not be opened anew.
+    /// `None` if reopening failed.
     database: RwLock<Option<Database>>,
 }
 
@@ -37,7 +37,7 @@ impl File {
         act(database.as_ref().ok_or_else(|| io::Error::other("the file cannot be opened"))?)
     }
 
-    /// Whoever deletes it, or puts a backup in its place, leaves this process with one that nobody finds again.
+    /// Fails if the file was deleted or replaced, for example by a backup. Writes to the open file would then be lost.
     fn is_there(&self) -> io::Result<()> {
         if number_of(&self.path) == self.number {
             return Ok(());
@@ -48,15 +48,15 @@ impl File {
 
     fn reopen(&self) {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
-        // A file is open once.
+        // Closes the file first, because `redb` cannot open it twice.
         *database = None;
         *database = database_at(&self.path)
-            .inspect_err(|error| tracing::warn!("{} cannot be opened anew: {error}", self.path.display()))
+            .inspect_err(|error| tracing::warn!("{} cannot be reopened: {error}", self.path.display()))
             .ok();
     }
 }
 
-/// What tells a file from another one of its name.
+/// The inode number, which distinguishes a file from a replacement with the same name.
 fn number_of(path: &Path) -> Option<u64> {
     #[cfg(unix)]
     return std::fs::metadata(path).ok().map(|found| std::os::unix::fs::MetadataExt::ino(&found));
@@ -87,7 +87,7 @@ fn failed(error: impl Into<redb::Error>) -> io::Error {
 }
 
 impl Embedded {
-    /// Opens a file, or makes it.
+    /// Opens the file at `path`, and creates it if needed.
     pub fn open(path: &Path) -> io::Result<Embedded> {
         let said =
             |e: io::Error| io::Error::new(e.kind(), format!("{} cannot be opened: {e}", path.display()));
@@ -97,9 +97,9 @@ impl Embedded {
             let error = said(failed(error));
             io::Error::new(error.kind(), format!("{error}{help}"))
         })?;
-        // Readers need the table to be there.
+        // Creates the table, because reads fail without it.
         apply(&database, &[]).map_err(said)?;
-        // `redb` syncs the file, but not its name.
+        // `redb` fsyncs the file, but not its directory entry.
         anabranch::storage::sync_directories(path).map_err(said)?;
         let number = number_of(path);
         let file = Arc::new(File { path: path.to_path_buf(), number, database: RwLock::new(Some(database)) });

@@ -1,4 +1,4 @@
-//! A map in this process: for tests.
+//! The `memory:` engine, for tests.
 
 use super::{Answer, Change, Storage};
 use anabranch::Bytes;
@@ -7,12 +7,12 @@ use std::future::ready;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Storage that answers at once and is gone with the process.
+/// An in-memory storage. It responds immediately, and is lost when the process exits.
 #[derive(Default)]
 pub struct Memory(Mutex<BTreeMap<String, Bytes>>);
 
 impl Memory {
-    /// All that is in it.
+    /// Locks and returns the contents.
     pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,14 +1,14 @@
-//! PostgreSQL: one table of names and values.
+//! The PostgreSQL engine: one table of names and values.
 //!
-//! A table that is there already is used as it is, if it has these columns; its rows are what was there before. Names are
-//! compared by bytes, whatever the database's language.
+//! An existing table is used if it has the right columns, and its rows are the keys' initial values. Names are compared
+//! bytewise, whatever the database's collation.
 //!
-//! Nothing is kept in the session, neither settings nor prepared statements, so a pooler may run each transaction on another
-//! server connection.
+//! The session holds no settings or prepared statements, so a pooler may run each transaction on a different server
+//! connection.
 
 mod url;
 
-use super::{Answer, Change, Moves, PATIENCE, Storage};
+use super::{Answer, Change, Progress, IDLE_TIMEOUT, Storage};
 use anabranch::Bytes;
 use std::collections::HashMap;
 use std::io::{self, Error, ErrorKind};
@@ -20,12 +20,12 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row};
 
-/// After so long the server gives up a write by itself: it must not come when nobody waits for it any more.
+/// The server's timeout for a write, so that a write cannot take effect long after its caller has stopped waiting.
 const WRITES_WITHIN: Duration = Duration::from_secs(20);
 
 const COLUMNS: &str = "(name text collate \"C\" primary key, value bytea not null)";
 const READ: &str = "select name, value from anabranch where name = any($1)";
-/// One statement, so that one sync of the disk is enough.
+/// A single statement, so that it needs only one fsync.
 const CHANGE: &str = "with removed as (delete from anabranch where name = any($3)) \
                       insert into anabranch (name, value) select * from unnest($1::text[], $2::bytea[]) \
                       on conflict (name) do update set value = excluded.value";
@@ -33,7 +33,8 @@ const CHANGE: &str = "with removed as (delete from anabranch where name = any($3
 const LIST: &str = "select name from anabranch where name collate \"C\" > $1 and name collate \"C\" < $2 \
                     order by name collate \"C\" limit $3";
 
-/// The columns of a table that is there; and of those the ones that are used, and that a row must fill.
+/// Returns all columns of the existing table, and then those that matter: `name`, `value`, and any that an insert must
+/// fill.
 const HAS: &str = "select string_agg(has, ', '), coalesce(string_agg(has, ', ' order by has) filter (where counts), '') from \
                    (select attname || ' ' || atttypid::regtype as has, \
                    attname in ('name', 'value') or attnotnull and not atthasdef and attidentity = '' as counts \
@@ -46,19 +47,19 @@ const DURABILITY: &str = "select current_setting('fsync'), current_setting('sync
 /// A PostgreSQL server, over one connection.
 pub struct Postgres {
     target: url::Target,
-    /// Made anew when it has broken.
+    /// Reopened after a failure.
     connection: Mutex<Option<Client>>,
-    /// Begins a transaction, and sets its time limits.
+    /// The SQL that begins a transaction and sets its timeouts.
     begin: String,
-    /// Whether it has found or made the table.
+    /// Whether the table has been found or created.
     begun: AtomicBool,
-    moves: Moves,
+    progress: Progress,
 }
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 type Rows = Result<Vec<Row>, tokio_postgres::Error>;
 
-/// What the server says stands behind "db error".
+/// Extracts the server's message, because the error itself displays only "db error".
 fn why(error: &tokio_postgres::Error) -> String {
     std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
 }
@@ -79,7 +80,7 @@ fn depends_on_tls(error: &tokio_postgres::Error) -> bool {
     error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) || error.to_string().contains("TLS")
 }
 
-/// A connection that was not made.
+/// Converts a failure to connect into an error with help.
 fn refused(error: tokio_postgres::Error) -> Error {
     let why = why(&error);
     let password = [&SqlState::INVALID_PASSWORD, &SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
@@ -94,7 +95,7 @@ fn refused(error: tokio_postgres::Error) -> Error {
     Error::new(if denied { ErrorKind::InvalidInput } else { ErrorKind::Other }, why + help)
 }
 
-/// The least text that is greater than all that begin with `prefix`.
+/// The smallest string that is greater than all strings that begin with `prefix`.
 fn upper_bound(prefix: &str) -> String {
     let mut bound = prefix.to_string();
     while let Some(last) = bound.pop() {
@@ -112,11 +113,11 @@ fn wrong(what: &str) -> Error {
 }
 
 impl Postgres {
-    /// Connects, and makes the table if there is none. What `writes` has a limit of its own at the server.
+    /// Connects, and creates the table if needed. If `writes` is set, statements also get a server-side timeout.
     pub async fn connect(url: &str, writes: bool) -> io::Result<Postgres> {
-        // A statement that waits for a lock stays at the server when its connection is given up, and they would use up its connections.
-        // So does a transaction whose `commit` never arrives.
-        let wait = (PATIENCE * 4 / 5).as_millis();
+        // Without these timeouts, a statement that waits for a lock outlives its dropped connection, as does a
+        // transaction whose `commit` never arrives. They would exhaust the server's connections.
+        let wait = (IDLE_TIMEOUT * 4 / 5).as_millis();
         let mut begin = format!(
             "begin; set local lock_timeout = {wait}; set local idle_in_transaction_session_timeout = {wait}"
         );
@@ -128,9 +129,10 @@ impl Postgres {
             connection: Mutex::new(None),
             begin,
             begun: AtomicBool::new(false),
-            moves: Moves::default(),
+            progress: Progress::default(),
         };
-        // Without a key this is refused, though it changes nothing. Whatever else is wrong may pass, and is told when something is written.
+        // Even an empty change fails if the table has no key. Other errors may be transient, and are reported at the
+        // next write.
         if let Err(error) = postgres.try_change(&[]).await?
             && error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE)
         {
@@ -190,24 +192,25 @@ impl Postgres {
             let mut other = config.clone();
             other.ssl_mode(mode);
             let second = other.connect(tls.clone()).await;
-            // The first error stands, unless the second attempt got further.
+            // Keeps the first error, unless the second attempt got further.
             if !second.as_ref().is_err_and(depends_on_tls) {
                 connected = second;
             }
         }
         let (client, talk) = connected.map_err(refused)?;
-        let moves = self.moves.clone();
+        let progress = self.progress.clone();
         tokio::spawn(async move {
-            if let Err(error) = moves.noted(talk).await {
+            if let Err(error) = progress.noted(talk).await {
                 tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
-        // Whoever may not create tables may use one that is there.
+        // Checks first, so that a user who may not create tables can use an existing one.
         let table = format!(
             "do $$ begin if to_regclass('anabranch') is null then \
              create table if not exists anabranch {COLUMNS}; end if; end $$"
         );
-        // One that goes away later was renamed or dropped: commits in a new one would be lost when it is put back.
+        // Only the first connection creates the table. If it disappears later, it was renamed or dropped, and commits
+        // in a new table would be lost when the old one is restored.
         if !self.begun.load(Ordering::Relaxed) {
             self.transact(&client, &table, &[]).await.map_err(failed)?;
             self.begun.store(true, Ordering::Relaxed);
@@ -250,8 +253,8 @@ impl Postgres {
             let result = self.transact(&open, statement, parameters).await;
             Ok::<_, Error>((open, result))
         };
-        let (open, result) = self.moves.wait(talk).await.map_err(|e| self.named(e))?;
-        // What is wrong may be this connection's alone: it is read-only, or leads to a standby.
+        let (open, result) = self.progress.wait(talk).await.map_err(|e| self.named(e))?;
+        // Drops the connection after an error, which may be specific to it: it may be read-only, or lead to a standby.
         *connection = result.is_ok().then_some(open);
         Ok(result)
     }
@@ -300,7 +303,7 @@ impl Storage for Postgres {
     }
     fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
         Box::pin(async move {
-            // No name ends with the prefix's last `/`, so nothing is left out when it begins there.
+            // No name equals the prefix, which ends in `/`, so an exclusive lower bound skips nothing.
             let from = if after < prefix { &prefix } else { &after };
             let most = i64::try_from(most).unwrap_or(i64::MAX);
             let to = upper_bound(&prefix);

@@ -1,4 +1,5 @@
-//! For engines that do one thing at a time: what is asked of one while it is busy goes to it as one batch.
+//! Batching for engines that handle one request at a time: requests that arrive while the engine is busy form one
+//! batch.
 
 use super::{Answer, Change, Storage, only_removes};
 use anabranch::Bytes;
@@ -8,11 +9,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Requests join a batch until it has so many bytes, or so many requests.
+/// Limits on a batch: its size in bytes, and its number of requests.
 const BYTES: usize = 16 << 20;
 const REQUESTS: usize = 4096;
 
-/// Items, their size, and who waits for as many results.
+/// A request: its items, their size, and the channel that receives one result per item.
 struct Asked<T, R> {
     items: Vec<T>,
     bytes: usize,
@@ -21,12 +22,12 @@ struct Asked<T, R> {
 
 type Done<R> = Pin<Box<dyn Future<Output = io::Result<Vec<R>>> + Send>>;
 
-/// Requests of one kind.
+/// A queue of requests of one kind.
 pub(super) struct Queue<T, R>(mpsc::UnboundedSender<Asked<T, R>>);
 
 impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
-    /// `run` does all items of a batch and gives a result for each, in their order. It is polled by a task of its own, so that it does not
-    /// depend on who asks.
+    /// Creates a queue. `run` executes a batch, and returns one result per item, in order. It runs in its own task, so
+    /// that it does not depend on any caller.
     pub fn new(run: impl Fn(Vec<T>) -> Done<R> + Send + 'static) -> Queue<T, R> {
         let (ask, mut asked) = mpsc::unbounded_channel::<Asked<T, R>>();
         tokio::spawn(async move {
@@ -39,7 +40,7 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
                     bytes += next.bytes;
                     batch.push(next);
                 }
-                // What nobody waits for any more must not be done now: storage that was away for minutes would take writes of that time.
+                // Drops abandoned requests. Otherwise a storage that returns after minutes would receive stale writes.
                 batch.retain(|asked| !asked.done.is_closed());
                 if batch.is_empty() {
                     continue;
@@ -51,7 +52,7 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
                 }
                 let mut results = run(items).await.map(Vec::into_iter);
                 for (count, done) in waiting {
-                    // Whoever does not wait any more need not know.
+                    // The caller may have stopped waiting.
                     let _ = done.send(match &mut results {
                         Ok(results) => Ok(results.take(count).collect()),
                         Err(error) => Err(Error::new(error.kind(), error.to_string())),
@@ -62,7 +63,7 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
         Queue(ask)
     }
 
-    /// Waits for the results of some items, which have so many bytes.
+    /// Submits `items`, whose total size is `bytes`, and waits for their results.
     pub fn ask(&self, items: Vec<T>, bytes: usize) -> Answer<'_, Vec<R>> {
         let (done, wait) = oneshot::channel();
         let sent = self.0.send(Asked { items, bytes, done }).is_ok();
@@ -77,7 +78,7 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
 }
 
 impl Queue<Change, ()> {
-    /// Waits until all of this is done.
+    /// Submits `changes`, and waits until all are applied.
     pub fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         let bytes =
             changes.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, |v| v.len())).sum();
@@ -86,10 +87,11 @@ impl Queue<Change, ()> {
     }
 }
 
-/// A value, or what is wrong with its name.
+/// A value, or the reason why its name cannot be read.
 type Read = Result<Option<Bytes>, String>;
 
-/// Reads all at once. If one of them can never be read, the others are.
+/// Reads all names in one batch. If a name is permanently unreadable, reads them one by one, so that the others
+/// succeed.
 async fn read(engine: Arc<impl Storage>, names: Vec<String>) -> io::Result<Vec<Read>> {
     match engine.read(names.clone()).await {
         Ok(values) => return Ok(values.into_iter().map(Ok).collect()),
@@ -112,14 +114,14 @@ fn changes(writer: Arc<impl Storage>) -> Queue<Change, ()> {
         let writer = writer.clone();
         Box::pin(async move {
             let results = vec![(); changes.len()];
-            // Of several changes of a name the last one counts.
+            // If a name is changed several times, the last change wins.
             let last: BTreeMap<String, Option<Bytes>> = changes.into_iter().collect();
             writer.change(last.into_iter().collect()).await.map(|()| results)
         })
     })
 }
 
-/// An engine over the network. Reads do not wait for writes: each have a connection.
+/// A networked engine with batching. Reads and writes have separate connections, so reads do not wait for writes.
 pub(super) struct Queued {
     reads: Queue<String, Read>,
     lists: Queue<(String, String, usize), Vec<String>>,
@@ -128,7 +130,7 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    /// Over two connections to the same storage.
+    /// Wraps two connections to the same storage.
     pub fn new(reader: impl Storage, writer: impl Storage) -> Queued {
         let reader = Arc::new(reader);
         let (lister, writer) = (reader.clone(), Arc::new(writer));

@@ -1,12 +1,12 @@
-//! Redis, over as much of its protocol as is needed.
+//! The Redis engine, with a minimal RESP client that sends one request at a time over one connection.
 //!
-//! One connection, for one request at a time. Redis keeps no order among names: those of the shim stand in a sorted set as well,
-//! and `MULTI` has both written, or neither. A name is deleted first, and then taken from the set.
+//! Redis cannot list keys in order, so the service's own names are also kept in a sorted set. `MULTI` writes a value
+//! and its set entry atomically. A deletion removes the value first, and then the set entry.
 
 #[cfg(feature = "tls")]
 mod tls;
 
-use super::{Answer, Change, Moves, OWN, Storage, only_removes};
+use super::{Answer, Change, Progress, OWN, Storage, only_removes};
 use crate::http::decoded;
 use anabranch::Bytes;
 use std::fmt::Display;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
-/// The sorted set.
+/// The key of the sorted set of names.
 const NAMES: &str = "anabranch-names";
 
 const CLOSED: &str = "it has closed the connection";
@@ -29,7 +29,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 type Connection = BufReader<Box<dyn Stream>>;
 
-/// What Redis answers.
+/// A RESP reply.
 #[derive(Debug, PartialEq)]
 enum Reply {
     Text(String),
@@ -42,20 +42,20 @@ enum Reply {
 /// A Redis server.
 pub struct Redis {
     server: Server,
-    /// Made anew when it has broken.
+    /// Reopened after a failure.
     connection: Mutex<Option<Connection>>,
-    moves: Moves,
+    progress: Progress,
 }
 
 struct Server {
     address: String,
-    /// What every connection begins with.
+    /// The commands that every new connection sends first.
     handshake: Vec<Vec<u8>>,
     #[cfg(feature = "tls")]
     tls: Option<tls::Tls>,
 }
 
-/// A command as it travels: an array of byte strings.
+/// Encodes a command as a RESP array of bulk strings.
 fn command<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let words: Vec<&[u8]> = words.into_iter().collect();
     let mut out = format!("*{}\r\n", words.len()).into_bytes();
@@ -68,9 +68,9 @@ fn command<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 impl Server {
-    /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://…[?PARAMETERS]`
+    /// Parses `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]` or `rediss://…[?PARAMETERS]`.
     fn of(url: &str) -> io::Result<Server> {
-        // Without the URL, which may hold a password.
+        // Errors omit the URL, which may contain a password.
         let wrong = |what: &str| Error::new(ErrorKind::InvalidInput, format!("the URL of Redis {what}"));
         let (encrypted, rest) = match url.split_once("://") {
             Some(("redis", rest)) => (false, rest),
@@ -100,7 +100,7 @@ impl Server {
             database.parse::<u32>().map_err(|_| wrong("names a database that is no number"))?;
             handshake.push(command(["SELECT".as_bytes(), database.as_bytes()]));
         }
-        // Without a password it answers this with what it lacks.
+        // If the server needs a password that the URL lacks, `PING` returns that error.
         handshake.push(command(["PING".as_bytes()]));
         let port = if host.rsplit(']').next().unwrap_or(host).contains(':') { "" } else { ":6379" };
         let address = format!("{host}{port}");
@@ -149,7 +149,7 @@ fn handshake_error(why: &str) -> ErrorKind {
     }
 }
 
-/// Sends commands and reads the answers. Both at once, since each side stops when nobody reads what it writes.
+/// Sends commands and reads their replies concurrently, because either side blocks if its output is not read.
 async fn converse(stream: &mut Connection, commands: &[Vec<u8>]) -> io::Result<Vec<Reply>> {
     let (input, mut output) = tokio::io::split(stream);
     let mut input = BufReader::new(input);
@@ -172,7 +172,7 @@ fn malformed(line: &str) -> Error {
     Error::new(ErrorKind::InvalidData, format!("this is not Redis' protocol: {line:?}"))
 }
 
-/// Reads an answer; a list's items one after the other. Lists within lists come from nothing that is asked here.
+/// Reads one reply. Nested arrays are rejected, because no command used here returns them.
 async fn reply(stream: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Reply> {
     let length = match item(stream).await? {
         Item::Whole(reply) => return Ok(reply),
@@ -208,7 +208,7 @@ async fn item(stream: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Item> {
         b'$' => match usize::try_from(number()?) {
             Err(_) => Reply::Bytes(None),
             Ok(length) => {
-                // As much as comes, and not as much as is announced.
+                // Allocates as data arrives, and does not trust the announced length.
                 let mut bytes = Vec::new();
                 stream.take(length as u64 + 2).read_to_end(&mut bytes).await?;
                 if bytes.len() != length + 2 {
@@ -224,11 +224,11 @@ async fn item(stream: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Item> {
 }
 
 impl Redis {
-    /// Connects, and does so again whenever the connection breaks. Waits for a server that is loading its data.
+    /// Connects, and reconnects whenever the connection breaks. Waits for a server that is loading its data.
     pub async fn connect(url: &str) -> io::Result<Redis> {
-        let redis = Redis { server: Server::of(url)?, connection: Mutex::default(), moves: Moves::default() };
+        let redis = Redis { server: Server::of(url)?, connection: Mutex::default(), progress: Progress::default() };
         let mut logged = false;
-        // What is wrong with the address is told at once.
+        // Other errors, such as a wrong address, are reported at once.
         while let Err(error) = redis.ask(Vec::new()).await {
             if error.kind() != ErrorKind::ResourceBusy {
                 return Err(error);
@@ -308,23 +308,24 @@ impl Redis {
         Error::new(kind, format!("Redis at {}: {why}", self.server.address))
     }
 
-    /// The answers to some commands, none of which has failed.
+    /// Sends `commands`, and returns their replies. Fails if any reply is an error.
     async fn ask(&self, commands: Vec<Vec<u8>>) -> io::Result<Vec<Reply>> {
         let mut connection = self.connection.lock().await;
-        // If this comes to no end, the connection is gone: late answers would be taken for those to the next request.
+        // A timeout or cancellation drops the connection. Otherwise late replies would be matched to the next request.
         let kept = connection.take();
         let talk = async {
             let mut stream = match kept {
                 Some(stream) => stream,
                 None => self.server.dial().await?,
             };
-            let answers = self.moves.noted(converse(&mut stream, &commands)).await?;
+            let answers = self.progress.noted(converse(&mut stream, &commands)).await?;
             Ok::<_, Error>((stream, answers))
         };
-        let (stream, answers) = self.moves.wait(talk).await.map_err(|e| self.failed(e.kind(), e))?;
+        let (stream, answers) = self.progress.wait(talk).await.map_err(|e| self.failed(e.kind(), e))?;
         match answers.iter().find_map(|answer| if let Reply::Failed(why) = answer { Some(why) } else { None })
         {
-            // The next request dials anew: this server may have become a replica, and its name lead to another one.
+            // The next request reconnects: this server may have become a replica, and its host name may now resolve to
+            // another.
             Some(why) => Err(self.failed(ErrorKind::Other, why)),
             None => {
                 *connection = Some(stream);
@@ -346,7 +347,8 @@ impl Storage for Redis {
             };
             let value = |reply| if let Reply::Bytes(value) = reply { value.map(Bytes::from) } else { None };
             let values: Vec<_> = values.into_iter().map(value).collect();
-            // What holds a list, say, is nothing to MGET. Who took it for nothing would write over it.
+            // `MGET` returns nil for other types, such as lists. Such a key must not appear absent, or it would be
+            // overwritten.
             let nothing =
                 names.iter().zip(&values).filter(|(name, value)| value.is_none() && !name.starts_with(OWN));
             let asked: Vec<&String> = nothing.map(|(name, _)| name).collect();
@@ -383,7 +385,8 @@ impl Storage for Redis {
         let some = |verb: &[&[u8]], words: Vec<&[u8]>| {
             (!words.is_empty()).then(|| command(verb.iter().copied().chain(words)))
         };
-        // A full server refuses all that stands within MULTI, and deleting is what makes room.
+        // Deletions stay outside `MULTI`: a full server rejects everything inside it, and deleting is what frees
+        // memory.
         let mut commands: Vec<_> =
             [some(&[b"DEL"], delete), some(&[b"ZREM", names], forget)].into_iter().flatten().collect();
         if let Some(set) = some(&[b"MSET"], set) {
@@ -401,7 +404,7 @@ impl Storage for Redis {
                 _ if only_removes(&changes) => return Ok(()),
                 other => return Err(malformed(&format!("{other:?} for EXEC"))),
             };
-            // A command that fails within does not undo the others: all are repeated.
+            // A failed command does not roll back the others, so the whole batch is retried.
             match results.into_iter().find(|r| matches!(r, Reply::Failed(_))) {
                 Some(failed) => Err(self.failed(ErrorKind::Other, format!("{failed:?}"))),
                 None => Ok(()),
@@ -413,7 +416,7 @@ impl Storage for Redis {
         Box::pin(async move {
             let from = if after < prefix { format!("[{prefix}") } else { format!("({after}") };
             let most = most.to_string();
-            // No name has the byte 255, so this is behind all that begin with the prefix.
+            // No name contains the byte 255, so this bound is above all names with the prefix.
             let to = [&b"("[..], prefix.as_bytes(), &[255]].concat();
             let words = [
                 &b"ZRANGEBYLEX"[..],

@@ -25,7 +25,7 @@ use ureq::{Agent, Proxy};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a signature is valid.
 const VALIDITY: Duration = Duration::from_secs(15 * 60);
-/// Objects that one batch moves at the same time.
+/// Maximum number of concurrent requests for one batch.
 const TOGETHER: usize = 64;
 
 /// A bucket.
@@ -35,7 +35,7 @@ pub struct S3(Arc<Place>);
 struct Place {
     bucket: Bucket,
     account: Account,
-    /// Before all names.
+    /// Prepended to all object names.
     prefix: String,
     agent: Agent,
     /// Seconds by which the store's clock is ahead of ours.
@@ -71,7 +71,7 @@ impl Reply {
         (200..300).contains(&self.status)
     }
 
-    /// The code of an error, or nothing.
+    /// The S3 error code, or an empty string.
     fn code(&self) -> &str {
         if self.is_success() {
             return "";
@@ -121,12 +121,13 @@ fn expires(rule: &str, prefix: &str) -> bool {
 }
 
 impl S3 {
-    /// `BUCKET[/PREFIX]`
+    /// Opens the location `BUCKET[/PREFIX]`, with settings from the environment.
     pub fn open(place: &str) -> io::Result<S3> {
         S3::with(place, |name| std::env::var(name).ok())
     }
 
-    /// The same where something else than the environment says what `AWS_REGION` is, and so on.
+    /// Like [`open`](Self::open), but reads variables such as `AWS_REGION` through `get` instead of from the
+    /// environment.
     pub fn with(place: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
         let wrong = |text: String| Error::new(ErrorKind::InvalidInput, text);
         let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
@@ -177,23 +178,23 @@ impl S3 {
         rules.split("<Rule>").filter(|rule| expires(rule, &own)).map(warning).collect()
     }
 
-    /// Does something for each item, several at the same time, and gives the results in their order.
+    /// Runs `act` on the items concurrently, and returns the results in the order of the items.
     async fn each<A, R>(self, items: Vec<A>, act: fn(&Place, A) -> io::Result<R>) -> io::Result<Vec<R>>
     where
         A: Send + 'static,
         R: Send + 'static,
     {
         let mut results: Vec<Option<R>> = items.iter().map(|_| None).collect();
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let mut items = items.into_iter().enumerate();
         loop {
-            while under_way.len() < TOGETHER
+            while in_flight.len() < TOGETHER
                 && let Some((i, item)) = items.next()
             {
                 let place = self.0.clone();
-                under_way.spawn_blocking(move || act(&place, item).map(|result| (i, result)));
+                in_flight.spawn_blocking(move || act(&place, item).map(|result| (i, result)));
             }
-            let Some(done) = under_way.join_next().await else { break };
+            let Some(done) = in_flight.join_next().await else { break };
             let (i, result) = done.map_err(failed)??;
             results[i] = Some(result);
         }
@@ -206,7 +207,8 @@ impl Place {
         format!("{}{name}", self.prefix)
     }
 
-    /// Sends a request to the URL that `sign` returns. If the store refuses it and has another time, signs it again with that time.
+    /// Sends a request to the URL that `sign` returns. If it is rejected and the store's clock differs, retries with
+    /// that clock.
     fn request(
         &self,
         method: Method<'_>,
@@ -231,7 +233,7 @@ impl Place {
             let date = response.headers().get("date").and_then(|date| date.to_str().ok());
             let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
             let measured = date.map_or(skew, |date| date.as_second() - Timestamp::now().as_second());
-            // The header has whole seconds, and took time to arrive.
+            // Allows two seconds, because the header has whole seconds and took time to arrive.
             if measured.abs_diff(skew) > 2 && !corrected {
                 self.skew.store(measured, Ordering::Relaxed);
                 corrected = true;
@@ -257,7 +259,7 @@ impl Place {
         })
     }
 
-    /// Whether a request for this name reaches no object with another name.
+    /// Whether a request for this name is certain not to reach an object with a different name.
     fn is_addressable(&self, name: &str) -> io::Result<bool> {
         if name.is_empty() || names::is_relative(name) {
             return Ok(false);
@@ -351,14 +353,14 @@ impl Place {
                 found.push(object.key.strip_prefix(&self.prefix).ok_or_else(foreign)?.to_string());
             }
             token = listed.next_continuation_token;
-            // A page may be empty although there is more, where much was deleted.
+            // After many deletions, a page may be empty although more names follow.
             if !found.is_empty() || token.is_none() {
                 return Ok(found);
             }
         }
     }
 
-    /// The bucket's lifecycle configuration as XML, or nothing.
+    /// The bucket's lifecycle configuration as XML, or an empty string.
     fn lifecycle(&self) -> io::Result<String> {
         let reply = self.request(Method::Get, |credentials, now| {
             let mut action = self.bucket.get_object(Some(credentials), "");

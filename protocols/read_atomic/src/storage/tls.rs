@@ -13,13 +13,13 @@ use std::fmt::Display;
 use std::io::{self, Error, ErrorKind};
 use std::sync::Arc;
 
-/// What is checked of the server's certificate.
+/// How much of the server's certificate is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Verify {
     Nothing,
-    /// A trusted authority has signed it.
+    /// The certificate must be signed by a trusted authority.
     Authority,
-    /// It also names the host.
+    /// The certificate must also name the host.
     #[default]
     Host,
 }
@@ -55,7 +55,7 @@ fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
 }
 
 impl Options {
-    /// Reads the files.
+    /// Reads the files, and builds the client's configuration.
     pub fn client(&self) -> io::Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
         if self.verify != Verify::Nothing {
@@ -84,7 +84,8 @@ impl Options {
     }
 }
 
-/// The verifier of rustls has no weaker levels than [`Verify::Host`], and URLs of both servers can ask for them.
+/// A custom verifier, because rustls offers no level below [`Verify::Host`], and Redis and PostgreSQL URLs can ask for
+/// one.
 #[derive(Debug)]
 struct Verifier {
     verify: Verify,

@@ -1,4 +1,4 @@
-//! PostgreSQL URLs. The driver parses all but libpq's TLS parameters, of which it knows only some.
+//! Parses PostgreSQL URLs. This module handles libpq's TLS parameters, which the driver knows only in part.
 
 use super::why;
 use crate::http::decoded;
@@ -11,13 +11,13 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 /// Where and how to connect.
 pub(super) struct Target {
     pub config: Config,
-    /// The mode to try if the server refuses that of `config`.
+    /// The TLS mode to try if the server refuses the mode in `config`.
     pub fallback: Option<SslMode>,
     pub tls: MakeRustlsConnect,
 }
 
 pub(super) fn parse(url: &str) -> io::Result<Target> {
-    // Without the URL, which may hold a password.
+    // Errors omit the URL, which may contain a password.
     let wrong = |what: &str| Error::new(ErrorKind::InvalidInput, format!("the URL of PostgreSQL: {what}"));
     // The password may contain a `?`.
     let host = url.find('@').unwrap_or(0);

@@ -17,7 +17,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// For the server at `HOST:PORT`, with the part of its URL after `?`.
+    /// Configures TLS for the server at `address` (`HOST:PORT`). `query` is the part of its URL after `?`.
     pub fn new(address: &str, query: &str) -> io::Result<Tls> {
         let wrong = |what: String| Error::new(ErrorKind::InvalidInput, format!("the URL of Redis {what}"));
         let (mut options, mut check_authority, mut check_host) = (Options::default(), true, true);

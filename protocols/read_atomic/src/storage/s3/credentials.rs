@@ -139,7 +139,7 @@ impl Account {
         }
     }
 
-    /// Has the credentials loaded again. Those in a file have no expiry time, and other programs rotate them.
+    /// Marks the credentials for reloading. Credentials in a file have no expiry time, and other programs rotate them.
     pub fn reject(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).rejected = true;
     }
