@@ -1,9 +1,9 @@
-//! Requests that may be neither answered nor kept: in some state, no rule takes them.
+//! Warns of requests that may be lost: in some state, no rule responds to them or stores them.
 //!
-//! A rule takes every request if nothing else in its body can fail. Otherwise the other parts are looked at
-//! as propositions, and the rules together must cover all cases: `running(_)` in one and `!running(_)` in
-//! another do, and so do `if n > 0` and `0`, `Some(k)` and `None`. What is not understood counts as a condition of its own.
-//! Two such conditions may be each other's opposites, so there is no warning then: one should be right.
+//! A rule handles every request if nothing else in its body can fail. Otherwise its other literals are treated as
+//! propositions, and the rules together must cover all cases. For example, `running(_)` and `!running(_)` do, as do
+//! `if n > 0` and `0`, or `Some(k)` and `None`. A literal that the analysis does not understand is an opaque
+//! proposition. Two of those may be complements, so they suppress the warning to avoid a false positive.
 
 use crate::diag::Diagnostic;
 use crate::expr::is_constant;
@@ -14,7 +14,7 @@ use quote::ToTokens;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reports answers to the wrong request.
+/// Reports responses to the wrong request, and names that collide with the typed client.
 pub fn wrong(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     p.rules.iter().for_each(|rule| wrong_request(p, rule, errors));
     let connects =
@@ -61,7 +61,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         let filled = &Filled { never_empty, fed: fed(p, id) };
         let mut cases: Vec<Guard> = takers.iter().flat_map(|(r, a)| guards(p, filled, r, a)).collect();
         let own = cases.len();
-        // `!hit(req, _)` in one rule is complemented by whatever takes every `hit`.
+        // A rule with `!hit(req, _)` is complemented by any rule that handles every `hit`.
         for (rule, request) in &takers {
             let names = columns(request);
             for literal in &rule.body {
@@ -74,7 +74,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                 }
             }
         }
-        // What is not there now was not there before: a rule with `!old t(k)` takes those cases, too.
+        // A row that is absent now was also absent before, so a rule with `!old t(k)` covers `!t(k)` too.
         for (rule, _) in &takers {
             let mut now = (*rule).clone();
             for literal in &mut now.body {
@@ -112,7 +112,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// `reply get(req, ..) <~ put(req, ..)` answers the wrong request.
+/// Reports a response to the wrong request, such as `reply get(req, ..) <~ put(req, ..)`.
 fn wrong_request(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     let (Head::Reply { rel, req, .. } | Head::Refuse { rel, req, .. } | Head::Redirect { rel, req, .. }) =
         &rule.head
@@ -141,7 +141,8 @@ fn wrong_request(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Whether some rule takes every fact of an event. It may read again what all rules that derive the event have read.
+/// Whether some rule handles every fact of an event. That rule may also read relations that every rule deriving the
+/// event reads.
 fn taken(p: &Indexed<'_>, never_empty: &BTreeSet<RelId>, event: RelId) -> bool {
     if !p.relation(event).is_event() {
         return false;
@@ -169,18 +170,19 @@ fn driver(rule: &Rule, rel: RelId) -> Option<&Atom> {
     })
 }
 
-/// What a rule asks besides the request: a conjunction.
+/// The conjunction of conditions that a rule imposes besides the request.
 #[derive(Clone, Default)]
 struct Guard {
     /// Propositions by their text, in which the request's columns have the names `#0`, `#1` …
     said: BTreeMap<String, bool>,
-    /// What is asked of single values, by their text.
+    /// Tests on single values, each with the text of the value.
     tests: Vec<(String, Test)>,
-    /// The propositions that speak of a table, which may have any rows.
+    /// The propositions about tables, which may hold any rows.
     stored: BTreeSet<String>,
 }
 
-/// Whether each case can be: the rules differ in tables, in the request's columns, and in one other thing at most.
+/// Whether every combination of conditions is possible: the guards differ only in tables, in the request's columns, and
+/// in at most one other proposition.
 fn are_independent(guards: &[Guard]) -> bool {
     let others = |guard: &'_ Guard| -> BTreeSet<String> {
         let said = guard.said.keys().filter(|text| !guard.stored.contains(*text));
@@ -193,7 +195,8 @@ fn are_independent(guards: &[Guard]) -> bool {
     differing.collect::<BTreeSet<_>>().len() < 2
 }
 
-/// Whether the rules ask about one table in ways that may complement each other: by two values in a column, or by an atom and a look-up.
+/// Whether the rules test one table in ways that may be complementary: with two values in a column, or with an atom and
+/// a lookup.
 fn asked_in_two_ways(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
     let all = takers.iter().flat_map(|(rule, _)| crate::ir::query::atoms(&rule.body)).map(|(a, _)| a);
     let state: Vec<&Atom> = all.filter(|a| !p.relation(a.rel).is_event()).collect();
@@ -208,7 +211,7 @@ fn asked_in_two_ways(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
     state.iter().any(|a| looked_up.contains(&a.rel) || state.iter().any(|b| twin(a, b)))
 }
 
-/// Whether a pattern takes every value: it has tuples, structs and new variables alone.
+/// Whether a pattern is irrefutable: it has only tuples, structs and fresh variables.
 fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
     fn whole(pattern: &syn::Pat) -> bool {
         match pattern {
@@ -225,7 +228,7 @@ fn takes_all(pattern: &Pattern, seen: &[String]) -> bool {
     parsed.is_ok_and(|parsed| whole(&parsed)) && vars(pattern).iter().all(|v| !seen.contains(v))
 }
 
-/// The relations that are taken to have rows in the tick of a request.
+/// The relations that are assumed to have rows in the tick of a request.
 struct Filled<'a> {
     /// See [`never_empty`].
     never_empty: &'a BTreeSet<RelId>,
@@ -274,12 +277,12 @@ fn fed(p: &Indexed<'_>, request: RelId) -> BTreeSet<RelId> {
     fed
 }
 
-/// What a rule asks of a value.
+/// A test that a rule applies to a value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Test {
-    /// Made by this constructor, whatever is inside; `true` and `false` count as such.
+    /// The value has this constructor, with any contents. `true` and `false` count as constructors.
     Made(String),
-    /// Compares so with a number.
+    /// Comparing the value with the number gives one of these orderings.
     Compares(Vec<Ordering>, i128),
 }
 
@@ -288,7 +291,7 @@ impl Guard {
         self.said.is_empty() && self.tests.is_empty()
     }
 
-    /// Asks that a value match a pattern.
+    /// Adds the condition that `value` matches `pattern`.
     fn matches(&mut self, value: &str, pattern: &Pattern, names: &Names) {
         let tokens = match pattern {
             Pattern::Wild(_) | Pattern::Var(_) => return,
@@ -301,7 +304,8 @@ impl Guard {
         }
     }
 
-    /// Asks a condition: a conjunction of propositions that negation and opposite comparisons map to each other.
+    /// Adds the condition that `e` equals `truth`. Propositions are normalised, so that negations and opposite
+    /// comparisons share one text.
     fn holds(&mut self, e: &syn::Expr, truth: bool, names: &Names) {
         let text = |e: &syn::Expr| names.text(&e.to_token_stream());
         let mut say = |text: String, truth: bool| {
@@ -345,7 +349,7 @@ fn joins(op: &syn::BinOp) -> bool {
     matches!(op, syn::BinOp::And(_) | syn::BinOp::Or(_))
 }
 
-/// How the sides of a comparison may lie to each other.
+/// The orderings of its operands for which a comparison evaluates to `truth`.
 fn orders(op: &syn::BinOp, truth: bool) -> Option<Vec<Ordering>> {
     use Ordering::{Equal, Greater, Less};
     let all = match op {
@@ -369,7 +373,7 @@ fn number(e: &syn::Expr) -> Option<i128> {
     }
 }
 
-/// What a pattern asks, if that is one test.
+/// The test that a pattern performs, if it is a single test.
 fn test(pattern: &TokenStream) -> Option<Test> {
     let whole = |p: &syn::Pat| matches!(p, syn::Pat::Wild(_) | syn::Pat::Rest(_) | syn::Pat::Ident(_));
     let name = |p: &syn::Path| p.to_token_stream().to_string();
@@ -384,11 +388,11 @@ fn test(pattern: &TokenStream) -> Option<Test> {
     }
 }
 
-/// Variables that a request's columns have in a rule, so that rules may name them differently.
+/// Maps a rule's variables to the request's columns, so that rules with different variable names can be compared.
 struct Names(BTreeMap<String, String>);
 
 impl Names {
-    /// Tokens with those names in place of the variables.
+    /// The text of `tokens`, with variables replaced by their column names.
     fn text(&self, tokens: &TokenStream) -> String {
         let word = |tree: TokenTree| match tree {
             TokenTree::Ident(i) => {
@@ -413,7 +417,7 @@ fn columns(request: &Atom) -> Names {
     Names(names)
 }
 
-/// The cases in which a rule takes a request: one for each side of an `if a || b`.
+/// The guards under which a rule handles a request: one for each side of an `if a || b`.
 fn guards(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Vec<Guard> {
     fn sides(e: syn::Expr) -> Vec<syn::Expr> {
         match e {
@@ -440,7 +444,7 @@ fn guards(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Vec
     sides.into_iter().filter_map(case).collect()
 }
 
-/// What else must hold for the rule to take the request.
+/// The conditions under which a rule handles the request.
 fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guard {
     let mut guard = Guard::default();
     let mut seen: Vec<String> = Vec::new();
@@ -472,7 +476,8 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
                     && a.args.iter().all(|pat| takes_all(pat, &seen));
                 let its_req = |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));
                 let state = !p.relation(a.rel).is_event();
-                // A request that some state has is kept already. What it writes itself is taken to be there.
+                // A request that is in some state is already stored. Rows that the request itself writes are assumed to
+                // exist.
                 let settled = match a.negated {
                     true => state && a.args.iter().any(its_req),
                     false => a.version == Version::Now && filled.fed.contains(&a.rel),
@@ -507,7 +512,7 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
     guard
 }
 
-/// A value that tells apart all that is asked of one.
+/// A representative value, for evaluating the tests on one value.
 #[derive(Clone, Debug)]
 enum Sample {
     Made(String),
@@ -519,14 +524,15 @@ impl Sample {
         match (self, test) {
             (Sample::Made(a), Test::Made(b)) => a == b,
             (Sample::Number(n), Test::Compares(orders, with)) => orders.contains(&n.cmp(with)),
-            // A value that is a number here and a constructor there: not of one type, or a constant's name.
+            // A number is tested against a constructor: the types differ, or the name is a constant.
             _ => false,
         }
     }
 }
 
-/// Values of which each passes other tests: around the numbers that are compared with, and all constructors, taken to be
-/// complete where several are named. Numbers below 0 only where one is named: most columns have no sign.
+/// Representatives for all outcomes of `tests`: the numbers around each compared number, and all named constructors,
+/// which are assumed exhaustive if there are several. Negative numbers are included only if a test names one, since
+/// most columns are unsigned.
 fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
     let numbers = tests.iter().filter_map(|t| if let Test::Compares(_, n) = t { Some(*n) } else { None });
     let numbers: Vec<i128> = numbers.collect();
@@ -551,8 +557,7 @@ fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
     made.into_iter().map(|m| Sample::Made(m.into())).chain(around.into_iter().map(Sample::Number)).collect()
 }
 
-/// Whether some guard holds in every case. With more than a few thousand cases the answer is yes: a warning
-/// should be right.
+/// Whether some guard holds in every case. With more than 4,096 cases it returns `true`, to avoid a false positive.
 fn covers(guards: &[Guard]) -> bool {
     let names: Vec<&String> =
         guards.iter().flat_map(|g| g.said.keys()).collect::<BTreeSet<_>>().into_iter().collect();
@@ -585,7 +590,7 @@ fn covers(guards: &[Guard]) -> bool {
     })
 }
 
-/// An atom with `_` for what it binds: `known(key, job)` holds unless `!known(key, _)` does.
+/// Replaces the variables that an atom binds by `_`, so that `known(key, job)` is the complement of `!known(key, _)`.
 fn asked(atom: &Atom, seen: &[String]) -> Atom {
     let mut out = atom.clone();
     for (i, pattern) in atom.args.iter().enumerate() {
@@ -599,7 +604,7 @@ fn asked(atom: &Atom, seen: &[String]) -> Atom {
     out
 }
 
-/// An atom without its `!`.
+/// The text of an atom, without its `!`.
 fn atom_text(atom: &Atom, names: &Names) -> String {
     let text = |p: &Pattern| {
         let text = pattern_text(p);
@@ -618,7 +623,7 @@ fn pattern_text(pattern: &Pattern) -> String {
     }
 }
 
-/// A literal's text, equal for literals that differ in numbers and places only.
+/// A literal's text, which is equal for literals that differ only in leaf numbers and spans.
 pub fn literal_text(literal: &Literal) -> String {
     match literal {
         Literal::Atom(a) => {

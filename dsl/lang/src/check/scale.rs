@@ -1,13 +1,13 @@
-//! Parts and partitions: whatever reaches a role of several nodes says which of them takes it.
+//! Checks parts and partitions: every input of a partitioned role needs a routing.
 //!
-//! Whether a role may be partitioned as its routings say (rows that meet route alike) is the rewriter's affair;
-//! a program written by hand answers for it itself.
+//! It does not check that rows which meet in a rule are routed alike. The rewriter checks that for its output, and the
+//! author is responsible for it in a hand-written protocol.
 
 use crate::diag::Diagnostic;
 use crate::ir::{Delivery, Expr, Head, Protocol, Relation, RelationKind, Role, RoleId, Routing};
 use proc_macro2::Span;
 
-/// Reports contradictions between roles and what is said of their inputs and tables.
+/// Reports routings and delivery options that contradict the declarations of their roles.
 pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     if p.is_sharded() {
         return sharded(p, errors);
@@ -18,7 +18,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for relation in &p.relations {
         let Some(id) = relation.role else { continue };
         match relation.kind {
-            // Answers to calls come to the node that made them.
+            // The result of a call returns to the node that made it.
             _ if relation.call.is_some() => {}
             RelationKind::Message | RelationKind::Request(_) => input(relation, p.role(id), errors),
             RelationKind::Table | RelationKind::Var(_) => table(relation, p.role(id), errors),
@@ -139,7 +139,7 @@ fn delivery(relation: &Relation, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Messages and requests.
+/// Checks a message or request.
 fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
     let (name, to) = (&relation.name, &role.name);
     delivery(relation, errors);
@@ -169,7 +169,7 @@ fn input(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
     }
 }
 
-/// Tables and vars.
+/// Checks a table or variable.
 fn table(relation: &Relation, role: &Role, errors: &mut Vec<Diagnostic>) {
     let name = &relation.name;
     if relation.replicated && !role.sequencer {
@@ -219,7 +219,7 @@ fn needless(relation: &Relation, role: &Role) -> Diagnostic {
     .help(format!("declare `role {}, partitioned;` or remove the routing", role.name))
 }
 
-/// Where an expression stands.
+/// The span of an expression.
 fn place(e: &Expr) -> Span {
     e.place.0
 }

@@ -1,4 +1,5 @@
-//! Names that rustc will not find. The macro leaves them to rustc; whoever only reads a file has nobody else to tell them.
+//! Finds names that rustc will not resolve. The macro leaves these errors to rustc, but tools that only parse a file
+//! must report them.
 
 use crate::diag::Diagnostic;
 use crate::expr::idents;
@@ -9,10 +10,10 @@ use crate::names::imported;
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
 
-/// Values that Rust has everywhere.
+/// Values in Rust's prelude.
 const PRELUDE: [&str; 7] = ["Some", "None", "Ok", "Err", "drop", "size_of_val", "align_of_val"];
 
-/// Functions and constants that no `use` brings in.
+/// Reports functions and constants that no `use` imports.
 pub fn unknown(p: &Protocol) -> Vec<Diagnostic> {
     if p.uses.iter().any(|import| import.0.to_string().contains('*')) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! What is declared and never read, or read and never written.
+//! Warns of items that are declared but never read, or read but never written.
 
 use crate::diag::Diagnostic;
 use crate::expr::idents;
@@ -28,7 +28,7 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     let says = format!("no rule makes the call `{name}`");
                     errors.push(Diagnostic::warning("unused", relation.place.0, says));
                 }
-                // The application takes what a durable event tells.
+                // The application consumes durable events.
                 Event if relation.durable => {}
                 Message | Request(_) | Event => errors.push(
                     Diagnostic::warning(

@@ -16,7 +16,7 @@ pub struct DurableCopy {
     pub role: RoleId,
     /// The name of the original.
     pub source: String,
-    /// The table in which that role keeps rows until they have arrived.
+    /// The table in which that role keeps rows until the receiver acknowledges them.
     pub outbox: String,
     /// The relations in the WAL from which the original is derived, or the original itself.
     pub stored: BTreeSet<String>,

@@ -1,12 +1,14 @@
-//! `held` parts: what a tick sends waits until the units of its streams, up to and including the tick's own, are taken.
+//! Expands `held` parts: a tick's outputs wait until the receivers have taken the part's `ordered` units, up to and
+//! including those of that tick.
 //!
-//! Ticks that send units are numbered. What a tick makes leave besides (messages, answers) is kept in a table under its
-//! number, or under that of the last tick before it that sent units, and leaves when no unit of that tick or an earlier
-//! one is open; at once if none is. The receivers' answers close units ([`super::ordered`]).
+//! Ticks that send units are numbered. A tick's other outputs (messages and responses) are stored in a table under its
+//! number, or under the number of the last earlier tick that sent units. They are released when no unit of that tick or
+//! an earlier one is unacknowledged, which may be immediately. Receivers acknowledge units in [`super::ordered`].
 //!
-//! Equal facts of ticks that wait for the same unit leave as one, which a receiver may see without this too: they may
-//! arrive together. Messages to the node itself wait as well, though none would have to. Of two answers to a request the first counts, and
-//! what leaves together has no order: so while one waits, later ones are dropped.
+//! Equal facts from ticks that wait for the same unit are sent once. A receiver could observe that anyway, since the
+//! copies might arrive together. Messages to the node itself also wait, although they need not. The first response to a
+//! request must win, and outputs that are released together have no order, so later responses are dropped while one is
+//! waiting.
 
 use super::{address, event, passes_on};
 use crate::fresh::Names;
@@ -14,7 +16,7 @@ use crate::ir::query::atoms;
 use crate::ir::{Expr, Head, Protocol, RelId, RelationKind, RoleId, Rule, Tokens};
 use std::collections::BTreeMap;
 
-/// The relations by which the streams of a part say what it waits for.
+/// The relations through which a held part's streams report their unacknowledged units.
 pub(super) struct Held {
     pub streams: String,
     pub now: String,
@@ -22,7 +24,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Lets everything wait that a part still sends.
+    /// Rewrites all remaining outputs of a part so that they are held.
     pub fn new(out: &mut Protocol, role: RoleId, names: &mut Names, uses: &mut Vec<String>) -> Held {
         let source = out.role(role).name.clone();
         let called = names.stem(&format!("{source}_held"));
@@ -43,7 +45,7 @@ impl Held {
             let [before, after] =
                 [&made, &leaves].map(|name| event(out, name.clone(), role, types.clone(), place));
 
-            // The rule now derives what its head said, and another one says that when it may leave.
+            // The rule derives its output as an event instead, and a new rule sends it once it is released.
             let vars = names.columns(&out.relation(before).columns);
             let swap =
                 |(value, var): (&mut Expr, &String)| std::mem::replace(value, Expr::variable(var, place));
@@ -66,7 +68,7 @@ impl Held {
     }
 }
 
-/// The requests that two rules may answer in two ticks.
+/// The requests to which two rules may respond in different ticks.
 fn racing(p: &Protocol, role: RoleId) -> impl Iterator<Item = RelId> {
     (0..p.relations.len() as u32).map(RelId).filter(move |rel| {
         let RelationKind::Request(request) = &p.relation(*rel).kind else { return false };
@@ -78,7 +80,7 @@ fn racing(p: &Protocol, role: RoleId) -> impl Iterator<Item = RelId> {
     })
 }
 
-/// The types and values in a head that makes something leave.
+/// The types and values of a head that sends a message or a response.
 fn output<'h>(p: &Protocol, head: &'h mut Head) -> Option<(Vec<Tokens>, Vec<&'h mut Expr>)> {
     let relation = p.relation(head.relation()?);
     let of_req = Tokens::name("Req");

@@ -1,25 +1,26 @@
-//! `logged` messages: a durable outbox at the sender, and a durable record of what has come at the receiver.
+//! Expands `logged` messages into a durable outbox at the sender and a durable record of received units at the
+//! receiver.
 //!
 //! For every logged message and every role that sends it:
-//! - All that a tick sends to one node is one *unit*, kept in a durable table and numbered within the sender's
-//!   incarnation. Whoever survives a crash as of that tick finds the unit again.
-//! - The receiver remembers the units that it took in a durable table (numbers run without gaps, so little more than the
-//!   last one is kept for each incarnation of a sender), and answers each copy. The answer leaves when the tick that took the unit is stable,
-//!   as everything does; then the sender forgets the unit.
-//! - Nothing is sent again by a clock. Between two live incarnations a message arrives exactly once, so only a crash can
-//!   lose one: a sender that comes back sends all units that it still has, and a receiver that comes back asks for them.
-//!   Copies do no harm, so these messages are plain.
+//! - A *unit* is everything that a tick sends to one node. It is stored in a durable table and numbered within the
+//!   sender's incarnation. If the tick survives a crash, so does the unit.
+//! - The receiver records the units that it took in a durable table. Numbers have no gaps, so it keeps little more than
+//!   the last one for each incarnation of a sender. It acknowledges each copy. Like any output, the acknowledgement
+//!   waits until the tick that took the unit is durable. The sender then deletes the unit.
+//! - No timer retransmits. Between two live incarnations a message arrives exactly once, so only a crash can lose one.
+//!   A restarted sender resends its outbox, and a restarted receiver asks for it. Duplicates are harmless, so these are
+//!   plain messages.
 //!
-//! So each fact of a tick that survives is taken, once, in a tick that survives. Its cost is one durable row, one answer and
-//! one entry in a range for each tick and receiver, whatever the number of facts; the facts of a unit are taken in one
-//! tick, which the network would have allowed.
+//! Each fact of a surviving tick is therefore taken exactly once, in a surviving tick. The cost is one durable row, one
+//! acknowledgement and one entry in a range for each tick and receiver, regardless of the number of facts. The facts of
+//! a unit are taken in one tick, which the network could also have caused.
 //!
-//! What a node sends to itself waits in one durable table, until a plain message to the node has it taken out.
+//! A message from a node to itself waits in one durable table, until a plain message to the node triggers its delivery.
 //!
-//! Omitted: `ordered` messages that are logged. Rescaling ([`Routing`] of the outbox is not said) needs
-//! outboxes that are empty: stop the nodes when they are at rest.
+//! Messages that are both `ordered` and `logged` are not supported. The outbox has no [`Routing`], so it must be empty
+//! before rescaling: stop the nodes when they are idle.
 
-// A diagnostic is large and made once per mistake.
+// A diagnostic is large, but is only built on an error.
 #![allow(clippy::result_large_err)]
 
 use super::{Carried, ROUTED, divert};
@@ -31,10 +32,10 @@ use crate::ir::{Constant, Protocol, Routing, Tokens};
 use crate::names::numbered;
 use std::collections::BTreeSet;
 
-/// Puts all logged messages into plain rules.
+/// Expands all logged messages into plain rules.
 ///
 /// # Errors
-/// What does not run yet, with its place.
+/// One for each use of an option that is not implemented.
 pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     expand_traced(p).map(|(plain, _)| plain)
 }
@@ -65,7 +66,7 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
         let lane = names.clone().variable("p");
         let has_lanes = p.role(receiver).partitioned && !p.is_sharded();
         let lane = if has_lanes { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
-        // Folders know the tables by this name, so nothing else in the program has a part in it.
+        // Data directories identify the tables by this name, so it must not depend on other declarations.
         let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
         taken.insert(called.clone());
         lanes.extend(has_lanes.then(|| format!("{called}_kept")));
@@ -87,7 +88,7 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
     let modules: String =
         include_str!("logged.anabranch").split_inclusive(|c| !is_in_name(c)).map(word).collect();
     let (mut out, origins) = with_modules_traced(&out, &(modules + ROUTED), &uses)?;
-    // What was kept before the receiver was partitioned is for its only partition.
+    // Rows stored before the receiver was partitioned belong to its only partition.
     for kept in out.relations.iter_mut().filter(|relation| lanes.contains(&relation.name)) {
         kept.columns[1].first = Some(Constant::Rust(Tokens(quote::quote!(0))));
     }
@@ -119,7 +120,7 @@ mod tests {
         for rule in [
             "tell_log_bundle(to, collect((c0, c1))) <= tell_out(to, c0, c1)",
             "tell(c0, c1) <= !old tell_log_have(s, r, e, u), for (c0, c1) in f;",
-            // Folders know them by these names.
+            // Data directories identify the tables by these names.
             "durable table tell_log_kept(to: a, era: u64, unit: u64 => facts: Vec<(a, u64)>);",
             "durable table tell_log_have(sender: a, part: u64, era: u64, unit: u64);",
         ] {
@@ -138,7 +139,8 @@ mod tests {
         assert!(crate::print::print(&p).contains(kept), "{}", crate::print::print(&p));
     }
 
-    /// Routed by an expression, to a number and to all; without columns; names that variables might have had.
+    /// Covers routing by an expression, to a number and to all, a message without columns, and names that clash with
+    /// variables.
     #[test]
     fn partitions_on_both_sides() {
         let p = plain(
@@ -160,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_in_its_node_needs_no_unit() {
+    fn messages_to_the_same_node_need_no_unit() {
         let p = plain(
             "protocol p; role a, partitioned; message go(x: u64) to a routed by x; message on_key(x: u64) to a routed by x / 2, logged; \
              message bare() to a routed to 0, logged; message all() to a routed to all, logged; \
              at a { on go(x) { on_key(x) @ me <~; bare() @ me <~; all() @ me <~; } on on_key(x) {} on bare() {} on all() {} }",
         );
         let own = p.relations.iter().filter(|r| r.durable && r.name.ends_with("_own"));
-        // `rescale` knows them by these names.
+        // `rescale` identifies the tables by these names.
         assert_eq!(own.map(|r| &*r.name).collect::<Vec<_>>(), ["on_key_log_self_own", "bare_log_self_own"]);
     }
 

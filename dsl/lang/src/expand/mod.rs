@@ -1,11 +1,12 @@
-//! What scaled protocols say beyond plain rules, put into plain rules.
+//! Expands the delivery options of scaled protocols into plain rules.
 //!
-//! [`expand`] is to be called before plans, code and interpretation; it is the identity on protocols that say nothing of
-//! the kind. It knows `logged` messages ([`logged`]), `ordered` ones ([`ordered`]) between parts of an instance that
-//! share fate, and what is `held` because of them. What the language can say and nothing carries out yet (`sealed`,
-//! `replicated`, other streams) is refused here: to run it as if it were not said would be wrong without a word.
+//! Call [`expand`] before planning, code generation or interpretation. It is the identity on protocols without such
+//! options. It handles `logged` messages ([`logged`]), `ordered` messages ([`ordered`]) between parts of an instance
+//! that share fate, and `held` parts. Options that parse but are not implemented (`sealed`, `replicated`, other
+//! streams) are rejected, because ignoring them would silently give wrong behaviour.
 //!
-//! The rules are modules of the language, in the files `*.anabranch` beside this one. The code here says which are used, and with what.
+//! The added rules are modules in the `*.anabranch` files of this directory. The Rust code chooses the modules and
+//! their arguments.
 
 pub mod copies;
 mod held;
@@ -24,15 +25,15 @@ use crate::token::cursor::is_member;
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use std::collections::BTreeMap;
 
-/// The same protocol in plain rules. Places are those of the generated text.
+/// Returns an equivalent protocol in plain rules. Its spans refer to the generated text.
 ///
 /// # Errors
-/// What does not run yet, each with its place.
+/// One for each use of an option that is not implemented.
 pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     expand_traced(p).map(|(plain, _)| plain)
 }
 
-/// [`expand`], and which of the written rules each plain rule comes from.
+/// Like [`expand`], and also maps each plain rule to the source rule that it comes from.
 ///
 /// # Errors
 /// As [`expand`].
@@ -49,7 +50,7 @@ pub fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Diagnostic
     ordered::expand_traced(&p).map(|(plain, next)| (plain, origins.then(&next)))
 }
 
-/// What both kinds of messages need beside their own modules.
+/// A helper module for both `logged` and `ordered` messages, which computes a fallible routing.
 const ROUTED: &str = "
     module routed(source: role, sent: relation, row: columns, there: value, known: relation) {
         at source {
@@ -58,18 +59,18 @@ const ROUTED: &str = "
         }
     }";
 
-/// A message as arguments of the modules that carry it.
+/// The module arguments that describe a message.
 struct Carried {
     /// `row`, `fact`, `Facts` and `partitions`.
     arguments: String,
-    /// The same with the types of `row`, and that of one fact.
+    /// The same arguments, with typed columns in `row` and the type of one fact instead of `Facts`.
     typed: String,
     /// The type of a list of its facts.
     ty: String,
 }
 
 impl Carried {
-    /// `sent` is the event of `source` that stands for it.
+    /// `sent` is the event of the role `source` that replaces sending the message.
     fn of(
         p: &Protocol,
         m: &Relation,
@@ -88,7 +89,7 @@ impl Carried {
             if !may_fail(&e.tokens.0) {
                 return format!("[{there}]");
             }
-            // What has no value counts as 0, and would derive nothing.
+            // An arithmetic error must route by 0, but inline it would derive nothing.
             let known = names.declare(&format!("{sent}_there"));
             uses.push(format!("routed({source}, {sent}, ({row}), {there}, {known}) as {known}"));
             format!("[{known}[{}].unwrap_or({})]", vars.join(", "), partition("0u64"))
@@ -108,7 +109,8 @@ impl Carried {
     }
 }
 
-/// Lets the rules that send some messages derive events instead, and makes events of these messages. Gives the former, by message and sender.
+/// Turns the messages that `which` selects into events, and makes their sending rules derive a local event instead.
+/// Returns these local events, by message and sender.
 fn divert(
     out: &mut Protocol,
     names: &mut Names,
@@ -142,20 +144,20 @@ fn divert(
         relation.kind = RelationKind::Event;
         relation.delivery = Delivery::default();
         relation.routing = None;
-        // A message's key holds without being looked after; an event's would be.
+        // A message's key is not enforced at run time, but an event's would be.
         relation.key = None;
     }
     diverted
 }
 
-/// A rule that says `head` for each row of an event.
+/// A rule that derives `head` for each row of the event `rel`.
 fn passes_on(role: RoleId, head: Head, rel: RelId, vars: &[String], place: Place) -> Rule {
     let args = vars.iter().map(|name| Pattern::Var(Var { name: name.clone(), place })).collect();
     let atom = Atom { rel, version: Version::Now, negated: false, args, at: None, place };
     Rule { role, head, body: vec![Literal::Atom(atom)], on: None, docs: Vec::new(), place }
 }
 
-/// A tuple of any length; of none, something else.
+/// The text of a tuple of any length, nested as needed. Returns `none` if there are no items.
 fn nested(items: &[String], none: &str) -> String {
     match items {
         [] => none.to_owned(),
@@ -165,7 +167,7 @@ fn nested(items: &[String], none: &str) -> String {
     }
 }
 
-/// The type of the addresses at which a message or request is taken.
+/// The address type of the role that receives a message or request.
 fn address(p: &Protocol, input: &Relation) -> Tokens {
     Tokens::name(&p.role(p.family(input.role.expect("messages and requests belong to a role"))).name)
 }
@@ -198,7 +200,7 @@ fn event(
     RelId(out.relations.len() as u32 - 1)
 }
 
-/// An expression over the columns of a message, with variables in place of the columns.
+/// The text of an expression over a message's columns, with `variables` substituted for the columns.
 fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
     fn go(tokens: TokenStream, seen: &dyn Fn(&Ident) -> Option<Ident>) -> TokenStream {
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
@@ -210,7 +212,7 @@ fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
         renamed.collect()
     }
     let used = || columns.iter().zip(variables).filter(|(column, _)| e.vars.contains(&column.name));
-    // In the braces of a struct or a format string, columns keep their names.
+    // Names inside a struct literal or a format string cannot be substituted, so bind them with `let`.
     let text = e.tokens.0.to_string();
     if text.contains('{') {
         let lets = used().map(|(column, variable)| format!("let {} = {variable}.clone(); ", column.name));
@@ -222,7 +224,7 @@ fn columns_in(e: &Expr, columns: &[Column], variables: &[String]) -> String {
     go(e.tokens.0.clone(), &seen).to_string()
 }
 
-/// Words that can be written, and that nothing carries out yet.
+/// Reports options that parse but are not implemented.
 fn unknown(p: &Protocol) -> Vec<Diagnostic> {
     let mut found = Vec::new();
     let mut refuse = |word: &'static str, place: Place, name: &str, help: &str| {
@@ -270,7 +272,7 @@ fn unknown(p: &Protocol) -> Vec<Diagnostic> {
 
 #[cfg(test)]
 mod tests {
-    /// What would run as if a word had not been said is refused, by that word.
+    /// Asserts that expansion fails, with one error that names each of `words`.
     #[track_caller]
     fn refused(program: &str, words: &[&str]) {
         let outcome = crate::parse_str(program);
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_nothing_carries_out() {
+    fn unimplemented_options_are_rejected() {
         let rules = "at a { tell(me, x) @ me <~ go(x); } at b { table t(x: u64); t(x) <= tell(_, x); }";
         let program = |role: &str, delivery: &str| {
             format!(

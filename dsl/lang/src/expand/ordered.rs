@@ -1,20 +1,20 @@
-//! `ordered` messages as numbered units.
+//! Expands `ordered` messages into numbered units.
 //!
 //! For every pair of a sending and a receiving part:
-//! - All that a tick of the sender sends to one node of the receiver is a *unit*: one message with the facts of every
-//!   kind, numbered within the incarnation. It is `once`: each fact is another way to need it.
-//! - The receiver keeps what arrives until it is the next in turn, then sends itself a `go`. Since that
-//!   message is taken in a later macro-step, units never melt. With the `go`, the unit's facts hold as events under the
-//!   messages' names.
-//! - If the sender is `held` ([`super::held`]), the receiver answers each unit in the tick that takes it.
-//! - Numbers begin anew with each incarnation; both ends share fate, so what an earlier one sent never arrives. Their
-//!   `start(n)` need not agree.
+//! - A *unit* is everything that a tick of the sender sends to one node of the receiver. It travels as one message,
+//!   numbered within the incarnation. The message is `once`, because each fact is another derivation of it.
+//! - The receiver buffers a unit until it is next, then sends itself a `go`. That message is taken in a later
+//!   macro-step, so two units never merge. With the `go`, the unit's facts become events with the messages' names.
+//! - If the sender is `held` ([`super::held`]), the receiver acknowledges each unit in the tick that takes it.
+//! - Numbers restart with each incarnation. Both ends share fate, so messages of an earlier incarnation never arrive.
+//!   Their `start(n)` need not agree.
 //!
-//! A unit is a tick here, not a macro-step: a receiver that defers facts of its own takes them before the sender's next
-//! sub-tick, and its own inputs may come in between. Who relies on streams must not be able to tell (the rewrites ask for
-//! that). Units of different partitions of one sender take turns; streams from different parts do not.
+//! A unit here is a tick, not a macro-step. A receiver takes its own deferred facts before the sender's next tick, and
+//! its own inputs may come in between. A protocol that uses streams must not be able to observe this, which the
+//! rewrites require. Units from different partitions of one sender are taken one at a time, but units from different
+//! parts are not.
 
-// A diagnostic is large and made once per mistake.
+// A diagnostic is large, but is only built on an error.
 #![allow(clippy::result_large_err)]
 
 use super::held::Held;
@@ -26,10 +26,10 @@ use crate::ir::Origins;
 use crate::ir::{Expr, Head, Protocol, RelId, Relation, RoleId};
 use std::collections::BTreeMap;
 
-/// Puts all ordered messages, and what is held because of them, into plain rules.
+/// Expands all ordered messages and held parts into plain rules.
 ///
 /// # Errors
-/// What does not run yet, with its place.
+/// One for each use of an option that is not implemented.
 pub fn expand(p: &Protocol) -> Result<Protocol, Vec<Diagnostic>> {
     expand_traced(p).map(|(plain, _)| plain)
 }
@@ -137,7 +137,7 @@ mod tests {
         at b { durable table t(x: u64); t(x) <= one(x); t(0) <= none(); }";
 
     #[test]
-    fn units_and_what_is_held() {
+    fn ordered_units_and_held_outputs() {
         let text = plain(HELD).expect("it runs");
         for part in [
             "for q in [b.partition_of(c0)]",

@@ -1,9 +1,8 @@
-//! The source formatter: lays out `protocol!` blocks in Rust files and leaves all else alone.
+//! The source formatter. It lays out the `protocol!` blocks in a Rust file, and leaves the rest unchanged.
 //!
-//! It works on source text, since comments are in no token stream, and knows only as much syntax as
-//! layout needs. Before it returns, the result is cut into tokens again and compared: whatever
-//! the layout does, the program is the same. The printer writes through the same layout, so that printed
-//! text is formatted text.
+//! It works on source text, because token streams have no comments, and knows only as much syntax as layout needs. The
+//! result is tokenised again and compared with the input, so formatting cannot change the program. The printer uses the
+//! same layout, so printed text is already formatted.
 
 use crate::layout::arrange;
 use crate::layout::source::{blocks, lex_lines, line_end, line_of, same};
@@ -25,7 +24,7 @@ pub fn format_file(source: &str) -> Result<String, FormatError> {
         let inside = &toks[open + 1..close];
         out.push_str(&source[done..from]);
         let body = arrange(inside, indent + 4);
-        // Where this lexer cuts an operator wrongly, it does so before and after. The parser does not.
+        // A lexer error would affect input and output alike, so also check with the parser.
         let parses = |text: &str| crate::parse_str(text).diagnostics.iter().all(|d| d.code != "syntax");
         if !same(inside, &body) || !parses(&body) && parses(&source[from..toks[close].start]) {
             return Err(FormatError::Changed { line: line_of(source, from) });

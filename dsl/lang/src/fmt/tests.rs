@@ -1,6 +1,6 @@
 use super::*;
 
-/// Formatting gives `expect`, and formatting that changes nothing.
+/// Asserts that formatting gives `expect`, and is idempotent.
 fn check(source: &str, expect: &str) {
     let once = format_body(source).unwrap();
     assert_eq!(once, expect, "\n--- got ---\n{once}");
@@ -8,7 +8,7 @@ fn check(source: &str, expect: &str) {
 }
 
 #[test]
-fn statements_stand_on_lines_of_their_own() {
+fn each_statement_gets_its_own_line() {
     check(
         "protocol p;role a;role b;\n\n\n\nat a{table t( k:u64=>v : u64 ) ;\n\n  t(k,v)<=m(k,v),!old t(k,_);}",
         "protocol p;\nrole a;\nrole b;\n\nat a {\n    table t(k: u64 => v: u64);\n\n    t(k, v) <= m(k, v), !old t(k, _);\n}\n",
@@ -75,7 +75,7 @@ fn only_blocks_are_touched() {
 }
 
 #[test]
-fn what_does_not_lex_is_refused_with_its_line() {
+fn lexer_errors_report_their_line() {
     let error = format_file("protocol! {\n role a;\n t(x <= e(x);\n}").unwrap_err();
     assert_eq!(error.to_string(), "line 3: `(` has no partner");
     let error = format_file("protocol! {\n role \"a; }").unwrap_err();

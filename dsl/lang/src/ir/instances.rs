@@ -1,4 +1,4 @@
-//! How many instances of a role `require` permits, for tools that choose.
+//! Evaluates `require` to find how many instances of each role are permitted, for tools that choose a deployment.
 
 use crate::expr::idents;
 use crate::ir::{Constant, Head, Invariant, Param, Pattern, Protocol, RelationKind, RoleId, Tokens};
@@ -7,16 +7,17 @@ use quote::ToTokens;
 use std::collections::{BTreeMap, BTreeSet};
 use syn::{BinOp, Expr as E, Lit};
 
-/// How many instances there are, by role.
+/// The number of instances of each role.
 type Instances = BTreeMap<String, u32>;
 
-/// More instances of a role are not looked for, nor more choices tried.
+/// Limits of the search: the instances of one role, and the number of attempts.
 const MOST: u32 = 1024;
 const TRIES: u32 = 100_000;
 
 impl Protocol {
-    /// The instances that are given, and for each other role that is no part as many as wanted, or else the least number with which
-    /// no `require` is false. Earlier roles have their wish first. If there is no such choice, all have theirs.
+    /// Completes `given` with a number of instances for every other role that is not a part. Each gets `wanted`, or
+    /// else the least number for which no `require` is false. Earlier roles have priority. If no choice satisfies the
+    /// requirements, every role gets `wanted`.
     pub fn permitted_instances(&self, given: &Instances, wanted: impl Fn(RoleId) -> u32) -> Instances {
         let named: BTreeSet<&str> =
             self.required_names().iter().filter_map(|name| self.whole_named(name)).collect();
@@ -29,14 +30,14 @@ impl Protocol {
         wishes.into_iter().chain(chosen).collect()
     }
 
-    /// The names that some `require` speaks of.
+    /// The names that occur in some `require`.
     pub fn required_names(&self) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
         self.requires.iter().for_each(|require| idents(&require.tokens.0, &mut named));
         named
     }
 
-    /// Gives an integer param another default, by which `require` is judged here.
+    /// Sets the default of an integer param that a `require` uses. This module evaluates `require` with the defaults.
     pub fn set_default(&mut self, name: &str, n: i128) {
         let required = self.required_names().contains(name);
         let is_it =
@@ -46,7 +47,7 @@ impl Protocol {
         }
     }
 
-    /// Whether a param is known to be permitted this value, whatever the other params and the instances are.
+    /// Whether the value `n` is known to be permitted for a param, regardless of the other params and the instances.
     pub fn permits(&self, name: &str, n: i128) -> bool {
         let known = |param: &syn::Path| i64::try_from(n).ok().filter(|_| param.is_ident(name));
         let mut open = Vec::from_iter(self.parsed_requires().into_iter().map(|(e, _)| e));
@@ -64,13 +65,14 @@ impl Protocol {
         true
     }
 
-    /// The text of a `require` that is false with these instances. One that takes more than their numbers, the defaults of params and arithmetic says nothing here.
+    /// The text of a `require` that is false with these instances. A condition that needs more than instance counts,
+    /// param defaults and arithmetic is ignored.
     pub fn forbids(&self, instances: &Instances) -> Option<String> {
         let is_false = |(e, _): &(E, String)| value(self, e, instances) == Some(0);
         self.parsed_requires().into_iter().find(is_false).map(|(_, text)| text)
     }
 
-    /// The least number of instances above one that is permitted, if there is any.
+    /// The least permitted number of instances from 2 to 16, or 1 if there is none.
     pub fn several_instances(&self, role: &str) -> u32 {
         let with = |n: u32| self.permitted_instances(&[(role.to_owned(), n)].into(), |_| 1);
         (2..=16).find(|n| self.forbids(&with(*n)).is_none()).unwrap_or(1)
@@ -81,14 +83,15 @@ impl Protocol {
         all.filter_map(|tokens| Some((syn::parse2(tokens.clone()).ok()?, tokens.to_string()))).collect()
     }
 
-    /// Parts have as many instances as their whole.
+    /// The role that determines the number of instances of `role`: for a part, the role that it was split from.
     fn whole_named(&self, role: &str) -> Option<&str> {
         let at = self.roles.iter().position(|known| known.name == role)?;
         Some(&self.role(self.family(RoleId(at as u32))).name)
     }
 
-    /// Whether a role takes requests, and its instances have nothing to do with each other: no keys choose among them, no messages go
-    /// between them, no rule goes through them, and no property compares them. Several would be several services.
+    /// Whether a role takes requests and its instances are unrelated: no key selects among them, they exchange no
+    /// messages, no rule iterates over them, and no property compares them. Several instances would be separate
+    /// services.
     pub fn serves_alone(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);
         let requests =
@@ -115,7 +118,8 @@ impl Protocol {
             && !self.invariants.iter().any(compares)
     }
 
-    /// Whether another role is told which instance of this one a message is about: several would meet there.
+    /// Whether a message to another role carries an address of this role, so that several instances would interact
+    /// there.
     pub fn is_named_to_others(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);
         let messages =
@@ -123,7 +127,7 @@ impl Protocol {
         messages.flat_map(|r| &r.columns).any(|c| c.ty.0.to_string() == self.role(self.family(role)).name)
     }
 
-    /// Whether the instances of a role send to each other, so that one alone does not show what the rules do.
+    /// Whether the instances of a role send to each other, so that a single instance does not exercise the rules.
     pub fn has_peers(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);
         self.rules.iter().any(|rule| match &rule.head {
@@ -142,7 +146,7 @@ struct Search<'p> {
 }
 
 impl Search<'_> {
-    /// Adds numbers for the open roles, or nothing if there are none.
+    /// Adds a number of instances for each role in `open`. If no choice works, adds nothing and returns `false`.
     fn choose(&mut self, open: &[&(String, u32)], chosen: &mut Instances) -> bool {
         if self.tries == 0 || self.requires.iter().any(|(e, _)| value(self.p, e, chosen) == Some(0)) {
             return false;
@@ -160,7 +164,7 @@ impl Search<'_> {
     }
 }
 
-/// The value of an expression, where these instances decide it. False is 0.
+/// The value of an expression, if these instances and the param defaults determine it. False is 0.
 fn value(p: &Protocol, e: &E, instances: &Instances) -> Option<i64> {
     value_with(p, e, instances, &|name| match p
         .params
@@ -173,7 +177,7 @@ fn value(p: &Protocol, e: &E, instances: &Instances) -> Option<i64> {
     })
 }
 
-/// The same with other values of params than their defaults.
+/// Like `value`, with the values of params supplied by `param`.
 fn value_with(
     p: &Protocol,
     e: &E,

@@ -1,9 +1,8 @@
 //! The rule IR: a protocol after names and types are resolved and all checks have passed.
 //!
-//! Everything downstream (printer, plans, code generation, reference interpreter, rewriter) reads only
-//! this. Expressions and nested patterns are opaque *leaves* with known variables; each has a number,
-//! [`LeafId`], under which generated code offers it as a thunk. Spans travel with every part, but do not
-//! take part in equality, so that `parse(print(ir)) == ir`.
+//! All later stages (printer, plans, code generation, reference interpreter, rewriter) read only the IR. Expressions
+//! and nested patterns are opaque *leaves* with known variables. Each has a [`LeafId`], under which generated code
+//! provides it as a thunk. Every node has a span, but equality ignores spans, so that `parse(print(ir)) == ir`.
 
 mod indexed;
 mod instances;
@@ -22,7 +21,7 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::ToTokens;
 use std::fmt;
 
-/// A source position that is carried along and ignored by comparisons.
+/// A source span that comparisons ignore.
 #[derive(Clone, Copy)]
 pub struct Place(pub Span);
 
@@ -44,12 +43,12 @@ impl Default for Place {
     }
 }
 
-/// Rust tokens, compared one by one; whether operators touched each other (`==-1`) does not count.
+/// Rust tokens, compared one by one. Spacing between operators (`==-1`) is ignored.
 #[derive(Clone)]
 pub struct Tokens(pub TokenStream);
 
 impl Tokens {
-    /// A name.
+    /// A single identifier.
     pub fn name(name: &str) -> Tokens {
         Tokens(Ident::new(name, Span::call_site()).into_token_stream())
     }
@@ -76,7 +75,7 @@ macro_rules! ids {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub struct $name(pub u32);
         impl $name {
-            /// The position in the protocol's vector of these.
+            /// The id as an index.
             pub fn index(self) -> usize {
                 self.0 as usize
             }
@@ -92,7 +91,7 @@ ids! {
     RuleId
     /// An `on` block: rules with the same id were written in one block.
     GroupId
-    /// A machine: index into [`Protocol::machines`].
+    /// A state machine: index into [`Protocol::machines`].
     MachineId
     /// An expression or nested pattern, numbered in order of appearance in the canonical text.
     LeafId
@@ -115,13 +114,13 @@ pub struct Protocol {
     pub params: Vec<Param>,
     /// Conditions on the deployment (`require`).
     pub requires: Vec<Expr>,
-    /// All relations: declared ones and those that come with roles, machines and incarnations.
+    /// All relations, including the implicit ones of roles, state machines and incarnations.
     pub relations: Vec<Relation>,
     /// `machine` declarations.
     pub machines: Vec<Machine>,
     /// All rules, in source order.
     pub rules: Vec<Rule>,
-    /// Invariants (`never`).
+    /// Properties (`never`, `sometimes` and `eventually`).
     pub invariants: Vec<Invariant>,
     /// The span of the protocol's name.
     pub place: Place,
@@ -132,7 +131,7 @@ pub struct Protocol {
 pub struct Alias {
     /// The new name.
     pub name: String,
-    /// What it stands for.
+    /// The aliased type.
     pub ty: Tokens,
     /// The declaration.
     pub place: Place,
@@ -151,16 +150,16 @@ pub struct Role {
     pub start: RelId,
     /// The relation `replaced()`, if a rule of the role reads it.
     pub replaced: Option<RelId>,
-    /// `role ender of coordinator`: a part of that role. It has the same instances, its nodes say `me` to the same
-    /// addresses, and an address of the whole family chooses the part by the message that is sent to it.
-    /// Never itself a part: parts of parts name the role at the root.
+    /// `role ender of coordinator`: the role that this one is a part of. A part has the same instances and addresses,
+    /// and the message selects which part of an instance receives it. The named role is never itself a part: a part of
+    /// a part names the root.
     pub part_of: Option<RoleId>,
-    /// `partitioned`: an instance may consist of several nodes; every input says how it is routed.
+    /// `partitioned`: an instance may consist of several nodes, and every input needs a routing.
     pub partitioned: bool,
     /// `shares fate`: restarts together with the other parts of its instance that share fate, behind a barrier.
     pub shares_fate: bool,
-    /// `held`: what a node sends leaves once the receivers of its ordered streams have taken what it streamed
-    /// to them in the same macro-step and before.
+    /// `held`: a node's outputs wait until the receivers of its ordered streams have taken what it streamed to them in
+    /// the same macro-step and earlier.
     pub held: bool,
     /// `sequencer`: its replicated tables are copied to all partitions of the role that it is a part of.
     pub sequencer: bool,
@@ -169,7 +168,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// A role as `role name;` declares it: whole, not partitioned.
+    /// A role as `role name;` declares it: neither a part nor partitioned.
     pub fn whole(name: String, docs: Vec<String>, relation: RelId, start: RelId, place: Place) -> Role {
         Role {
             name,
@@ -209,16 +208,16 @@ pub enum Constant {
     Rust(Tokens),
 }
 
-/// A relation of one role, or a message or request that reaches it.
+/// A relation of one role, or a message or request that the role receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Relation {
-    /// The name as written in rules; for parts of machines with a dot (`kv.done`).
+    /// The name as written in rules. Relations of state machines have a dot (`kv.done`).
     pub name: String,
     /// Doc comment lines.
     pub docs: Vec<String>,
-    /// Whose rules may read it. `None`: static relations of roles, which all may read.
+    /// The role whose rules may read it. `None` for the static relations of roles, which every role may read.
     pub role: Option<RoleId>,
-    /// What it is.
+    /// The kind of relation.
     pub kind: RelationKind,
     /// Columns, types resolved.
     pub columns: Vec<Column>,
@@ -227,16 +226,16 @@ pub struct Relation {
     pub key: Option<usize>,
     /// Survives a crash.
     pub durable: bool,
-    /// Read only by invariants.
+    /// Read only by properties and other ghost state.
     pub ghost: bool,
     /// `routed ..`: which partition takes a message or request, or keeps a row of a table. `None` where the role is
     /// not partitioned, and for tables whose rows need not move when the number of partitions changes.
     pub routing: Option<Routing>,
-    /// How a message travels.
+    /// The delivery options of a message.
     pub delivery: Delivery,
     /// `replicated table`: written by the sequencer, read by the partitions.
     pub replicated: bool,
-    /// What it is to a `call`, if it belongs to one.
+    /// Its function within a `call`, if it belongs to one.
     pub call: Option<Call>,
     /// The rule that declared it (`event e(..) <= ..`), for printing.
     pub declared_by: Option<RuleId>,
@@ -247,19 +246,20 @@ pub struct Relation {
 /// Which partition of the receiving instance takes a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Routing {
-    /// `routed by e`: the one that the stable routing hash of an expression over the columns' names chooses.
+    /// `routed by e`: the partition selected by the stable hash of an expression over the columns.
     By(Expr),
-    /// `routed to e`: the one with this number (`u64`, from 0).
+    /// `routed to e`: the partition with this number (`u64`, from 0).
     To(Expr),
-    /// `routed to all`: every one.
+    /// `routed to all`: every partition.
     All,
 }
 
-/// How a message travels. By default: after any delay, in any order, not at all if an end crashes.
+/// The delivery options of a message. By default it arrives after any delay and in any order, and may be lost if the
+/// sender or receiver crashes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Delivery {
-    /// `once`: equal messages of one tick to one node arrive as exactly one, however many ways derive them. Without it
-    /// only what a tick derives in one way is sure to arrive once.
+    /// `once`: equal messages of one tick to one node arrive as exactly one, however many derivations they have.
+    /// Without it, only a message with a single derivation is guaranteed to arrive once.
     pub once: bool,
     /// `ordered`: all ordered messages from one node to another form a stream of units. A unit is what one
     /// macro-step sent, it arrives whole, in the sender's order, at most one per macro-step.
@@ -271,20 +271,20 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Whether equal messages of one tick to one node arrive as exactly one. What is ordered, logged or sealed travels in
-    /// units, which are sets.
+    /// Whether equal messages of one tick to one node arrive as exactly one. Ordered, logged and sealed messages travel
+    /// in units, which are sets.
     pub fn is_once(self) -> bool {
         self.once || self.ordered || self.logged || self.sealed
     }
 }
 
-/// What a relation is.
+/// The kind of a relation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RelationKind {
     /// A static relation: the instances of a role.
     Instances(RoleId),
-    /// `start(n)`: event of an incarnation's first tick. `replaced()`: the same, if it began without the durable state of
-    /// those before.
+    /// `start(n)`, the event of an incarnation's first tick. Also `replaced()`, which occurs with it if the node
+    /// started without the durable state of its earlier incarnations.
     Start,
     /// A message to a role.
     Message,
@@ -294,32 +294,32 @@ pub enum RelationKind {
     Event,
     /// A table.
     Table,
-    /// A table of exactly one row (`key == Some(0)`), with its first value; `None` for lattices' bottom.
+    /// A table of exactly one row (`key == Some(0)`), with its initial value. `None` is the bottom of a lattice.
     Var(Option<Expr>),
     /// A view.
     View,
     /// A timer.
     Timer(Timer),
-    /// `kv(slot, command) <= …`: feeds a machine (head only).
+    /// `kv(slot, command) <= …`: feeds a command to a state machine (head only).
     MachineFeed(MachineId),
     /// `kv.done(slot, reply)`: event.
     MachineDone(MachineId),
     /// `kv.next(n)`: state, the first slot not yet applied.
     MachineNext(MachineId),
-    /// `kv.save(tag) <= …`: asks for an image (head only).
+    /// `kv.save(tag) <= …`: requests a snapshot (head only).
     MachineSave(MachineId),
     /// `kv.saved(tag, n, bytes)`, `kv.image(tag, n, image)`: event.
     MachineSaved(MachineId),
-    /// `kv.load(n, bytes) <= …`, `kv.part(n, length, at, bytes) <= …`: jumps forward (head only).
+    /// `kv.load(n, bytes) <= …`, `kv.part(n, length, at, bytes) <= …`: installs a snapshot (head only).
     MachineLoad(MachineId),
-    /// `kv.ask(command) <= …`: asks what a command would give that changes nothing (head only).
+    /// `kv.ask(command) <= …`: runs a read-only query (head only).
     MachineAsk(MachineId),
     /// `kv.answer(command, reply)`: event.
     MachineAnswer(MachineId),
 }
 
 impl RelationKind {
-    /// The machine of which this is a part.
+    /// The state machine that this relation belongs to.
     pub fn machine(&self) -> Option<MachineId> {
         use RelationKind::*;
         match self {
@@ -328,37 +328,38 @@ impl RelationKind {
             _ => None,
         }
     }
-    /// Whether rules give this to a machine.
+    /// Whether this is an input of a state machine.
     pub fn is_machine_input(&self) -> bool {
         use RelationKind::*;
         matches!(self, MachineFeed(_) | MachineSave(_) | MachineLoad(_) | MachineAsk(_))
     }
 }
 
-/// A `call f(key => args) -> (results) at role;` is three relations: what rules make, and its two answers. For all that reads
-/// rules they are an event and messages that no rule sends.
+/// The function of a relation within a call. `call f(key => args) -> (results) at role;` declares three relations: the
+/// invocation and its two outcomes. Passes treat them as an event and as messages that no rule sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
-    /// `f(key, args) <~ ..`: an event whose rows leave the node once their tick is stable.
+    /// `f(key, args) <~ ..`: an event whose rows leave the node once their tick is durable.
     Made,
-    /// `f.done(key, results)`: what the function gave.
+    /// `f.done(key, results)`: the function's result.
     Done,
-    /// `f.failed(key, why)`: no result came, and it may have been carried out or not.
+    /// `f.failed(key, why)`: there is no result, and the function may or may not have run.
     Failed,
-    /// `r.gone(req, args)`, of a client's call of the request `r`: it waits no longer. There if a rule reads it, right behind the request.
+    /// `r.gone(req, args)`: the client of the request `r` has stopped waiting. The relation exists only if a rule reads
+    /// it, and its id directly follows the request's.
     Gone,
 }
 
 /// The client's side of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// Columns of the answer.
+    /// The columns of the reply.
     pub reply: Vec<Column>,
     /// Type of a refusal (`else Error`).
     pub error: Option<Tokens>,
-    /// May be repeated with the same `Req`, at other instances too.
+    /// The client may retry with the same `Req`, also at other instances.
     pub resend: bool,
-    /// Replies and refusals do not wait until what the node has changed is on its disk.
+    /// Replies and refusals do not wait until the node's changes are durable.
     pub early: bool,
     /// `at store by key`: the column whose hash chooses the instance.
     pub by: Option<usize>,
@@ -367,15 +368,15 @@ pub struct Request {
 /// When a timer's rows fire.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timer {
-    /// Once, or again and again.
+    /// Whether a row fires once or repeatedly, and after which delays.
     pub schedule: Schedule,
-    /// The rows: bindings of the timer's columns under which this holds. Empty: one row, always. At the end stands a `let`
+    /// The body whose matches are the timer's rows. If it is empty, the timer always has one row. It ends with a `let`
     /// for each [`Delay::Column`].
     pub rows: Vec<Literal>,
 }
 
 impl Timer {
-    /// What stands after `while`, and the `let`s of the durations that are computed for each row.
+    /// Splits `rows` into the literals after `while`, and the `let`s of the durations that are computed for each row.
     pub fn parts(&self) -> (&[Literal], &[Literal]) {
         self.rows.split_at(self.rows.len().saturating_sub(self.schedule.computed()))
     }
@@ -388,7 +389,7 @@ pub enum Schedule {
     After {
         /// Delay since the row appeared.
         delay: Delay,
-        /// Up to this much more, at random.
+        /// The maximum random extra delay.
         jitter: Option<Delay>,
     },
     /// `every a..b`: repeatedly, the delay doubling from a to b (`every a`: always a).
@@ -397,7 +398,7 @@ pub enum Schedule {
         from: Delay,
         /// Greatest delay.
         to: Option<Delay>,
-        /// Up to this much more each time, at random.
+        /// The maximum random extra delay for each firing.
         jitter: Option<Delay>,
     },
 }
@@ -410,7 +411,7 @@ impl Schedule {
             Schedule::Every { from, to, jitter } => std::iter::once(from).chain(to).chain(jitter).collect(),
         }
     }
-    /// Puts a parameter in the place of a duration that seemed to be computed.
+    /// Replaces a duration that was parsed as the computed column `column` by the parameter `param`.
     pub(crate) fn name(&mut self, column: &str, param: &proc_macro2::Ident) {
         let all = match self {
             Schedule::After { delay, jitter } => [Some(delay), None, jitter.as_mut()],
@@ -420,7 +421,7 @@ impl Schedule {
             *delay = Delay::Param(param.to_string());
         }
     }
-    /// How many of them are computed for each row.
+    /// The number of durations that are computed for each row.
     pub fn computed(&self) -> usize {
         self.delays().into_iter().filter(|d| matches!(d, Delay::Column(_))).count()
     }
@@ -433,21 +434,21 @@ pub enum Delay {
     Millis(u64),
     /// The value of a parameter.
     Param(String),
-    /// Computed for each row. The row carries it in this column, which stands behind those that rules name; so whatever
-    /// moves, compares or keeps rows keeps their durations.
+    /// Computed for each row and stored in this column, which follows the columns that rules name. Code that moves,
+    /// compares or stores rows therefore preserves their durations.
     Column(String),
 }
 
 /// A column.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Column {
-    /// The name, given or made up from the defining rule.
+    /// The name, either declared or derived from the defining rule.
     pub name: String,
     /// The type of the values in rows; for `Max<T>` this is `T`.
     pub ty: Tokens,
     /// A lattice column merges instead of conflicting.
     pub lattice: Option<Lattice>,
-    /// What durable rows have that an earlier version of the program wrote without it.
+    /// The default for durable rows that were written before the column was added.
     pub first: Option<Constant>,
     /// Its span.
     pub place: Place,
@@ -469,7 +470,7 @@ pub struct Machine {
     pub name: String,
     /// Where it runs.
     pub role: RoleId,
-    /// Restarts at the tick of the durable tables.
+    /// Recovers to the same tick as the durable tables.
     pub durable: bool,
     /// The Rust type, which implements the runtime's `Machine`.
     pub implementation: Tokens,
@@ -483,11 +484,11 @@ pub struct Machine {
     pub save: RelId,
     /// `kv.saved(tag, n, bytes)`.
     pub saved: RelId,
-    /// Whether that is `kv.image(tag, n, image)`, whose bytes are made when they are read.
+    /// Whether `saved` is `kv.image(tag, n, image)`, whose bytes are produced lazily.
     pub lazy: bool,
     /// `kv.load(n, bytes)`.
     pub load: RelId,
-    /// `kv.part(n, length, at, bytes)`, if a rule names it: `load`, part by part.
+    /// `kv.part(n, length, at, bytes)`, which loads a snapshot in pieces. Present if a rule uses it.
     pub part: Option<RelId>,
     /// `kv.ask(command)`.
     pub ask: RelId,
@@ -498,15 +499,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// What changes its state.
+    /// The input relations that change its state.
     pub fn writes(&self) -> Vec<RelId> {
         [self.feed, self.load].into_iter().chain(self.part).collect()
     }
-    /// What rules give it.
+    /// All its input relations.
     pub fn inputs(&self) -> Vec<RelId> {
         [self.writes(), vec![self.save, self.ask]].concat()
     }
-    /// What it gives to rules.
+    /// Its output relations.
     pub fn outputs(&self) -> [RelId; 4] {
         [self.done, self.next, self.saved, self.answer]
     }
@@ -523,11 +524,11 @@ impl Machine {
 /// A rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Rule {
-    /// Whose rule it is.
+    /// The role that runs the rule.
     pub role: RoleId,
-    /// What it derives.
+    /// The head.
     pub head: Head,
-    /// Under which conditions. The literals of an enclosing `on` come first.
+    /// The body. The literals of an enclosing `on` come first.
     pub body: Vec<Literal>,
     /// The enclosing `on` block and how many literals of `body` are its prefix.
     pub on: Option<(GroupId, usize)>,
@@ -560,7 +561,7 @@ pub enum Head {
         rel: RelId,
         /// `None` is `_`, which matches anything.
         args: Vec<Option<Expr>>,
-        /// May see its events late, row by row, or never.
+        /// `forget`: the deletion may happen late, row by row, or never.
         forget: bool,
     },
     /// `m(args) @ to <~`: send.
@@ -576,7 +577,7 @@ pub enum Head {
     Reply {
         /// The request.
         rel: RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: Expr,
         /// One expression per reply column.
         args: Vec<Expr>,
@@ -585,7 +586,7 @@ pub enum Head {
     Refuse {
         /// The request.
         rel: RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: Expr,
         /// The error.
         error: Expr,
@@ -594,7 +595,7 @@ pub enum Head {
     Redirect {
         /// The request.
         rel: RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: Expr,
         /// The instance to try instead.
         to: Expr,
@@ -603,8 +604,8 @@ pub enum Head {
     Nothing,
 }
 
-/// A part of a body. Literals bind from left to right as far as variables go: an expression may use what
-/// stands before it; atoms may be evaluated in any order.
+/// An element of a body. Variables are bound from left to right, so an expression may use those to its left. Atoms may
+/// be evaluated in any order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Literal {
     /// `r(..)`, `!r(..)`, `old r(..)`, `new r(..)`.
@@ -631,7 +632,7 @@ pub struct Atom {
     pub negated: bool,
     /// One pattern per column.
     pub args: Vec<Pattern>,
-    /// In invariants, `at p`: where. `None` elsewhere.
+    /// In properties, `at p`: the node that has the row. `None` elsewhere.
     pub at: Option<Pattern>,
     /// The atom.
     pub place: Place,
@@ -642,7 +643,7 @@ pub struct Atom {
 pub enum Version {
     /// The fixpoint of this tick.
     Now,
-    /// What the tick began with.
+    /// The state at the start of the tick.
     Old,
     /// True now and not carried over.
     New,
@@ -683,12 +684,12 @@ pub struct NestedPattern {
     pub place: Place,
 }
 
-/// An expression: Rust, in which parts that are not Rust have been replaced by identifiers.
+/// A Rust expression in which the parts that are not Rust (*holes*) are replaced by identifiers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expr {
     /// Its number.
     pub leaf: LeafId,
-    /// Rust tokens; hole number i stands as the identifier `__hole{i}`.
+    /// Rust tokens. Hole number i appears as the identifier `__hole{i}`.
     pub tokens: Tokens,
     /// The parts that are not Rust.
     pub holes: Vec<Hole>,
@@ -728,7 +729,7 @@ pub enum Hole {
         rel: RelId,
         /// One expression per key column.
         args: Vec<Expr>,
-        /// The look-up.
+        /// The span of the lookup.
         place: Place,
     },
     /// An aggregate (heads only).
@@ -741,12 +742,12 @@ pub enum Hole {
     Random,
 }
 
-/// An aggregate over the bindings that agree on the head's other variables; in a property, over those of a body of its own.
+/// An aggregate over the bindings that agree on the head's other variables. In a property, it ranges over its own body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Aggregate {
-    /// Which.
+    /// The aggregate function.
     pub function: AggregateFn,
-    /// Its arguments, none to two.
+    /// Its arguments, at most two.
     pub args: Vec<Expr>,
     /// In properties, `sum(n <= t(n) at _)`: what it ranges over, at all nodes. Empty in heads.
     pub over: Vec<Literal>,
@@ -759,7 +760,7 @@ pub struct Aggregate {
 pub enum AggregateFn {
     /// `count()`: matches.
     Count,
-    /// `count(x)`: different x.
+    /// `count(x)`: the number of distinct x.
     CountDistinct,
     /// `sum(n)`: once per combination of matched rows.
     Sum,
@@ -783,33 +784,33 @@ pub enum AggregateFn {
     FirstGap,
 }
 
-/// What a property says of its body.
+/// The kind of a property, which says when its body must hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PropertyKind {
     /// `never`: in no state of any run.
     #[default]
     Never,
-    /// `sometimes`: in some state of some run, or the runs tested nothing.
+    /// `sometimes`: in some state of some run. Otherwise the test is vacuous.
     Sometimes,
     /// `eventually name(..) within d`: once faults have stopped, in some state within this many milliseconds.
     Eventually {
-        /// The bound, of virtual time.
+        /// The bound, in virtual time.
         within_ms: u64,
-        /// `eventually always`: and in all states from then on.
+        /// `eventually always`: the body must also hold in all later states.
         always: bool,
     },
 }
 
-/// `never name(args) <= body;` and its kin.
+/// A property, such as `never name(args) <= body;`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Invariant {
     /// Which kind of property.
     pub kind: PropertyKind,
     /// The name.
     pub name: String,
-    /// What to report.
+    /// The values to report.
     pub args: Vec<Expr>,
-    /// When it is violated; atoms carry `at`.
+    /// The condition that `kind` refers to. Its atoms have `at`.
     pub body: Vec<Literal>,
     /// Doc comment lines.
     pub docs: Vec<String>,
@@ -818,31 +819,31 @@ pub struct Invariant {
 }
 
 impl Protocol {
-    /// The relation under an id.
+    /// The relation with this id.
     pub fn relation(&self, id: RelId) -> &Relation {
         &self.relations[id.index()]
     }
-    /// The role under an id.
+    /// The role with this id.
     pub fn role(&self, id: RoleId) -> &Role {
         &self.roles[id.index()]
     }
-    /// The role at the root of a part's family; a whole role is its own.
+    /// The role that `id` is a part of, or `id` itself if it is not a part.
     pub fn family(&self, id: RoleId) -> RoleId {
         self.role(id).part_of.unwrap_or(id)
     }
-    /// What belongs to the same call as a relation: `f`, `f.done` or `f.failed`.
+    /// The relation `part` (`f`, `f.done` or `f.failed`) of the call that `relation` belongs to.
     pub fn of_call(&self, relation: &Relation, part: Call) -> Option<RelId> {
         let call = |r: &Relation| r.call.map(|_| r.name.split('.').next().unwrap_or_default().to_owned());
         let (name, all) = (call(relation)?, self.relations.iter());
         let found = all.enumerate().find(|(_, r)| r.call == Some(part) && call(r).as_ref() == Some(&name));
         found.map(|(i, _)| RelId(i as u32))
     }
-    /// Each request whose `gone` a rule reads, with that.
+    /// Each request whose `gone` event a rule reads, paired with that event.
     pub fn watched(&self) -> impl Iterator<Item = (RelId, RelId)> {
         let gone = (0..).zip(&self.relations).filter(|(_, r)| r.call == Some(Call::Gone));
         gone.map(|(i, _)| (RelId(i - 1), RelId(i)))
     }
-    /// For what comes to a node from outside because of something there, that cause: the call for its answers, the request for its `gone`.
+    /// The local cause of an external input: the call for its `done` or `failed`, and the request for its `gone`.
     pub fn cause(&self, rel: RelId) -> Option<RelId> {
         match self.relation(rel).call? {
             Call::Made => None,
@@ -857,18 +858,18 @@ impl Protocol {
 }
 
 impl Relation {
-    /// How many columns rules name: all but the durations that a timer's rows carry.
+    /// The number of columns that rules name, which excludes the computed durations of a timer.
     pub fn named(&self) -> usize {
         match &self.kind {
             RelationKind::Timer(timer) => self.columns.len() - timer.schedule.computed(),
             _ => self.columns.len(),
         }
     }
-    /// The place of a duration that a timer's rows carry.
+    /// The position of the column that holds a timer's computed duration.
     pub fn carried(&self, column: &str) -> usize {
         self.columns.iter().position(|c| c.name == column).expect("a timer's rows carry their durations")
     }
-    /// Whether it is `alarm(why: String)` or `warning(why: String)`, whose rows the node shows to whoever runs it.
+    /// Whether this is `alarm(why: String)` or `warning(why: String)`, whose rows the node reports to the operator.
     pub fn is_alarm(&self) -> bool {
         let kept = matches!(self.kind, RelationKind::Table | RelationKind::View) && !self.ghost;
         kept && matches!(&*self.name, "alarm" | "warning") && self.columns.len() == 1
@@ -899,7 +900,7 @@ impl Relation {
 }
 
 impl Head {
-    /// The relation that the rule writes or answers.
+    /// The relation that the rule writes or responds to.
     pub fn relation(&self) -> Option<RelId> {
         match self {
             Head::Now { rel, .. }

@@ -1,6 +1,7 @@
 //! What one rule reads, writes, sends and generates, and which event drives it.
 //!
-//! Checks, plans, the rewriter and the verifier all ask here, so that they agree. The reference interpreter does not.
+//! Checks, plans, the rewriter and the verifier all use this module, so that they agree. The reference interpreter does
+//! not.
 
 use super::query::{exprs, holes};
 use super::visit::Visit;
@@ -41,7 +42,7 @@ impl<'p> Summary<'p> {
     }
 }
 
-/// Where expressions use values that follow from no relation. Each place is that of the first such expression.
+/// The uses of values that come from no relation. Each field is the span of the first such expression.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Generated {
@@ -127,13 +128,13 @@ pub enum Form {
 pub struct Mention<'a> {
     /// The relation.
     pub rel: RelId,
-    /// How.
+    /// Whether it is an atom or a lookup.
     pub form: Form,
     /// The atom, unless it is a lookup.
     pub atom: Option<&'a Atom>,
-    /// Inside `new (..)`, where a lookup, too, makes the join new.
+    /// Whether it is inside `new (..)`, where a change of a lookup also makes the join new.
     pub joined: bool,
-    /// Where.
+    /// Its span.
     pub place: Place,
 }
 
@@ -147,7 +148,7 @@ impl Mention<'_> {
         }
     }
 
-    /// Whether this may hold while only these relations have rows.
+    /// Whether this may hold when only the relations in `filled` have rows.
     pub fn may_hold(&self, filled: &BTreeSet<RelId>) -> bool {
         filled.contains(&self.rel) || !matches!(self.form, Form::Atom { negated: false, .. })
     }
@@ -167,7 +168,7 @@ pub fn mentions(rule: &Rule) -> Vec<Mention<'_>> {
     found.all
 }
 
-/// What the rows of a timer read; nothing for other relations.
+/// The relations that a timer's `while` clause reads. Empty for other relations.
 pub fn timer_mentions(p: &Protocol, rel: RelId) -> Vec<Mention<'_>> {
     match &p.relation(rel).kind {
         RelationKind::Timer(timer) => body_mentions(&timer.rows),

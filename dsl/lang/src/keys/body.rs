@@ -1,18 +1,18 @@
-//! The closure: what follows once some terms of a body are fixed.
+//! Computes the closure of functional dependencies: all terms of a body that the given terms determine (fix).
 //!
-//! A body is a list of steps *if these are fixed, so are those*, and of rows of relations, whose own dependencies are
-//! asked for while it runs. It knows neither variables nor rules, so that the IR ([`super::rule`]) and lowered pipelines
-//! (`plan::facts::closure`) describe theirs alike.
+//! A body is a list of implications between terms, and a list of matched rows, whose relations' dependencies are looked
+//! up during the computation. It is independent of variables and rules, so both the IR ([`super::rule`]) and lowered
+//! pipelines (`plan::facts::closure`) can use it.
 
 use crate::ir::AggregateFn;
 
-/// A value of a body: a variable, a column, an item; or the place and time of the binding, [`HERE`] and [`NOW`].
+/// A value in a body: a variable, a column, an item, or the incarnation ([`HERE`]) or tick ([`NOW`]) of the binding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Term(u32);
 
-/// One life of one node: `me`, its partition, parameters.
+/// One incarnation of one node. It determines `me`, the partition and the parameters.
 pub const HERE: Term = Term(0);
-/// One tick of it. Fixes [`HERE`].
+/// One tick of an incarnation. It determines [`HERE`].
 pub const NOW: Term = Term(1);
 
 /// A set of a relation's columns, with [`HERE`] and [`NOW`] before the first.
@@ -20,11 +20,11 @@ pub const NOW: Term = Term(1);
 pub struct Columns(u64);
 
 impl Columns {
-    /// The place alone.
+    /// Only the incarnation.
     pub const HERE: Columns = Columns(1);
-    /// The place and the time.
+    /// The incarnation and the tick.
     pub const NOW: Columns = Columns(3);
-    /// Wider relations are not looked at.
+    /// Relations with at least this many columns are not analysed.
     pub const WIDEST: usize = 62;
 
     /// All columns of a relation.
@@ -40,19 +40,19 @@ impl Columns {
     pub fn without(self, column: usize) -> Columns {
         Columns(self.0 & !(4 << column))
     }
-    /// Both.
+    /// The union.
     pub fn and(self, other: Columns) -> Columns {
         Columns(self.0 | other.0)
     }
-    /// What both have.
+    /// The intersection.
     pub fn common(self, other: Columns) -> Columns {
         Columns(self.0 & other.0)
     }
-    /// Whether all of the others are here.
+    /// Whether `other` is a subset of this set.
     pub fn has(self, other: Columns) -> bool {
         self.0 & other.0 == other.0
     }
-    /// Whether a column is here.
+    /// Whether the set contains `column`.
     pub fn contains(self, column: usize) -> bool {
         column < Columns::WIDEST && self.0 >> 2 >> column & 1 == 1
     }
@@ -70,20 +70,20 @@ impl Columns {
 /// Rows that agree in `from` agree in `to`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Dependency {
-    /// What is given.
+    /// The determining columns.
     pub from: Columns,
-    /// What it fixes.
+    /// The determined columns.
     pub to: Columns,
 }
 
 impl Dependency {
-    /// The first columns are a key within a tick.
+    /// The dependency that the first `key` columns are a key within a tick.
     pub fn key(key: usize, width: usize) -> Dependency {
         Dependency { from: Columns::all(key).and(Columns::NOW), to: Columns::all(width) }
     }
 }
 
-/// Adds what some columns fix, as far as the dependencies say.
+/// The closure of `columns` under the dependencies `known`.
 pub fn close(known: &[Dependency], mut columns: Columns) -> Columns {
     loop {
         let before = columns;
@@ -98,35 +98,36 @@ pub fn close(known: &[Dependency], mut columns: Columns) -> Columns {
     }
 }
 
-/// How a value meets a pattern or a column.
+/// How a value is matched by a pattern or in a column.
 #[derive(Clone, Debug)]
 pub enum Cell {
     /// `_`.
     Any,
-    /// It is this variable.
+    /// The value equals this variable.
     Is(Term),
-    /// It is a function of these.
+    /// The value is a function of these terms.
     Of(Vec<Term>),
-    /// A pattern: it fixes these variables; and they fix it, unless the pattern leaves something out.
+    /// A pattern. The value determines these variables. If the flag is set, the pattern omits nothing, so they also
+    /// determine the value.
     Parts(Vec<Term>, bool),
 }
 
 /// The value of an expression.
 #[derive(Clone, Debug, Default)]
 pub struct Value {
-    /// It is a function of these.
+    /// The terms that determine the value.
     pub of: Vec<Term>,
-    /// And these can be read off it.
+    /// The terms that can be recovered from the value.
     pub tells: Vec<Term>,
 }
 
-/// A body, ready to be asked. `R` names relations.
+/// A body in the form that the closure needs. `R` identifies relations.
 #[derive(Clone, Debug)]
 pub struct Body<R> {
     terms: u32,
     steps: Vec<(Vec<Term>, Vec<Term>)>,
     reads: Vec<(R, Vec<Term>)>,
-    /// What a combination of matched rows consists of.
+    /// The terms that identify a combination of matched rows.
     rows: Vec<Term>,
 }
 
@@ -143,7 +144,7 @@ impl<R: Copy> Body<R> {
         Term(self.terms - 1)
     }
 
-    /// States that some terms fix others.
+    /// Records that the terms `from` determine the terms `to`.
     pub fn fixes(&mut self, from: Vec<Term>, to: Vec<Term>) {
         if !to.is_empty() {
             self.steps.push((from, to));
@@ -179,7 +180,7 @@ impl<R: Copy> Body<R> {
         }
     }
 
-    /// A row of a relation is matched. With `projected`, columns matched by `_` are no part of it.
+    /// Records a match of a row of `rel`. With `projected`, columns matched by `_` do not distinguish matches.
     pub fn read(&mut self, rel: R, cells: Vec<Cell>, projected: bool) -> Vec<Term> {
         let mut terms = vec![HERE, NOW];
         for cell in cells {
@@ -195,7 +196,7 @@ impl<R: Copy> Body<R> {
         columns
     }
 
-    /// A value is matched: `let`, or two sides of `==`.
+    /// Records a match of a value, from a `let` or from the two sides of `==`.
     pub fn bind(&mut self, cell: Cell, value: Value) {
         let value = self.value(value);
         let cell = self.cell(cell);
@@ -203,7 +204,7 @@ impl<R: Copy> Body<R> {
         self.fixes(vec![cell], vec![value]);
     }
 
-    /// An item of a list is matched. Only items of a range differ from each other.
+    /// Records a match of a list item. Items are known to be distinct only in a `range`.
     pub fn item(&mut self, cell: Cell, range: bool) {
         let item = self.cell(cell);
         let place = self.term();
@@ -214,7 +215,7 @@ impl<R: Copy> Body<R> {
         self.rows.push(place);
     }
 
-    /// An aggregate over the bindings of a group. `binding` is all that a binding names.
+    /// Records an aggregate over the bindings of a group. `binding` holds all variables of a binding.
     pub fn aggregate(
         &mut self,
         function: AggregateFn,
@@ -224,7 +225,7 @@ impl<R: Copy> Body<R> {
     ) -> Term {
         let result = self.term();
         let now = |terms: &[Term]| terms.iter().copied().chain([NOW]).collect::<Vec<_>>();
-        // These number the tick's bindings, or their different arguments; all others have one value for a group.
+        // `index` numbers the tick's bindings or their distinct arguments. Other aggregates have one value per group.
         let numbered = match function {
             AggregateFn::Index => binding,
             AggregateFn::IndexBy => args,
@@ -243,13 +244,13 @@ impl<R: Copy> Body<R> {
         self.rows.len()
     }
 
-    /// The combinations from some point on are those of other terms: a projection.
+    /// Records a projection: the terms that identify a match are replaced by `to`, starting at position `from`.
     pub fn project(&mut self, from: usize, to: Vec<Term>) {
         self.rows.truncate(from);
         self.rows.extend(to);
     }
 
-    /// All that is fixed once some terms are.
+    /// All terms that `given` determines.
     pub fn fixed<'k>(
         &self,
         known: impl Fn(R) -> &'k [Dependency],
@@ -279,18 +280,18 @@ impl<R: Copy> Body<R> {
         }
     }
 
-    /// Whether one combination of matched rows at most is left.
+    /// Whether `fixed` determines the combination of matched rows.
     pub fn single(&self, fixed: &Fixed) -> bool {
         self.rows.iter().all(|t| fixed.has(*t))
     }
 }
 
-/// Terms that are fixed.
+/// A set of determined terms.
 #[derive(Clone, Debug)]
 pub struct Fixed(Vec<bool>);
 
 impl Fixed {
-    /// Whether this one is.
+    /// Whether `term` is determined.
     pub fn has(&self, term: Term) -> bool {
         self.0[term.0 as usize]
     }

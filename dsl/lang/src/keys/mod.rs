@@ -1,31 +1,37 @@
-//! Which columns determine which others: the one place that knows, asked by checks, plans and rewrites alike.
+//! Infers functional dependencies: which columns determine which others. Checks, plans and rewrites all use this
+//! analysis.
 //!
-//! Two questions, for a relation and for a rule: *given these, which others are fixed?* ([`Keys::columns`],
-//! [`Bindings::fixed`]) and *is there one row at most?* ([`Keys::keyed`], [`Bindings::single`]). Every answer holds for a
-//! [`Span`]: among the rows of one tick, of one life of a node, or of all that ever happens anywhere. A table's
-//! key holds for a tick, since its rows are replaced; what `unique()` drew, or a `Req`, tells for ever what it came with.
+//! It answers two questions, for a relation and for a rule: *which values do the given ones determine (fix)?*
+//! ([`Keys::columns`], [`Bindings::fixed`]) and *is there at most one row?* ([`Keys::keyed`], [`Bindings::single`]).
+//! Every answer holds for a [`Span`]: the rows of one tick, of one incarnation of a node, or of all nodes at all times.
+//! A table's key holds for a tick, since rows can be replaced. An id from `unique()`, or a `Req`, determines its
+//! associated values forever.
 //!
-//! # How
+//! # Method
 //!
-//! A tick is one more column. [`NOW`] stands for *this tick of this node* and [`HERE`] for *this life of this node*;
-//! a [`Span`] only says which of them is given. So there is one closure ([`body`]) over statements such as
+//! Time is treated as another column. [`NOW`] is *this tick of this node*, [`HERE`] is *this incarnation of this node*,
+//! and a [`Span`] says which of them is given. One closure ([`body`]) then covers facts such as these:
 //!
-//! - `t(k => v)`: `k` and the tick fix `v`;
-//! - an id from `unique()` fixes the tick that drew it and all variables that were bound there, hence everything
-//!   that these and the tick fix;
-//! - a `Req` fixes its arguments; and, where it comes once ([`Keys::comes_once`]), the tick that takes it;
-//! - `let P = e`, `if a == b`, and constructors, both ways ([`told`]); functions are pure.
+//! - For `t(k => v)`, `k` and the tick determine `v`.
+//! - An id from `unique()` determines the tick that generated it and all variables bound at that point, and hence
+//!   everything that those determine.
+//! - A `Req` determines its arguments. If it arrives only once ([`Keys::comes_once`]), it also determines the tick that
+//!   takes it.
+//! - `let P = e`, `if a == b` and constructors give dependencies in both directions ([`told`]). Functions are pure.
 //!
-//! What rows of a derived relation inherit is found by the same closure over the rules that write it, from
-//! nothing upwards, so that no claim rests on itself. Where several rules write a relation, a claim must hold in each,
-//! and the rules must be told apart by what is given (different literals, or ids drawn at different places).
+//! The dependencies of a derived relation come from the same closure over the rules that write it. They are a least
+//! fixpoint, so no claim depends on itself. If several rules write a relation, a claim must hold in each, and the given
+//! columns must distinguish the rules (by different literals, or by ids generated at different places).
 //!
-//! # Obligations
+//! # Assumptions
 //!
-//! Whoever asks relies on: declared keys of tables and events, which the node enforces by stopping; declared keys of
-//! messages, which hold for ever and are an assumption where they were written by hand (`verify` looks after them); keys
-//! of views only where the rule shows them. `Data` types whose `==` is equality, and pure functions. All else errs on the
-//! side of *not known*. `verifier/campaigns/src/random/claims.rs` holds the answers against what random programs did.
+//! Callers rely on:
+//! - the declared keys of tables and events, which the node enforces by stopping;
+//! - the declared keys of messages, which hold forever, and are assumed if written by hand (`verify` checks them);
+//! - `Data` types whose `==` is equality, and pure functions.
+//!
+//! Keys of views are used only if their rules prove them. Everything else is conservatively *unknown*.
+//! `verifier/campaigns/src/random/claims.rs` checks the results against runs of random programs.
 
 pub mod body;
 mod rule;
@@ -42,14 +48,14 @@ use std::collections::BTreeSet;
 
 pub use told::{is_range, told, whole};
 
-/// Among which rows a claim holds.
+/// The set of rows over which a dependency holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Span {
-    /// Those of one tick of one node.
+    /// The rows of one tick of one node.
     Tick,
-    /// Those of one life of a node, from its start to its crash.
+    /// The rows of one incarnation of a node, from its start to its crash.
     Life,
-    /// All, of all nodes.
+    /// The rows of all nodes at all times.
     Ever,
 }
 
@@ -68,18 +74,18 @@ impl Span {
 pub struct Keys<'p> {
     p: &'p Protocol,
     known: Vec<Vec<Dependency>>,
-    /// What writes each relation.
+    /// The rules that write each relation.
     writers: Vec<Vec<Compiled>>,
 }
 
 impl<'p> Keys<'p> {
-    /// Finds them. Messages are those that the protocol's rules send.
+    /// Infers the dependencies, assuming that all messages come from the protocol's rules.
     pub fn of(p: &'p Protocol) -> Keys<'p> {
         Keys::find(p, true)
     }
 
-    /// As a node sees it that takes whatever comes: of a message it knows what the declaration says. So it does of a durable table, whose
-    /// rows another version of the program may have written.
+    /// Infers the dependencies that one node can rely on without trusting its inputs. For messages it uses only the
+    /// declarations. The same applies to durable tables, whose rows another version of the program may have written.
     pub fn of_nodes(p: &'p Protocol) -> Keys<'p> {
         Keys::find(p, false)
     }
@@ -94,8 +100,8 @@ impl<'p> Keys<'p> {
             _ => rule::writers(indexed, rel),
         };
         let writers: Vec<Vec<Compiled>> = all().map(writers).collect();
-        // The order of dependencies reaches plans, so relations take turns in ascending rounds. A round skips the
-        // relations for which nothing has changed.
+        // The order of dependencies affects plans, so relations are processed in ascending rounds. A round skips the
+        // relations whose inputs have not changed.
         let mut open: BTreeSet<RelId> = all().collect();
         let mut dependents: Vec<BTreeSet<RelId>> = all().map(|rel| BTreeSet::from([rel])).collect();
         let mut next = RelId(0);
@@ -115,26 +121,26 @@ impl<'p> Keys<'p> {
         keys
     }
 
-    /// The columns that are fixed once some are, these included.
+    /// The columns that `given` determines, including `given` itself.
     pub fn columns(&self, rel: RelId, given: &BTreeSet<usize>, span: Span) -> BTreeSet<usize> {
         let from = given.iter().copied().fold(span.given(), Columns::with);
         let found = self.close(rel, from);
         (0..self.p.relation(rel).columns.len()).filter(|c| found.contains(*c)).collect()
     }
 
-    /// Whether there is one row at most for each value of some columns.
+    /// Whether there is at most one row for each value of the columns `by`.
     pub fn keyed(&self, rel: RelId, by: &[usize], span: Span) -> bool {
         let found = self.close(rel, by.iter().copied().fold(span.given(), Columns::with));
         found.has(Columns::all(self.p.relation(rel).columns.len()))
     }
 
-    /// How many columns at the left determine the others, the least number; `None` if it takes all of them.
+    /// The least number of leading columns that determine the rest. `None` if all columns are needed.
     pub fn leading(&self, rel: RelId, span: Span) -> Option<usize> {
         let width = self.p.relation(rel).columns.len();
         (1..width).find(|k| self.keyed(rel, &(0..*k).collect::<Vec<_>>(), span))
     }
 
-    /// Whether rows of an event that agree in some columns all come in one tick.
+    /// Whether rows of an event that agree in the columns `by` all occur in one tick.
     pub fn comes_once(&self, rel: RelId, by: &[usize], span: Span) -> bool {
         self.close(rel, by.iter().copied().fold(span.given(), Columns::with)).has(Columns::NOW)
     }
@@ -158,7 +164,8 @@ impl<'p> Keys<'p> {
         close(&self.known[rel.index()], from)
     }
 
-    /// Adds what the rules show; whether anything was. `used` gets the relations whose dependencies were read.
+    /// Adds the dependencies that the rules imply, and returns whether there were new ones. `used` collects the
+    /// relations whose dependencies were read.
     fn derive(&mut self, rel: RelId, writers: &[Compiled], used: &RefCell<BTreeSet<RelId>>) -> bool {
         let relation = self.p.relation(rel);
         let (width, scope) = (relation.columns.len(), Scope::of(relation));
@@ -208,7 +215,7 @@ impl<'p> Keys<'p> {
     }
 }
 
-/// Whether no two of some rules ever give rows that agree in these columns.
+/// Whether no two of `writers` ever derive rows that agree in `columns`.
 fn alone(writers: &[Compiled], columns: Columns) -> bool {
     let apart = |a: &Compiled, b: &Compiled| {
         let marks = a.marks.iter().zip(&b.marks).enumerate();
@@ -217,7 +224,8 @@ fn alone(writers: &[Compiled], columns: Columns) -> bool {
     writers.iter().enumerate().all(|(i, a)| writers[..i].iter().all(|b| apart(a, b)))
 }
 
-/// Up to two minimal sets of columns: one that prefers columns to the left, one that prefers those to the right.
+/// Up to two minimal sets of columns that satisfy `determines`: one prefers columns to the left, the other to the
+/// right.
 pub fn smallest(width: usize, determines: impl Fn(Columns) -> bool) -> Vec<Columns> {
     let shrink = |order: &mut dyn Iterator<Item = usize>| {
         order.fold(Columns::all(width), |key, column| {
@@ -229,16 +237,16 @@ pub fn smallest(width: usize, determines: impl Fn(Columns) -> bool) -> Vec<Colum
     if left == right { vec![left] } else { vec![left, right] }
 }
 
-/// Which place and time the rows of a relation share with the rule that writes them.
+/// The incarnation and tick that a relation's rows share with the rule that writes them.
 struct Scope {
-    /// With what given claims are looked for, the strongest claims first.
+    /// The contexts in which to look for dependencies, strongest first.
     given: Vec<Columns>,
-    /// Which of place and time the rows may tell.
+    /// Which of incarnation and tick a row may determine.
     tells: Columns,
 }
 
 impl Scope {
-    /// `None`: what a rule says of the relation is not looked at.
+    /// Returns `None` if no dependencies are inferred from the relation's rules.
     fn of(relation: &Relation) -> Option<Scope> {
         let none = Columns::default();
         let (tick, life) = (Columns::NOW, Columns::HERE);
@@ -249,7 +257,7 @@ impl Scope {
                 Scope { given: vec![none, life, tick], tells: life }
             }
             RelationKind::Table => {
-                // Rows are of any tick, and durable ones of any life. A merged row was never written.
+                // Rows come from any tick, and durable rows from any incarnation. No single rule wrote a merged row.
                 let merges = relation.columns.iter().any(|c| c.lattice.is_some());
                 let lasts = relation.durable || relation.replicated;
                 match (merges, lasts) {
@@ -265,7 +273,7 @@ impl Scope {
     }
 }
 
-/// What holds of a relation without looking at rules.
+/// The dependencies that follow from a relation's declaration, without analysing rule bodies.
 fn declared(p: &Indexed<'_>, rel: RelId) -> Vec<Dependency> {
     let relation = p.relation(rel);
     let width = relation.columns.len();
@@ -276,7 +284,7 @@ fn declared(p: &Indexed<'_>, rel: RelId) -> Vec<Dependency> {
     let heads = || p.with_head(rel).map(|r| &r.head);
     match &relation.kind {
         RelationKind::Request(request) => {
-            // Only a client that is redirected, or that may ask again, comes back.
+            // A request arrives again only if its client is redirected or may retry.
             let again = request.resend || heads().any(|h| matches!(h, Head::Redirect { .. }));
             vec![Dependency { from: req, to: if again { all } else { all.and(Columns::NOW) } }]
         }
@@ -305,7 +313,7 @@ fn declared(p: &Indexed<'_>, rel: RelId) -> Vec<Dependency> {
     }
 }
 
-/// The bindings of a rule: all ways to satisfy its body.
+/// The bindings of a rule, which are all matches of its body.
 pub struct Bindings<'k> {
     keys: &'k [Vec<Dependency>],
     of: Compiled,
@@ -326,27 +334,27 @@ impl Bindings<'_> {
         self.of.fixed(|rel| &self.keys[rel.index()], given)
     }
 
-    /// The variables that are fixed once some are, these included.
+    /// The variables that `given` determines, including `given` itself.
     pub fn fixed<'v>(&self, given: impl IntoIterator<Item = &'v str>, span: Span) -> BTreeSet<String> {
         self.named(&self.close(given, span))
     }
 
-    /// Whether one combination of matched rows at most is left once some variables are fixed.
+    /// Whether `given` determines the combination of matched rows.
     pub fn single<'v>(&self, given: impl IntoIterator<Item = &'v str>, span: Span) -> bool {
         self.of.body.single(&self.close(given, span))
     }
 
-    /// The variables that a fact of the head fixes.
+    /// The variables that a fact of the head determines.
     pub fn of_head(&self, span: Span) -> BTreeSet<String> {
         self.named(&self.closed(self.of.head.clone(), span))
     }
 
-    /// Whether a fact of the head comes of one combination of matched rows at most.
+    /// Whether each fact of the head comes from at most one combination of matched rows.
     pub fn head_single(&self, span: Span) -> bool {
         self.of.body.single(&self.closed(self.of.head.clone(), span))
     }
 
-    /// What a head says, by position in [`crate::ir::query::head_exprs`], as far as some of it fixes the rest.
+    /// The head's expressions that the `given` ones determine, by position in [`crate::ir::query::head_exprs`].
     pub fn head(&self, given: &[usize], span: Span) -> BTreeSet<usize> {
         let fixed = self.closed(given.iter().map(|i| self.of.head[*i]).collect(), span);
         (0..self.of.head.len()).filter(|i| fixed.has(self.of.head[*i])).collect()

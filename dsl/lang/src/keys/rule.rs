@@ -1,4 +1,4 @@
-//! Rules of the IR as bodies of the closure.
+//! Translates rules of the IR into bodies for the closure.
 
 use super::body::{Body, Cell, HERE, NOW, Term, Value};
 use super::told;
@@ -10,29 +10,29 @@ use crate::ir::{
 use crate::resolve::types;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A rule, ready to be asked.
+/// A rule in the form that the closure needs.
 #[derive(Clone, Debug)]
 pub struct Compiled {
     /// Its body, with what its head computes.
     pub body: Body<RelId>,
     /// Its variables.
     pub vars: BTreeMap<String, Term>,
-    /// What the head says, in the order of [`head_exprs`].
+    /// The terms of the head, in the order of [`head_exprs`].
     pub head: Vec<Term>,
-    /// Why a column can differ from that of another rule.
+    /// For each column of the head, a mark that may distinguish it from another rule's.
     pub marks: Vec<Option<Mark>>,
-    /// What the bindings of a group have in common; empty if nothing is aggregated.
+    /// The terms that the bindings of a group share. Empty if the rule has no aggregate.
     group: Vec<Term>,
-    /// Results of aggregates that are some binding's value, with that value.
+    /// Aggregate results that are the value of some binding, each paired with that value.
     chosen: Vec<(Term, Term)>,
 }
 
-/// What two rules must have differently to never give the same column.
+/// The source of a column's value. Two rules with different marks of the same kind never derive equal values there.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Mark {
     /// This literal.
     Literal(String),
-    /// An id that `unique()` draws at this place: in an `on` block's prefix, or in a rule.
+    /// An id that `unique()` generates at this position: in the prefix of an `on` block (`true`), or in a rule.
     Drawn(bool, u32, usize),
 }
 
@@ -48,7 +48,7 @@ impl Mark {
 }
 
 impl Compiled {
-    /// A rule.
+    /// Translates a rule.
     pub fn rule(p: &Protocol, number: usize, rule: &Rule) -> Compiled {
         let mut scope = Scope::new(p);
         scope.literals(&rule.body);
@@ -58,7 +58,7 @@ impl Compiled {
         scope.out
     }
 
-    /// The rows of a timer, or any other body with variables as its head.
+    /// Translates a timer's rows, or any other body whose head is a list of variables.
     pub fn rows<'v>(p: &Protocol, body: &[Literal], head: impl Iterator<Item = &'v String>) -> Compiled {
         let mut scope = Scope::new(p);
         scope.literals(body);
@@ -70,7 +70,7 @@ impl Compiled {
         scope.out
     }
 
-    /// All that is fixed once some terms are, among the rule's bindings; for an aggregated head, among its groups.
+    /// All terms that `given` determines, among the rule's bindings or, for an aggregated head, among its groups.
     pub fn fixed<'k>(
         &self,
         known: impl Fn(RelId) -> &'k [super::body::Dependency] + Copy,
@@ -78,7 +78,7 @@ impl Compiled {
     ) -> super::body::Fixed {
         loop {
             let fixed = self.body.fixed(known, given.iter().copied());
-            // A chosen value belongs to some binding of the group, and that one may tell the group or the tick.
+            // A chosen value comes from some binding of the group, which may determine the group or the tick.
             let shared = || self.group.iter().chain([&HERE, &NOW]).copied();
             let more = self.chosen.iter().filter(|(result, _)| fixed.has(*result)).flat_map(|(_, value)| {
                 let from = shared().filter(|t| fixed.has(*t)).chain([*value]);
@@ -93,7 +93,7 @@ impl Compiled {
         }
     }
 
-    /// Whether a tick has one way at most to give a fact of the head: one combination of matched rows, or one group.
+    /// Whether a fact of the head has at most one derivation in a tick: one combination of matched rows, or one group.
     pub fn once<'k>(&self, known: impl Fn(RelId) -> &'k [super::body::Dependency] + Copy) -> bool {
         let fixed = self.fixed(known, self.head.iter().copied().chain([NOW]).collect());
         match &self.group[..] {
@@ -130,9 +130,9 @@ fn mark(number: usize, rule: &Rule, e: &Expr) -> Option<Mark> {
 struct Scope<'p> {
     p: &'p Protocol,
     out: Compiled,
-    /// Variables in the order in which they are bound: what is drawn belongs to those before it.
+    /// Variables in binding order. A generated value is specific to the variables bound before it.
     bound: Vec<Term>,
-    /// The written types of variables that stand in a column.
+    /// The declared types of variables that appear in a column.
     types: BTreeMap<String, String>,
     /// The first column of the first event, by which ids are routed: `None` if there is none.
     route: Option<Option<Term>>,
@@ -218,7 +218,7 @@ impl<'p> Scope<'p> {
         }
     }
 
-    /// `a == b`, alone or beside other conditions: the sides fix each other.
+    /// Records each `a == b` in a conjunction: its two sides determine each other.
     fn condition(&mut self, e: &Expr) {
         fn equal<'e>(e: &'e syn::Expr, out: &mut Vec<(&'e syn::Expr, &'e syn::Expr)>) {
             match e {
@@ -231,7 +231,7 @@ impl<'p> Scope<'p> {
                 _ => {}
             }
         }
-        // `==` between columns is equality; what it is between types of the user's own, nobody knows.
+        // `==` on columns is true equality. On other user-defined types it may not be.
         fn plain(e: &syn::Expr) -> bool {
             match e {
                 syn::Expr::Paren(p) => plain(&p.expr),
@@ -254,7 +254,7 @@ impl<'p> Scope<'p> {
     }
 
     fn expr(&mut self, e: &Expr) -> Value {
-        // Most are a variable alone, and need not be parsed.
+        // Most expressions are a single variable, and need no parsing.
         if let Some(name) = &e.var {
             let term = self.var(name);
             return Value { of: vec![term], tells: vec![term] };
@@ -266,7 +266,7 @@ impl<'p> Scope<'p> {
         }
     }
 
-    /// A part of an expression whose variables and holes are given.
+    /// The value of a subexpression, given the variables and holes of the whole expression.
     fn rust(&mut self, e: &syn::Expr, vars: &[String], holes: &[Term]) -> Value {
         let mut of = BTreeSet::new();
         for free in expr::free(e) {
@@ -297,7 +297,7 @@ impl<'p> Scope<'p> {
         Value { of: of.into_iter().collect(), tells }
     }
 
-    /// What differs between nodes, or between two lives of one.
+    /// Whether the value of a name can differ between nodes, or between incarnations of one node.
     fn ambient(&self, name: &str) -> bool {
         name == "me"
             || name == "partition"
@@ -321,7 +321,7 @@ impl<'p> Scope<'p> {
                 self.out.body.fixes(key, vec![term]);
             }
             Hole::NowMs => self.out.body.fixes(vec![NOW], vec![term]),
-            // One value for each binding of the variables that stand before it; ids never come again.
+            // There is one value for each binding of the preceding variables. Ids never repeat.
             Hole::Unique | Hole::Random => {
                 let mut all = match self.out.group.is_empty() {
                     true => self.bound.clone(),
@@ -335,7 +335,7 @@ impl<'p> Scope<'p> {
                 self.out.body.fixes(all, vec![term]);
             }
             Hole::Aggregate(a) => {
-                // What an argument draws belongs to the binding, not to the group.
+                // A value generated in an argument belongs to the binding, not to the group.
                 let group = std::mem::take(&mut self.out.group);
                 let args: Vec<Term> = (a.args.iter())
                     .map(|e| {
@@ -361,7 +361,7 @@ impl<'p> Scope<'p> {
             let mut names = BTreeSet::new();
             exprs.iter().for_each(|e| outside(e, &mut names));
             self.out.group = names.into_iter().map(|n| self.var(n)).collect();
-            // What an aggregated head draws belongs to the group; never empty, so that it shows.
+            // A value generated in an aggregated head belongs to the group. `HERE` keeps `group` from being empty.
             self.out.group.push(HERE);
         }
         for e in exprs {
@@ -386,7 +386,7 @@ fn hole(name: &str, holes: &[Term]) -> Option<Term> {
     holes.get(name.strip_prefix("__hole")?.parse::<usize>().ok()?).copied()
 }
 
-/// What derives rows of a relation.
+/// The translated rules that derive rows of a relation.
 pub fn writers(p: &crate::ir::Indexed<'_>, rel: RelId) -> Vec<Compiled> {
     let relation = p.relation(rel);
     if let RelationKind::Timer(timer) = &relation.kind {

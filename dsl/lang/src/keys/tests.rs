@@ -1,4 +1,4 @@
-//! `check(program, question, answer)`: which columns are fixed, once some are, and for how long.
+//! Tests of the form `check(program, question, answer)`: which columns the given ones determine, and over which span.
 
 use super::*;
 use crate::parse_str;
@@ -14,8 +14,8 @@ fn parse(node: &str) -> Protocol {
     outcome.protocol.unwrap_or_else(|| panic!("{:#?}\n{text}", outcome.diagnostics))
 }
 
-/// `question` is a span, a relation, and columns that are given; `answer` all that these fix, with `tick` if rows that
-/// agree in them come in one tick only.
+/// `question` is a span, a relation and the given columns. `answer` lists the columns that they determine, followed by
+/// `tick` if rows that agree in them occur in only one tick.
 #[track_caller]
 fn check(node: &str, question: &str, answer: &str) {
     let p = parse(node);
@@ -50,11 +50,11 @@ fn requests() {
 }
 
 #[test]
-fn drawn_ids() {
+fn generated_ids() {
     let e = "event e(i: Id, r: Req, k: u64); e(unique(), r, k) <= get(r, k, _);";
     check(e, "ever e i", "i r k tick");
     check(e, "tick e r", "i r k");
-    // Two rules of a block share what its prefix draws; those after it may multiply.
+    // The rules of a block share an id that its prefix generates. Later literals may multiply the matches.
     let on = "table t(x: u64); event e(i: Id, x: u64); on get(r, k, v), let i = unique()";
     check(&format!("{on} {{ e(i, k) <=; }}"), "ever e i", "i x tick");
     check(&format!("{on} {{ e(i, k) <=; e(i, v) <=; }}"), "ever e i", "i");
@@ -63,7 +63,7 @@ fn drawn_ids() {
     check(two, "ever e i", "i x tick");
     let next = "event e(i: Id, x: u64); e(unique(), k) <+ get(_, k, _);";
     check(next, "ever e i", "i x tick");
-    // What follows from an id within its tick follows from it for ever.
+    // Whatever an id determines within its tick, it determines forever.
     let state = "var n(n: u64) = 0; event e(i: Id, n: u64, c: node); e(unique(), n, me) <= get(..), n(n);";
     check(state, "ever e i", "i n c tick");
     check("event e(i: u64, n: u64); e(random(), k) <= get(_, k, _);", "ever e i", "i");
@@ -101,7 +101,7 @@ fn inherited() {
     check("event e(k: u64, v: u64); e(k, v) <= m(k, v), if k == v;", "ever e k", "k v");
     check("event e(k: u64, v: u64); e(k, v) <= m(k, v), if k == v || v > 1;", "ever e k", "k");
     check("event e(k: u64, v: u64); e(k, x) <= m(k, _), for x in 0..k;", "tick e k", "k");
-    // Keyed because it says so.
+    // A declared key.
     check("event e(k: u64 => v: u64); e(k, v) <= m(k, v);", "tick e k", "k v");
     check("event e(k: u64 => v: u64); e(k, v) <= m(k, v);", "ever e k", "k");
 }
@@ -118,7 +118,7 @@ fn several_rules() {
 fn aggregates() {
     check("event e(k => choose(r)) <= get(r, k, _);", "tick e k", "k choose");
     check("event e(k => choose(r)) <= get(r, k, _);", "ever e k", "k");
-    // The chosen request came in this tick, and comes once.
+    // The chosen request arrived in this tick, and arrives only once.
     check("event e(k, choose(r)) <= get(r, k, _);", "life e choose", "k choose tick");
     check("event e(choose(r)) <= get(r, _, _);", "tick e", "choose");
     check("event e(choose(r)) <= again(r, _);", "life e choose", "choose");
@@ -130,7 +130,7 @@ fn aggregates() {
 }
 
 #[test]
-fn what_can_be_read_off() {
+fn injective_expressions_determine_their_variables() {
     let e = |value: &str| format!("event e(k: Req, v: u64); e(r, x) <= get(r, k, _), let x = {value};");
     check(&e("k + 1"), "tick e v", "v");
     let told = |body: &str, value: &str| {
@@ -149,7 +149,7 @@ fn what_can_be_read_off() {
     assert_eq!(told(s, "u.clone()"), "ux");
     assert_eq!(told(s, "(n.index(), [u, 1])"), "nux");
     assert_eq!(told(s, "Key { a: u, b: k }"), "kux");
-    // Methods and functions of the user's own may give two values one result.
+    // User-defined methods and functions need not be injective.
     assert_eq!(told(s, "k.index()"), "x");
     assert_eq!(told(s, "k.clone()"), "x");
     assert_eq!(told(s, "u.index()"), "x");
@@ -181,7 +181,7 @@ fn names_in_format_strings_are_variables() {
 }
 
 #[test]
-fn place_and_time() {
+fn incarnation_and_tick() {
     let e = |value: &str| format!("event e(k: u64, v: u64); e(k, {value}) <= m(k, _);");
     check(&e("k * 2"), "ever e k", "k v");
     check(&e("k + limit"), "ever e k", "k");
@@ -205,7 +205,7 @@ fn messages_that_come_once() {
     assert!(once("ids(i, r, k) @ n <~ e(i, r, k), node(n);"));
     assert!(once("ids(i, r, 1) @ me <~ e(i, r, 1); ids(i, r, 2) @ me <~ e(i, r, 2);"));
     assert!(once("event f(i: Id, r: Req); f(i, r) <= e(i, r, _); ids(i, r, 1) @ me <~ f(i, r);"));
-    // By two rules, by several matches, by an event that is given so, again and again.
+    // Duplicates from two rules, from several matches, from an event with several derivations, and from retries.
     assert!(!once("ids(i, r, k) @ me <~ e(i, r, k), if k > 1; ids(i, r, k) @ me <~ e(i, r, k), if k < 9;"));
     assert!(!once("ids(i, r, k) @ me <~ e(i, r, k), m(_, _);"));
     let f = "event f(i: Id, r: Req); f(i, r) <= e(i, r, k), if k > 1; f(i, r) <= e(i, r, _);";
@@ -235,7 +235,7 @@ fn combinations() {
     assert!(single("new (t(k, v), s(v, _))", "k v"));
 }
 
-/// Events and messages that a tick may give in several ways.
+/// Asserts which events and messages may have several derivations in a tick.
 #[track_caller]
 fn repeated(rules: &str, answer: &str) {
     let p = parse(&format!(

@@ -1,14 +1,14 @@
-//! What can be read off a value: the variables under constructors alone.
+//! Finds the variables that can be recovered from an expression's value, because only injective constructors wrap them.
 //!
-//! Only what the language itself knows may be undone: tuples, arrays, struct expressions, `Some`, `Ok`, `Err`, `clone()`
-//! of a type that every protocol has, and `index()` of a role's address. A method of the user's with one of these names,
-//! or a function that begins with a capital letter, may give two values the same result.
+//! Only constructs that the language knows are treated as injective: tuples, arrays, struct expressions, `Some`, `Ok`,
+//! `Err`, `clone()` of a built-in type, and `index()` of a role's address. A user's method with one of these names, or
+//! a function with a capitalised name, may map two values to the same result.
 
 use crate::ir::NestedPattern;
 use proc_macro2::{TokenStream, TokenTree};
 
-/// The names that an expression's value tells. `undone` says whether a method without arguments gives a variable's value
-/// back: `undone("a", "index")`.
+/// The names whose values can be recovered from the value of `e`. `undone` says whether a method without arguments is
+/// injective on a variable, as in `undone("a", "index")`.
 pub fn told(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
     fn go(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool, out: &mut Vec<String>) {
         match e {
@@ -47,7 +47,7 @@ pub fn told(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
     out
 }
 
-/// Whether the variables of a pattern tell the whole value that it matches: no part is left out, and there is no choice.
+/// Whether a pattern's variables determine the whole matched value: it omits nothing and has no alternatives.
 pub fn whole(pattern: &NestedPattern) -> bool {
     fn loses(tokens: TokenStream) -> bool {
         tokens.into_iter().any(|tree| match tree {

@@ -1,4 +1,4 @@
-//! In how many ways a tick gives a fact: in one, or perhaps in several (`docs/language.md`, *Messages*).
+//! Determines whether a fact has one derivation in a tick, or possibly several (`docs/language.md`, *Messages*).
 
 use super::body::{Columns, NOW};
 use super::rule::{Compiled, Mark};
@@ -7,8 +7,8 @@ use crate::ir::{Head, Literal, RelId, RelationKind, RoleId, Rule};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Keys<'_> {
-    /// Messages of which no two equal ones ever reach one node: each tells the tick that sends it, and that tick gives it in
-    /// one way. (Only [`Keys::of`] knows the senders.)
+    /// The messages that never reach a node twice with equal contents: each determines the tick that sends it, and that
+    /// tick sends one copy. Only [`Keys::of`] knows the senders.
     pub fn sent_once(&self) -> BTreeSet<RelId> {
         let repeated = self.repeated();
         let known = |rel: RelId| &self.known[rel.index()][..];
@@ -24,7 +24,7 @@ impl Keys<'_> {
         (0..self.p.relations.len() as u32).map(RelId).filter(once).collect()
     }
 
-    /// Events and messages that a tick may give in several ways, as far as the rules do not show the contrary.
+    /// The events and messages that may have several derivations in a tick. The result is conservative.
     pub fn repeated(&self) -> BTreeSet<RelId> {
         let mut written: BTreeMap<(RoleId, RelId), Vec<(&Rule, Compiled)>> = BTreeMap::new();
         for (number, rule) in self.p.rules.iter().enumerate() {
@@ -37,7 +37,7 @@ impl Keys<'_> {
         }
         let known = |rel: RelId| &self.known[rel.index()][..];
         let mut open = Vec::new();
-        // For each event, what rules derive from it. A message that was taken is there once, however many copies came.
+        // For each event, the relations derived from it. A received message counts once, however many copies arrived.
         let mut derived: BTreeMap<RelId, Vec<RelId>> = BTreeMap::new();
         for ((_, rel), rules) in &written {
             for literal in rules.iter().flat_map(|(rule, _)| &rule.body) {

@@ -1,33 +1,33 @@
-//! Cutting the tokens of a `protocol!` block into statements, blocks and comments.
+//! Splits the tokens of a `protocol!` block into statements, blocks and comments.
 //!
-//! No parsing: a statement ends at `;`, a block is what `at role` or `on …` opens. So a program that is
-//! wrong, or half written, is still laid out as far as its brackets match.
+//! This does not parse: a statement ends at `;`, and a block starts with `at role` or `on …`. An invalid or incomplete
+//! program can therefore be laid out, as long as its brackets match.
 
 use crate::token::lex::{Kind, Tok};
 
-/// One thing in a block.
+/// A statement, nested block or comment in a block.
 #[derive(Debug)]
 pub struct Item {
-    /// Whether an empty line stood before it.
+    /// Whether an empty line precedes it.
     pub gap: bool,
-    /// What it is.
+    /// Its kind and contents.
     pub what: What,
-    /// Comments behind it on its last line.
+    /// The comments that follow it on its last line.
     pub trailing: Vec<Tok>,
 }
 
-/// What an item is.
+/// The kind and contents of an item.
 #[derive(Debug)]
 pub enum What {
-    /// A comment of its own line.
+    /// A comment on its own line.
     Comment(Tok),
     /// All tokens up to and including `;`.
     Statement(Vec<Tok>),
-    /// Tokens before `{`, comments behind it, what is inside.
+    /// A block: the tokens before `{`, the comments after `{` on the same line, and the items inside.
     Block(Vec<Tok>, Vec<Tok>, Vec<Item>),
 }
 
-/// Cuts tokens whose brackets match.
+/// Splits tokens into items. Their brackets must match.
 pub fn items(toks: &[Tok]) -> Vec<Item> {
     let mut out: Vec<Item> = Vec::new();
     let mut at = 0;
@@ -96,7 +96,7 @@ fn statement(toks: &[Tok]) -> (usize, Option<usize>) {
     (toks.len(), None)
 }
 
-/// Whether what follows `}` begins another item, rather than going on with an expression in the prefix.
+/// Whether the tokens after `}` begin another item, instead of continuing an expression in the prefix.
 fn ends_block(rest: &[Tok]) -> bool {
     match rest.iter().find(|t| !t.is_comment()) {
         None => true,

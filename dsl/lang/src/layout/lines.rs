@@ -1,4 +1,4 @@
-//! Laying items out: four spaces a level, one statement a line, long ones broken after commas.
+//! Lays out items in lines: four spaces per level, one statement per line, and long statements broken after commas.
 
 use super::items::{Item, What};
 use super::space::spaces;
@@ -45,8 +45,7 @@ pub fn lay_out(items: &[Item], indent: usize, out: &mut String) {
     }
 }
 
-/// Comments behind a statement stay in their column where the statement leaves room, so that columns of
-/// comments survive.
+/// Writes trailing comments. They keep their column if there is room, so that aligned comments stay aligned.
 fn comments(statement: &[Tok], comments: &[Tok], indent: usize, out: &mut String) {
     for comment in comments {
         let old_indent = statement.first().map_or(usize::MAX, |t| t.column);
@@ -69,9 +68,9 @@ fn column(out: &str) -> usize {
 struct Piece<'a> {
     tok: &'a Tok,
     space: bool,
-    /// How willingly the line is broken before it, the lower the sooner; `None`: never.
+    /// The priority of a line break before the token, where lower is preferred. `None` forbids a break.
     level: Option<usize>,
-    /// The line must be broken before it, with so many more steps of indentation.
+    /// A mandatory line break before the token, with the number of extra indentation levels.
     forced: Option<usize>,
 }
 
@@ -104,7 +103,7 @@ fn statement(toks: &[Tok], indent: usize, out: &mut String) {
     }
 }
 
-/// How much room the pieces need up to the next place to break that is as good.
+/// The width of the pieces up to the next break point that is at least as good as `level`.
 fn needed(pieces: &[Piece<'_>], level: usize) -> usize {
     let mut width = 0;
     for (i, piece) in pieces.iter().enumerate() {
@@ -118,7 +117,7 @@ fn needed(pieces: &[Piece<'_>], level: usize) -> usize {
 
 fn pieces(toks: &[Tok]) -> Vec<Piece<'_>> {
     let spaces = spaces(toks);
-    // Around each place: brackets, and for braces whether their content stands on lines of its own.
+    // For each enclosing bracket, whether it is a brace whose contents are on their own lines.
     let mut around: Vec<bool> = Vec::new();
     let mut pieces: Vec<Piece<'_>> = Vec::new();
     let mut ruled = false;

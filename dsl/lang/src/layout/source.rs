@@ -5,26 +5,26 @@ use crate::token::lex::{Kind, LexError, Tok, lex};
 use crate::token::{BOM, limits};
 use std::fmt;
 
-/// Why a file was left as it is.
+/// The reason why a file could not be formatted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormatError {
-    /// It is no sequence of Rust tokens.
+    /// The text is not a sequence of Rust tokens.
     Lex {
-        /// From 1.
+        /// The line number, from 1.
         line: usize,
-        /// What is wrong there.
+        /// A description of the error.
         message: &'static str,
     },
-    /// A bracket has no partner.
+    /// A bracket is unmatched.
     Bracket {
-        /// From 1.
+        /// The line number, from 1.
         line: usize,
         /// The bracket.
         bracket: String,
     },
-    /// The layout would have changed the program: a fault of the formatter.
+    /// Formatting would have changed the program, which is a bug in the formatter.
     Changed {
-        /// Of the block, from 1.
+        /// The line number of the block, from 1.
         line: usize,
     },
 }
@@ -54,7 +54,7 @@ pub fn format_body(source: &str) -> Result<String, FormatError> {
     Ok(format!("{mark}{}", body.replace('\n', line_end(source))))
 }
 
-/// The first line end of a file, which formatted lines get.
+/// The line ending of a file's first line, which formatted lines also use.
 pub(crate) fn line_end(source: &str) -> &'static str {
     if source.split_once('\n').is_some_and(|(line, _)| line.ends_with('\r')) { "\r\n" } else { "\n" }
 }
@@ -78,7 +78,7 @@ pub(crate) fn line_of(source: &str, offset: usize) -> usize {
     source[..offset].matches('\n').count() + 1
 }
 
-/// For each opening bracket its closing one.
+/// For each opening bracket, the position of its closing bracket.
 fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatError> {
     let mut partner = vec![None; toks.len()];
     let mut open = Vec::new();
@@ -105,7 +105,7 @@ fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatErro
     open.pop().map_or(Ok(partner), |i| Err(lonely(i)))
 }
 
-/// Where the braces of `protocol! { … }` stand.
+/// The token positions of the braces of each `protocol! { … }`.
 pub(crate) fn blocks(source: &str, toks: &[Tok]) -> Result<Vec<(usize, usize)>, FormatError> {
     let partner = partners(source, toks)?;
     let mut found = Vec::new();

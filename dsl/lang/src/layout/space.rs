@@ -1,7 +1,7 @@
-//! Where a space stands between two tokens of a statement.
+//! Decides where spaces go between the tokens of a statement.
 //!
-//! Rules and declarations mix Rust with the language's own syntax; one pass over the tokens decides from
-//! what came before whether an operator is prefix or infix, and whether `<` and `|` are brackets.
+//! Rules and declarations mix Rust with the language's own syntax. One pass decides from the preceding tokens whether
+//! an operator is prefix or infix, and whether `<` and `|` are brackets.
 
 use crate::token::lex::{Kind, Tok, opens_generics, operator};
 
@@ -35,16 +35,16 @@ const PREFIX_WORDS: &[&str] = &[
     "require",
 ];
 
-/// The role of a token, as far as spacing goes.
+/// The class of a token, for the purpose of spacing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     /// Operand, word or anything else that is set apart by spaces.
     Operand,
     /// A word after which an operand begins.
     Keyword,
-    /// Stands before its operand, without a space.
+    /// Precedes its operand, without a space.
     Prefix,
-    /// Stands between operands, with spaces.
+    /// Separates operands, with spaces.
     Infix,
     /// Joins both sides without spaces: `.`, `::`, `..`.
     Tight,
@@ -58,9 +58,9 @@ enum Place {
     Params,
 }
 
-/// Says for each token of a statement whether a space stands before it (meaningless for the first).
+/// For each token of a statement, whether a space precedes it. The value for the first token is meaningless.
 pub fn spaces(toks: &[Tok]) -> Vec<bool> {
-    // The codes in an attribute have hyphens.
+    // Diagnostic codes in an attribute contain hyphens, which get no spaces.
     if toks.first().is_some_and(|tok| tok.is("#")) && toks.last().is_some_and(|tok| tok.is("]")) {
         let apart =
             |pair: &[Tok]| pair[0].is(",") || pair[0].kind == pair[1].kind && pair[0].kind == Kind::Word;
@@ -102,7 +102,7 @@ fn close_path_groups(toks: &[Tok], out: &mut [bool]) {
 
 #[derive(Default)]
 struct State {
-    /// For each bracket around: open angles, and whether closure parameters are open.
+    /// For each enclosing bracket, the number of open angle brackets and whether closure parameters are open.
     around: Vec<(usize, bool)>,
 }
 
@@ -176,7 +176,7 @@ fn space((before, left): (&Tok, Place), (tok, right): (&Tok, Place), next: Optio
             return true;
         }
     }
-    // A number that ends in a point would lose it to the next one: `1..max(x)` is a range.
+    // A number that ends in a dot must stay apart from a following dot, because `1..max(x)` is a range.
     if before.kind == Kind::Literal && before.text.ends_with('.') && tok.text.starts_with('.') {
         return true;
     }
@@ -190,7 +190,7 @@ fn space((before, left): (&Tok, Place), (tok, right): (&Tok, Place), next: Optio
         (_, Place::Suffix | Place::Close) => false,
         (Place::Open | Place::Prefix, _) => false,
         (_, Place::Params) => before.is(",") || left == Place::Infix || left == Place::Keyword,
-        // A range without its left side, and a path from the root, follow like operands.
+        // A range without a start, and an absolute path, are spaced like operands.
         (Place::Suffix, Place::Tight) => before.is(",") || before.is(":") || before.is(";"),
         (Place::Infix | Place::Keyword, Place::Tight) => !tok.is("."),
         (_, Place::Tight) => false,
@@ -198,7 +198,7 @@ fn space((before, left): (&Tok, Place), (tok, right): (&Tok, Place), next: Optio
         (Place::Suffix, _) if before.is("!") => false,
         (Place::Suffix, Place::Open) if before.is("?") => false,
         (Place::Keyword | Place::Infix | Place::Params | Place::Suffix, _) => true,
-        // What a bracket follows directly is called, indexed or made generic.
+        // A bracket after an operand is a call, an index or generic arguments.
         (Place::Operand | Place::Close, Place::Open) => tok.is("|"),
         _ => true,
     }

@@ -1,7 +1,8 @@
-//! Rules whose work can exceed what changed, read off the plans.
+//! Finds, from the plans, the rules whose work can exceed the size of the change.
 //!
-//! A tick should cost by the facts that it takes and gives. Reading rows by their key does, and so does reading a group of which each row gives a fact, or one that
-//! has a row for each instance at most. All else is named here. It is no mistake: the table may be small, or the event rare.
+//! The cost of a tick should be proportional to the facts that it takes and derives. That holds for reading rows by
+//! key, for reading a group in which every row yields a fact, and for reading a group with at most one row per
+//! instance. Every other access is reported. This is not an error, since the table may be small or the event rare.
 
 use super::{
     Access, AggregateSpec, Class, Col, Emit, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan, Slot,
@@ -12,20 +13,20 @@ use crate::ir::{AggregateFn, Head, Place, Protocol, RoleId, RuleId};
 use crate::keys::body::{Columns, close};
 use std::collections::BTreeSet;
 
-/// Work that grows with a relation.
+/// A cost note: work that grows with the size of a relation.
 #[derive(Clone, Debug)]
 pub struct Costly {
-    /// The atom that reads the relation, or the view.
+    /// The span of the atom that reads the relation, or of the view.
     pub place: Place,
-    /// What is done.
+    /// A description of the work.
     pub what: String,
-    /// In which order the rule reads, and by which columns; empty where that does not matter.
+    /// The rule's join order, with the index columns of each access. Empty if that is irrelevant.
     pub order: String,
-    /// What would help.
+    /// A suggested fix.
     pub help: String,
 }
 
-/// All of a protocol, in the order of its text.
+/// All cost notes of a protocol, in source order.
 pub fn costly(p: &Protocol) -> Vec<Costly> {
     let mut found = Vec::new();
     let indexed = crate::ir::Indexed::new(p);
@@ -90,7 +91,7 @@ impl Costs<'_> {
             })
     }
 
-    /// Whether an atom is none that the user wrote. All of a module from elsewhere stands at one place.
+    /// Whether an atom was not written by the user. All items of an external module share one span.
     fn is_foreign(&self, rel: RelIx, read: Place) -> bool {
         self.plan
             .relation(rel)
@@ -98,7 +99,7 @@ impl Costs<'_> {
             .is_none_or(|rel| position(self.p.relation(rel).place) == position(read))
     }
 
-    /// Whether a rule, or its block, deletes from a table: then each row is read once.
+    /// Whether a rule or its block deletes from `table`, in which case each row is read only once.
     fn drains(&self, rule: RuleId, table: RelIx) -> bool {
         let rule = &self.p.rules[rule.index()];
         let mut block = self
@@ -112,7 +113,7 @@ impl Costs<'_> {
     fn pipeline(&mut self, pipeline: &Pipeline) {
         let Start::Rows { rel: first, cols, .. } = &pipeline.start else { return };
         if matches!(self.plan.relation(*first).class, Class::Instances(_) | Class::Input(InputKind::Start)) {
-            return; // once in a life
+            return; // once per incarnation
         }
         for tail in &pipeline.tails {
             let head = tail.rule.and_then(|rule| self.p.rules[rule.index()].head.relation());
@@ -150,7 +151,7 @@ impl Costs<'_> {
         }
     }
 
-    /// What is costly about an access, and what would help.
+    /// If an access is costly, returns a description and a suggested fix.
     fn judge(
         &self,
         (first, cols, negated): (RelIx, &[Col], bool),
@@ -168,7 +169,7 @@ impl Costs<'_> {
             return None;
         }
         let mut asked: Vec<Slot> = access.cols.iter().flat_map(needs).collect();
-        // A join may go by way of a third relation.
+        // A join may go through a third relation.
         for op in before.iter().rev() {
             if let Op::Probe(via) = op
                 && via.cols.iter().flat_map(binds).any(|slot| asked.contains(&slot))
@@ -177,7 +178,7 @@ impl Costs<'_> {
             }
         }
         let joined = (0..cols.len()).filter(|c| binds(&cols[*c]).iter().any(|slot| asked.contains(slot)));
-        // Of a negated atom's rows only the first that comes and the last that goes lead anywhere.
+        // For a negated atom, only the first insertion and the last deletion derive anything.
         let many = !negated && !self.few(first, joined);
         if access.version == Version::New || !matches!(relation.class, Class::Table | Class::View { .. }) {
             let help = "join the two by a column, or aggregate one of them into an event of its own first";
@@ -286,7 +287,7 @@ fn needs(col: &Col) -> Vec<Slot> {
     if let Col::Check(e) = col { e.slots() } else { Vec::new() }
 }
 
-/// Whether rows that an access finds may come to nothing, by a pattern, a condition or a negation.
+/// Whether a pattern, a condition or a negation may discard rows that an access finds.
 fn filtered(access: &Access, after: &[&Op]) -> bool {
     let mut of_row: BTreeSet<Slot> = access.cols.iter().flat_map(binds).collect();
     let tests = |op: &&Op| {

@@ -1,15 +1,15 @@
-//! The physical plan of a role: what lies between rules and Rust.
+//! The physical plan of a role, which is the stage between rules and Rust.
 //!
-//! Lowering turns the checked rules of one role into a [`RolePlan`]: relations (hidden ones
-//! included), one [index](types::Index) per set of columns that is ever probed, [pipelines](pipeline::Pipeline)
-//! with a join order chosen from bound variables, and the [steps](step::Step) of a tick in stratified order.
-//! Two things carry plans out: the executor in the verifier, over erased values, and generated Rust. The plan
-//! says everything that both need, so that they can only differ in how, not in what.
+//! Lowering turns the checked rules of one role into a [`RolePlan`]: relations (hidden ones included), one
+//! [index](types::Index) per set of columns that is ever probed, [pipelines](pipeline::Pipeline) with a join order
+//! chosen from bound variables, and the [steps](step::Step) of a tick in stratified order. Two engines run plans: the
+//! verifier's executor, over type-erased values, and generated Rust. The plan specifies everything that both need, so
+//! they differ only in implementation.
 //!
 //! # State between ticks
-//! A node rests in *before*: tables, and views that agree with them. Each relation's rows of that moment are
-//! its *visible* rows. With `track.new`, a relation also carries `news` and `lost`, with `track.old` its net
-//! change since *before*, see [`types::Track`].
+//! Between ticks a node holds the state *before*: its tables, and views that are consistent with them. The rows that a
+//! relation currently holds are its *visible* rows. With `track.new`, a relation also has `news` and `lost`. With
+//! `track.old`, it has its net change since *before*. See [`types::Track`].
 //!
 //! # Changing a state relation
 //! Whenever a table's row is inserted or deleted, and whenever a view's row appears or vanishes, the change is
@@ -21,11 +21,10 @@
 //! 4. update `news`/`lost`, the net change against *before*, and the timer's net change; mark the
 //!    recomputed units in `dirties`; for each of `watchers`, on deletion, note the rows to insert again.
 //!
-//! Accumulated changes of a view become visible when its [unit](step::Unit) is *released*: rows whose
-//! truth really differs are applied by the same procedure. So at any time a view's counts are those of the
-//! visible rows of what it reads, whatever the order of changes ("eager derivation, lazy release"): every
-//! application is one term of a telescoping sum. Of the changes to be applied at a release, deletions come
-//! first, so that a keyed view never shows two rows of a key.
+//! The accumulated changes of a view become visible when its [unit](step::Unit) is *released*: rows whose membership
+//! has changed are applied by the same procedure. A view's counts therefore always match the visible rows of its
+//! inputs, whatever the order of changes ("eager derivation, lazy release"): every application is one term of a
+//! telescoping sum. A release applies deletions first, so that a keyed view never shows two rows for a key.
 //!
 //! A replaced row (keyed `<+`, merged lattice) is a deletion, then an insertion.
 //!
@@ -35,19 +34,19 @@
 //! 2. *Phase C*: [`RolePlan::steps`], in order. The state is then *now*.
 //! 3. *Phase A*: `news` and `lost` are cleared. All scheduled deletions (rows that match in *now*, less the
 //!    scheduled insertions) and all rows which keyed scheduled insertions replace are applied as deletions.
-//!    All units are released in order ([`RolePlan::units`]). Then every `lost` is cleared: *carried* is now.
-//! 4. *Phase B*: scheduled insertions are applied, all units released. The state is *after*.
-//! 5. Timers: net changes of their rows views over this whole tick start and stop waiting.
+//!    All units are released in order ([`RolePlan::units`]). Then every `lost` is cleared, so the remaining rows
+//!    are the *carried* ones.
+//! 4. *Phase B*: scheduled insertions are applied, and all units are released. The state is then *after*.
+//! 5. Timers: rows start or stop waiting, according to the net change of each timer's rows view over the tick.
 //!
 //! A tick must follow at once if tables changed between *now* and *after*, or if events were scheduled.
 //!
-//! # The beginning
-//! From nothing (no rows at all): run [`RolePlan::init`] (emissions are accumulated as usual), apply all
-//! static rows and first values of variables, apply restored durable rows, release all units. Then clear
-//! all of `news`, `lost` and net changes (but timers keep theirs: all rows begin to wait at the end of the
-//! first tick).
+//! # Initialisation
+//! Starting with no rows: run [`RolePlan::init`] (emissions are accumulated as usual), apply all static rows and
+//! initial values of variables, apply restored durable rows, and release all units. Then clear all `news`, `lost` and
+//! net changes. Timers keep their net changes, so all their rows start waiting at the end of the first tick.
 //!
-//! Omitted: log records and wire formats (the code generator knows tables and messages from the IR).
+//! Plans do not describe WAL records or wire formats. The code generator takes those from the IR.
 
 pub mod cost;
 pub mod display;

@@ -21,22 +21,22 @@ pub struct Variable {
     pub name: String,
     /// An occurrence that binds it, for spans.
     pub place: ir::Place,
-    /// Its type, if it stands for a column.
+    /// Its type, if it is bound to a column.
     pub ty: Option<ir::Tokens>,
-    /// The type is written down where the variable is bound, so that it does not depend on which rules share the binding.
+    /// Whether the type is annotated at the binding, so that it does not depend on which rules share the binding.
     pub sure: bool,
 }
 
 /// A nested loop: for each row of the start, carry out `ops` in order, then every tail.
 #[derive(Clone, Debug)]
 pub struct Pipeline {
-    /// Where it comes from, for messages. Several rules of one `on` block may share a pipeline: see tails.
+    /// The source rule, for messages. Several rules of one `on` block may share a pipeline: see `tails`.
     pub rule: Option<ir::RuleId>,
     /// Its variables.
     pub vars: Vec<Variable>,
-    /// What it loops over first.
+    /// The outermost loop.
     pub start: Start,
-    /// What all tails share.
+    /// The operations that all tails share.
     pub ops: Vec<Op>,
     /// Continuations, each with a head; independent of each other.
     pub tails: Vec<Tail>,
@@ -44,7 +44,7 @@ pub struct Pipeline {
     pub negated: bool,
 }
 
-/// What follows the shared part of a pipeline.
+/// The continuation of a pipeline for one head, after the shared operations.
 #[derive(Clone, Debug)]
 pub struct Tail {
     /// The rule.
@@ -53,21 +53,20 @@ pub struct Tail {
     pub ops: Vec<Op>,
     /// The head.
     pub emit: Emit,
-    /// Provided that rows of the start are distinct, no two emissions of this tail in one run over all of
-    /// them are equal.
+    /// Whether this tail emits no duplicates in one run over all start rows, provided that those are distinct.
     pub distinct: bool,
 }
 
 /// The outermost loop.
 #[derive(Clone, Debug)]
 pub enum Start {
-    /// Once, without a row.
+    /// Runs once, without a row.
     Unit,
-    /// Over rows.
+    /// Runs for each row of a relation.
     Rows {
-        /// Of this relation.
+        /// The relation.
         rel: RelIx,
-        /// Which of them.
+        /// Which of its rows.
         source: Source,
         /// What to do with each column.
         cols: Vec<Col>,
@@ -90,11 +89,11 @@ pub enum Source {
 pub enum Op {
     /// For each matching row.
     Probe(Access),
-    /// Goes on iff there is no matching row. All its [`Col::Bind`]s are absent.
+    /// Continues if there is no matching row. The access has no [`Col::Bind`].
     Absent(Access),
-    /// Goes on iff it holds.
+    /// Continues if the condition holds.
     If(PExpr),
-    /// Goes on iff the value matches.
+    /// Continues if the value matches.
     Let(Col, PExpr),
     /// For each item that matches.
     For(Col, PExpr),
@@ -117,10 +116,9 @@ pub struct Access {
     pub exclude_start: bool,
     /// At most one row matches.
     pub unique: bool,
-    /// One match is enough: the rest cannot make a difference to the heads (nothing is bound, and heads
-    /// are sets).
+    /// One match is enough, because the access binds nothing and heads are sets.
     pub once: bool,
-    /// The atom, if a rule has it.
+    /// The span of the atom, if it comes from a rule.
     pub place: ir::Place,
 }
 
@@ -149,7 +147,7 @@ pub enum Col {
     Check(PExpr),
     /// Compare with a variable that another column of the same access binds (further to the left).
     Same(Slot),
-    /// Match a Rust pattern. By variable of [`ir::NestedPattern::vars`], in order: its slot, and whether it is
+    /// Match a Rust pattern. For each variable of [`ir::NestedPattern::vars`], in order: its slot, and whether it is
     /// bound here (`true`) or compared (`false`).
     Match(ir::NestedPattern, Vec<(Slot, bool)>),
 }
@@ -161,21 +159,22 @@ pub enum PExpr {
     Var(Slot),
     /// Rust.
     Rust(RustExpr),
-    /// In view rules, a look-up of this relation that an [`Op::Probe`] has carried out: `Some` of these slots
-    /// (a tuple if several).
+    /// In view rules, a successful lookup in this relation by an [`Op::Probe`]: `Some` of these slots (a tuple if there
+    /// are several).
     Found(RelIx, Vec<Slot>),
-    /// In view rules, a look-up of this relation in the case without a row (an [`Op::Absent`] made sure): `None`.
+    /// In view rules, a lookup in this relation for which an [`Op::Absent`] found no row: `None`.
     Missing(RelIx),
-    /// Whether all that the rules of an `on` block calculate from its prefix has a value: true, or no value either.
+    /// Evaluates everything that the rules of an `on` block compute from its prefix. It is `true`, unless one of these
+    /// has an arithmetic error, which then cancels the match.
     Sound(Vec<Calculated>),
 }
 
-/// What a rule of an `on` block calculates from the variables of the block's prefix alone.
+/// An expression that a rule of an `on` block computes only from the variables of the block's prefix.
 #[derive(Clone, Debug)]
 pub struct Calculated {
-    /// The rule's own conditions before it.
+    /// The rule's own conditions that guard the expression.
     pub conditions: Vec<PExpr>,
-    /// What is calculated.
+    /// The expression.
     pub value: PExpr,
     /// Its type.
     pub ty: ir::Tokens,
@@ -186,12 +185,12 @@ pub struct Calculated {
 pub struct RustExpr {
     /// The expression; its variables are slots by name ([`RustExpr::vars`]).
     pub expr: ir::Expr,
-    /// By variable of [`ir::Expr::vars`]: its slot.
+    /// The slot of each variable of [`ir::Expr::vars`].
     pub vars: Vec<Slot>,
-    /// By hole of the expression: where its value comes from.
+    /// The source of each hole's value.
     pub holes: Vec<Hole>,
-    /// It is evaluated before something that stands to its left in the rule. If it has no value then, that may be why the rule
-    /// has a condition there: the match is given up all the same, and nobody is told.
+    /// The expression is evaluated before a literal to its left in the rule, which may be meant to guard it. An
+    /// arithmetic error then still cancels the match, but is not reported.
     pub early: bool,
 }
 
@@ -211,19 +210,19 @@ pub enum Hole {
     /// The value of a slot: a look-up that the pipeline has made (view rules), or the result of an aggregate
     /// (in [`AggregateSpec::head`](super::AggregateSpec::head)).
     Slot(Slot),
-    /// `unique()`: one id per different value of `binding`; `route`'s stable hash is the routing value.
+    /// `unique()`: one id per distinct value of `binding`. The stable hash of `route` is the routing value.
     Unique {
-        /// All named variables of the body that stand before the expression.
+        /// All named variables of the body that precede the expression.
         binding: Vec<Slot>,
         /// The first column of the first positive event of the body.
         route: Option<Slot>,
-        /// No two evaluations in a tick have equal bindings, so each may simply draw. Otherwise what was drawn for a binding
-        /// must be remembered for the tick.
+        /// No two evaluations in a tick have equal bindings, so each can generate a new id. Otherwise the id of each
+        /// binding must be remembered for the tick.
         fresh: bool,
     },
-    /// `random()`: one number per different value of `binding`.
+    /// `random()`: one number per distinct value of `binding`.
     Random {
-        /// All named variables of the body that stand before the expression.
+        /// All named variables of the body that precede the expression.
         binding: Vec<Slot>,
     },
     /// `now_ms()`.
@@ -247,7 +246,7 @@ pub enum Emit {
         rel: RelIx,
         /// Values of [`AggregateSpec::group`](super::AggregateSpec::group).
         group: Vec<Slot>,
-        /// By aggregate: its arguments.
+        /// The arguments of each aggregate.
         args: Vec<Vec<PExpr>>,
         /// The tuple that `index()` numbers: all named variables of the body, in order of first appearance (empty
         /// if `index()` does not occur).
@@ -267,9 +266,9 @@ pub enum Emit {
         rel: RelIx,
         /// Its index on the given columns.
         index: IndexIx,
-        /// By column: its value, `None` for `_`.
+        /// The value of each column, or `None` for `_`.
         args: Vec<Option<PExpr>>,
-        /// May be late, row by row, or never: an engine does it at once.
+        /// `forget`: the deletion may happen late, row by row, or never. An engine may also apply it at once.
         forget: bool,
     },
     /// `<~`: send.
@@ -285,16 +284,16 @@ pub enum Emit {
     Reply {
         /// The request.
         rel: ir::RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: PExpr,
-        /// Columns of the answer.
+        /// The columns of the reply.
         args: Vec<PExpr>,
     },
     /// `refuse`.
     Refuse {
         /// The request.
         rel: ir::RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: PExpr,
         /// The error.
         error: PExpr,
@@ -303,7 +302,7 @@ pub enum Emit {
     Redirect {
         /// The request.
         rel: ir::RelId,
-        /// Which one is answered.
+        /// The `Req` that is responded to.
         req: PExpr,
         /// The instance to try.
         to: PExpr,

@@ -1,4 +1,4 @@
-//! The order of a tick.
+//! The plan of a role, and the steps of its tick.
 
 use super::pipeline::Pipeline;
 use super::types::{Dedup, IndexIx, RelIx, Relation};
@@ -12,28 +12,26 @@ pub struct RolePlan {
     pub role: ir::RoleId,
     /// All relations that its rules read or write, and hidden ones.
     pub relations: Vec<Relation>,
-    /// The plan relation of a declared one.
+    /// Maps each declared relation to its relation in the plan.
     pub of: BTreeMap<ir::RelId, RelIx>,
-    /// Pipelines to be run once at the beginning, when there is nothing but instances (rules without other positive atoms).
+    /// Pipelines that run once at initialisation, for rules whose only positive atoms are role instances.
     pub init: Vec<Pipeline>,
     /// All units of views, each after those that it reads: the order of release in phases A and B and at the
     /// beginning.
     pub units: Vec<Unit>,
     /// Units of recursive views.
     pub recursive: Vec<RecursiveUnit>,
-    /// Table rules without event.
+    /// Standing rules: `<=` rules for tables that have no event.
     pub standing: Vec<Standing>,
     /// Phase C.
     pub steps: Vec<Step>,
-    /// By message that the role sends: whether equal messages to the same receiver must be looked for within a
-    /// tick.
+    /// For each message that the role sends, whether equal messages to one receiver need deduplication within a tick.
     pub sends: BTreeMap<ir::RelId, Dedup>,
-    /// The same for answers by request. (As a client takes the first answer, equal ones do no harm; an engine may leave
-    /// them.)
+    /// The same for the responses to each request. A client takes the first response, so an engine may keep duplicates.
     pub answers: BTreeMap<ir::RelId, Dedup>,
 }
 
-/// A step of phase C. When a step begins, all that it reads of other steps is final.
+/// A step of phase C. When a step begins, everything that it reads from other steps is final.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Runs pipelines whose heads are events, tables, machine inputs or sinks (`<+`, `<-`, `<~`, answers),
@@ -41,19 +39,19 @@ pub enum Step {
     /// (Pipelines do not start from or probe the tables that they insert into; a view above those tables is
     /// released by a later step.)
     Run(Vec<Pipeline>),
-    /// Appends the rows of an aggregated event, of which all contributions have been made.
+    /// Appends the rows of an aggregated event, after all its contributions.
     Finish(RelIx),
     /// Releases a view's unit.
     Release(Unit),
-    /// Inserts what a standing rule holds and the table lacks (position in [`RolePlan::standing`]).
+    /// Inserts the rows of a standing rule that its table lacks (position in [`RolePlan::standing`]).
     Stand(usize),
-    /// Runs a machine: applies the greatest `load` with n > next, then commands in slot order while there are
-    /// any (later ones are kept, earlier ones ignored; two different commands for one slot are a broken
-    /// invariant), appends `done` rows, changes `next`.
+    /// Runs a state machine. It applies the greatest `load` with n > next, then the available commands in slot order,
+    /// appends `done` rows and updates `next`. Commands for later slots are buffered, and those for earlier slots are
+    /// ignored. Two different commands for one slot stop the node.
     Machine(ir::MachineId),
-    /// Answers what is asked about a machine's state: for each different `save(tag)` a row `saved(tag, next, image)`, for each
-    /// different `ask(command)` that changes nothing a row `answer(command, output)`. A step of its own, since both may depend
-    /// on its `next`.
+    /// Runs a state machine's queries. Each distinct `save(tag)` gives a row `saved(tag, next, image)`, and each
+    /// distinct read-only `ask(command)` gives a row `answer(command, output)`. This is a separate step, since both may
+    /// depend on the state machine's `next`.
     Answers(ir::MachineId),
     /// A recursive stratum.
     Fixpoint(Fixpoint),
@@ -92,13 +90,13 @@ pub struct RecursiveUnit {
     pub steps: Vec<Pipeline>,
 }
 
-/// A table rule without event: its body is the hidden view `view`, and every row of it is inserted in
-/// every tick.
+/// A `<=` rule for a table that has no event. Its body is the hidden view `view`, whose rows are all inserted in every
+/// tick.
 ///
-/// An engine keeps `pending`: rows of the view that became visible since the last [`Step::Stand`], and those which a
-/// deletion from the table (in any phase; also the −old of a merged row) makes worth looking at again: all rows of
-/// the view that agree with the deleted row in the columns of `index` (the table's key, or all columns). The
-/// step inserts those of them that are visible, as `<=` does, and empties `pending`.
+/// An engine keeps a list `pending`. It holds the view's rows that became visible since the last [`Step::Stand`]. After
+/// a deletion from the table (in any phase, including the old value of a merged row), it also holds the view's rows
+/// that agree with the deleted row in the columns of `index` (the table's key, or all columns). The step inserts the
+/// pending rows that are still visible, as `<=` does, and empties `pending`.
 #[derive(Clone, Debug)]
 pub struct Standing {
     /// The rule.
@@ -114,25 +112,25 @@ pub struct Standing {
 /// A recursive stratum: events, tables and views that feed each other within the tick. Nothing in it is
 /// strict, so facts only grow (a merged lattice row is replaced by a greater one).
 ///
-/// First `units` are released, so that what lower strata took away from the members is gone before anything is derived
-/// from it: within the stratum facts only grow. Then it is
-/// carried out with a queue of facts: rows already in member events when the step begins (scheduled by
-/// `<+`); then whatever `seeds` emit. An event row not yet in its relation is appended and queued; a table's row is applied
-/// as usual and queued; when the queue is empty, `units` are released and `standing` rules inserted,
-/// in order, and each visible insertion into a member view is queued too. Taking a fact from the queue runs all
-/// `deltas` of its relation (with `Source::Change`). A pipeline that starts from `new r` only runs if the row is in `news`.
-/// Ends when all is empty.
+/// First `units` are released, so that nothing is derived from rows that lower strata deleted. The stratum then runs
+/// with a queue of facts:
+/// - The queue starts with the rows already in member events (scheduled by `<+`), then the rows that `seeds` emit.
+/// - A new event row is appended and queued. A table row is applied as usual and queued.
+/// - Taking a fact from the queue runs all `deltas` of its relation, with `Source::Change`. A pipeline that starts from
+///   `new r` runs only if the row is in `news`.
+/// - When the queue is empty, `units` are released and `standing` rules are inserted, in order. Each visible insertion
+///   into a member view is queued too. The stratum ends if the queue stays empty.
 #[derive(Clone, Debug)]
 pub struct Fixpoint {
     /// The relations.
     pub members: Vec<RelIx>,
-    /// Per event and table rule of the stratum one evaluation over what is there when the step begins.
+    /// For each event or table rule of the stratum, one evaluation over the rows present when the step begins.
     pub seeds: Vec<Pipeline>,
     /// Per event and table rule of the stratum and per atom over a member: a pipeline that starts from one fact.
     pub deltas: Vec<FixpointDelta>,
-    /// Units of views within, in an order of release.
+    /// The stratum's units of views, in release order.
     pub units: Vec<Unit>,
-    /// Standing rules within.
+    /// The stratum's standing rules.
     pub standing: Vec<usize>,
 }
 
@@ -148,7 +146,7 @@ pub struct FixpointDelta {
 }
 
 impl RolePlan {
-    /// The relation under a number.
+    /// The relation with this index.
     pub fn relation(&self, rel: RelIx) -> &Relation {
         &self.relations[rel.index()]
     }

@@ -10,7 +10,7 @@ fn plan(text: &str) -> String {
     lower(&protocol, RoleId(0)).to_string()
 }
 
-/// The lines of the plan of a role with some messages; those of relations with nothing to say are left out.
+/// Asserts the plan of a role with `rules` and some fixed messages. Lines for trivial relations are omitted.
 fn check(rules: &str, expected: &str) {
     let text = plan(&format!(
         "protocol p;
@@ -217,7 +217,7 @@ fn events_that_feed_each_other_are_a_fixpoint() {
     );
 }
 
-/// Else sixty steps would make 2⁶⁰ copies of the last one.
+/// Without deduplication, sixty steps would make 2⁶⁰ copies of the last row.
 #[test]
 fn a_loop_over_ticks_keeps_no_copies() {
     let text = plan(
@@ -254,7 +254,7 @@ fn blocks_share_their_prefix() {
 }
 
 #[test]
-fn repetitions_are_looked_for_where_they_would_show() {
+fn duplicates_are_removed_only_where_observable() {
     check(
         "event e(x: u64, i: Id); e(x, unique()) <= d(x); event f(x: u64); f(x) <= m(x, _); event n(x: u64 => y: u64);
         n(x, count()) <= m(x, _); table t(x: u64); t(x) <= f(x);
@@ -285,10 +285,10 @@ fn repetitions_are_looked_for_where_they_would_show() {
     );
 }
 
-/// A plain message may leave in as many copies as there are ways to give it: nothing on the way is compared but what
-/// arrives, where equal ones are one fact; unless somebody else minds.
+/// A plain message may be sent once per derivation. Only received messages are deduplicated, because equal ones are one
+/// fact, unless another rule needs distinct rows.
 #[test]
-fn plain_messages_leave_as_often_as_they_are_given() {
+fn plain_messages_may_be_sent_once_per_derivation() {
     let lines = |second: &str, counts: &str| -> Vec<String> {
         let text = plan(&format!(
             "protocol p; role a; message m(x: u64, y: u64) to a; message d(x: u64) to a; message out(x: u64) to a;
@@ -298,13 +298,13 @@ fn plain_messages_leave_as_often_as_they_are_given() {
     };
     assert_eq!(lines("7", ""), ["m(x, y): message; dedup Always", "d(x): message; dedup Always"]);
     assert_eq!(lines("_", "table t(n: u64); t(count()) <= f(_);"), ["f(x): event; dedup Always"]);
-    // Where columns of a message are dropped, what comes of it is compared instead.
+    // If a rule drops columns of a message, its output is deduplicated instead.
     assert_eq!(lines("_", ""), ["f(x): event; dedup Always"]);
 }
 
 #[test]
 fn rules_driven_by_an_event_run_where_it_is_derived() {
-    // Through two events, and only what matches.
+    // Inlined through two events, with their conditions.
     check(
         "event e(x: u64, y: u64); e(x, y) <= m(x, y); event f(x: u64, y: u64); f(y, x) <= e(x, y), if x > y;
         table t(x: u64); t(x) <= f(x, 7);",
@@ -319,7 +319,7 @@ fn rules_driven_by_an_event_run_where_it_is_derived() {
            , if x > y, let =7 = x => t(y) distinct
         ",
     );
-    // Not what reads more than the event: the table may not be complete yet.
+    // Not inlined if the rule reads more than the event, because the table may not be complete yet.
     check(
         "event e(x: u64, y: u64); e(x, y) <= m(x, y); table t(x: u64); t(x) <= d(x);
         out(x) @ me <~ e(x, _), t(x);",
@@ -335,7 +335,7 @@ fn rules_driven_by_an_event_run_where_it_is_derived() {
         send 4: dedup Always
         ",
     );
-    // Not if the event merges rows: its rows are counted, not those of the message.
+    // Not inlined if the event merges rows, because its own rows are counted, not the message's.
     check(
         "event e(x: u64); e(x) <= m(x, _); event n(c: u64); n(count()) <= e(_); out(c) @ me <~ n(c);",
         "
@@ -350,7 +350,7 @@ fn rules_driven_by_an_event_run_where_it_is_derived() {
           n(c) => send 4 (c) @ me distinct
         ",
     );
-    // Not if it has two rules, is scheduled, recursive, or probed.
+    // Not inlined if the event has two rules, or is scheduled, recursive or probed.
     for rules in [
         "event e(x: u64); e(x) <= d(x); e(x) <= m(x, x); out(x) @ me <~ e(x);",
         "event e(x: u64); e(x) <+ d(x); out(x) @ me <~ e(x);",
@@ -379,7 +379,7 @@ fn a_table_may_have_one_row_per_request() {
     let end = "reply r(req, 1) <~ d(_), t(_, req);";
     assert!(keys(&format!("{t} {end}")));
     assert!(!keys(&format!("{} {end}", t.replace("table", "durable table"))), "another version wrote it");
-    // A request that was sent elsewhere may come back, whoever sends it; another rule may write.
+    // A request that any role redirects may arrive again. A second rule may also write the table.
     assert!(!keys(&format!("{t} {end} redirect r(req, me) <~ r(req, 7);")));
     assert!(!keys(&format!("{t} {end} }} at b {{ redirect r(req, a.at(0)) <~ e(req);")));
     assert!(!keys(&format!("{t} {end} t(i, req) <= d(x), r(req, x), let i = unique();")));
@@ -399,7 +399,7 @@ fn messages_with_a_key_need_no_sets() {
     let drawn = "open(unique(), x) @ p <~ r(req, x), a(p);";
     assert!(!plan("=>", drawn).contains("dedup"));
     assert!(plan(",", drawn).contains("send 6: dedup Always"));
-    // Two requests with one argument have one id, so that the message is given in two ways.
+    // Two requests with the same argument share an id, so the message has two derivations.
     let twice = plan("=>", "open(unique(), x) @ p <~ r(_, x), a(p);");
     assert!(
         twice.contains("open(i => x): message; dedup Always") && !twice.contains("send 6: dedup"),

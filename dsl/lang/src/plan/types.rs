@@ -31,31 +31,31 @@ pub struct Relation {
     pub name: String,
     /// Its declaration; `None` for hidden ones.
     pub source: Option<ir::RelId>,
-    /// Columns. `ty` is `None` where only Rust can tell (columns of hidden events).
+    /// The columns. `ty` is `None` where only rustc can infer it (columns of hidden events).
     pub columns: Vec<Column>,
-    /// The first so many columns are a key in every state, also while changes are applied. Tables: enforced (two
-    /// different rows for a key in one tick are a broken invariant, except that a scheduled insertion replaces
-    /// and lattice columns merge). Derived events: enforced. Aggregated views: by construction.
+    /// `Some(k)`: the first k columns are a key in every state, even while changes are applied. For tables it is
+    /// enforced: two different rows for a key in one tick stop the node, except that a scheduled insertion replaces and
+    /// lattice columns merge. It is also enforced for derived events, and holds by construction for aggregated views.
     pub key: Option<usize>,
-    /// Other keyed views: two rows with equal first so many columns at the end of phase C are a broken invariant.
-    /// Other states may have such rows.
+    /// For other keyed views, `Some(k)`: two rows that agree in the first k columns at the end of phase C stop the
+    /// node. Intermediate states may have such rows.
     pub checked_key: Option<usize>,
-    /// Which columns determine others among the rows of any one state; of events, of one tick. See [`crate::keys`].
+    /// The functional dependencies among the rows of any one state or, for events, of one tick. See [`crate::keys`].
     pub known: Vec<Dependency>,
-    /// A message of which no two equal ones ever come.
+    /// Whether this is a message that never arrives twice with equal contents.
     pub single: bool,
-    /// What it is.
+    /// The kind of relation.
     pub class: Class,
-    /// Survives a crash (tables; `next` of durable machines); of events: its rows leave the node.
+    /// For tables and the `next` of state machines: it survives a crash. For events: its rows leave the node.
     pub durable: bool,
-    /// Read by invariants only.
+    /// Read only by properties and other ghost state.
     pub ghost: bool,
     /// All sets of columns under which it is probed, each once.
     pub indexes: Vec<Index>,
-    /// The index that decides membership and holds the rows: the key (keyed relations), or the index with the
-    /// fewest columns but some, whose groups are then searched. Other indexes with [`Index::membership`] need no
-    /// storage: the primary one answers them. `None` for relations that nobody probes: events and views of which
-    /// only the list or the changes are read.
+    /// The index that decides membership and holds the rows. It is the key for keyed relations, and otherwise the
+    /// non-empty index with the fewest columns, whose groups are then searched. Other indexes with
+    /// [`Index::membership`] need no storage, because the primary index serves them. `None` for relations that are
+    /// never probed: events and views of which only the list or the changes are read.
     pub primary: Option<IndexIx>,
     /// Pipelines into counted, aggregated and (insert-only) recursive views and standing rules, each with
     /// [`Source::Change`](super::Source::Change) of this relation as start. To be run on each visible change.
@@ -68,8 +68,8 @@ pub struct Relation {
     pub watchers: Vec<usize>,
     /// Which net changes must be kept.
     pub track: Track,
-    /// Whether a visible row can ever vanish (deleted, replaced, merged, retracted). If not, everything about
-    /// deletions may be left out.
+    /// Whether a visible row can ever vanish (deleted, replaced, merged, retracted). If not, an engine may omit all
+    /// handling of deletions.
     pub removable: bool,
     /// Whether rows are probed by delta pipelines of views (or by recomputations), that is, in states in which
     /// other relations are not yet released. If not, it is read only when it is final.
@@ -79,7 +79,7 @@ pub struct Relation {
     pub probed: bool,
     /// The host reads all its rows: an alarm or a warning.
     pub shown: bool,
-    /// How equal rows come about (events) and what must be done about them.
+    /// For events, whether rows need deduplication.
     pub dedup: Dedup,
 }
 
@@ -101,13 +101,13 @@ impl Relation {
 pub struct Column {
     /// The name, unique in the relation.
     pub name: String,
-    /// The type of its values, if it can be told.
+    /// The type of its values, if it can be inferred.
     pub ty: Option<ir::Tokens>,
     /// Merges instead of conflicting.
     pub lattice: Option<ir::Lattice>,
 }
 
-/// What a relation of a plan is.
+/// The kind of a plan relation.
 #[derive(Clone, Debug)]
 pub enum Class {
     /// An event that comes from outside the rules. Rows are in the inbox when the tick begins.
@@ -120,7 +120,7 @@ pub enum Class {
     },
     /// A table. Keyed iff [`Relation::key`]; lattice iff a column merges (then all columns outside the key do).
     Table,
-    /// A table of one row, with its first value (`None`: the default of its type, in lattice variables).
+    /// A table of one row, with its initial value (`None`: the default of its type, in lattice variables).
     Var(Option<PExpr>),
     /// A view, or a hidden one: a standing rule's derivations, rows of a timer, projections for `new`.
     View {
@@ -129,18 +129,18 @@ pub enum Class {
         /// What must be stored.
         storage: ViewStorage,
     },
-    /// The static relation of a role's instances: addresses, there before anything else.
+    /// The static relation of a role's instances. Its addresses exist before any other row.
     Instances(ir::RoleId),
     /// `kv(slot, command)`, `kv.load(n, bytes)`, `kv.save(tag)`, `kv.ask(command)`: collected for
     /// [`Step::Machine`](super::Step::Machine) and [`Step::Answers`](super::Step::Answers).
     MachineInput(ir::MachineId),
     /// `kv.done(..)`, `kv.saved(..)`, `kv.answer(..)`: events, filled by these steps.
     MachineOutput(ir::MachineId),
-    /// `kv.next(n)`: state of one row, changed by that step. 0 (or the restored value) at the beginning.
+    /// `kv.next(n)`: state of one row, updated by the state machine's step. It starts at 0, or at the restored value.
     MachineNext(ir::MachineId),
 }
 
-/// Which input.
+/// The kind of an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum InputKind {
     /// `start(n)`.
@@ -149,11 +149,11 @@ pub enum InputKind {
     Message,
     /// A request to this role. A `Req` is taken once in a tick, so rows are distinct.
     Request {
-        /// Declared so: a `Req` may be taken in several ticks.
+        /// The request is declared `resend`, so a `Req` may be taken in several ticks.
         resend: bool,
     },
-    /// A timer. Its fired rows are accepted if they are in `rows` as the tick begins. Rows begin and cease to
-    /// wait by the net change of `rows` from the end of one tick to the end of the next.
+    /// A timer. A fired row is accepted if it is in `rows` at the start of the tick. Rows start and stop waiting
+    /// according to the net change of `rows` from the end of one tick to the end of the next.
     Timer {
         /// The hidden view of rows that hold.
         rows: RelIx,
@@ -176,8 +176,8 @@ pub enum ViewKind {
 pub enum ViewStorage {
     /// Rows with their number of derivations.
     Counts,
-    /// Rows without numbers: no row ever has two derivations in any state of what it reads (while changes are
-    /// accumulated the number may transiently be 2 or negative, so net changes of a release are summed up).
+    /// Rows without counts, because no row has two derivations in any state of the view's inputs. While changes
+    /// accumulate, a count may transiently be 2 or negative, so a release sums the net changes.
     Set,
     /// As `Set`, and nothing probes the rows: it suffices to pass on net changes.
     Nothing,
@@ -190,43 +190,42 @@ pub enum ViewStorage {
         rel: RelIx,
         /// Its index on exactly the projected columns.
         index: IndexIx,
-        /// By column of the view: the column of `rel`.
+        /// For each column of the view, the column of `rel`.
         columns: Vec<usize>,
     },
-    /// The view is `v(g.. => count())` or `v(g.. => count(x))` over one relation whose index on the columns
-    /// `g..` has a group with exactly one member per counted thing: the number is the group's size. The view's
-    /// columns are those of the group, in the order `columns`, and the number at `count`.
+    /// The view is `v(g.. => count())` or `v(g.. => count(x))` over one relation, whose index on the columns `g..` has
+    /// exactly one row per counted item in each group. The count is then the group's size. `columns` gives the order of
+    /// the group's columns and the count in the view.
     GroupSize {
         /// The relation.
         rel: RelIx,
         /// Its index on the group's columns.
         index: IndexIx,
-        /// By column of the view: the column of `rel`; `None` for the number.
+        /// For each column of the view, the column of `rel`, or `None` for the count.
         columns: Vec<Option<usize>>,
-        /// Whether delta pipelines probe the view: then the visible number must be kept beside the group
-        /// (it lags behind until the release).
+        /// Whether delta pipelines probe the view. The visible count must then be stored separately, because it lags
+        /// behind the group's size until the release.
         lags: bool,
     },
 }
 
 /// An aggregated head.
 ///
-/// State: by values of `group`, the aggregates' states. A contribution (weight ±1; events: +1) is
-/// `Emit::Contribute`: group values, arguments of each aggregate, and the binding for `index()`.
-/// A group exists while it has combinations. A group of an aggregated view that received contributions since
-/// its last release is dirty: at the release its old row (if it had one) is replaced by the new one (if it
-/// has one) where they differ. Arguments of aggregates are evaluated when contributed, look-ups in the head of an
-/// event when it is finished.
+/// The state maps each value of `group` to the aggregates' accumulators. A contribution (weight ±1, or +1 for events)
+/// is an `Emit::Contribute`: group values, arguments of each aggregate, and the binding for `index()`. A group exists
+/// while it has matches. A group of an aggregated view is dirty if it received contributions since its last release.
+/// The release replaces its old row, if any, by the new one, if any, where they differ. Arguments of aggregates are
+/// evaluated on contribution, and lookups in an event's head when the event is finished.
 #[derive(Clone, Debug)]
 pub struct AggregateSpec {
     /// The rule.
     pub rule: ir::RuleId,
-    /// Group variables: name, and type if it can be told.
+    /// The group variables, each with its name and, if it can be inferred, its type.
     pub group: Vec<(String, Option<ir::Tokens>)>,
     /// The aggregates, in order of appearance in the head.
     pub functions: Vec<AggregateColumn>,
-    /// The head's columns over slots: first the group variables, then the results of `functions`. What it draws
-    /// (`unique()`, `random()`) is drawn once per group: bindings are the group's variables in the order of their names.
+    /// The head's columns over slots: first the group variables, then the results of `functions`. `unique()` and
+    /// `random()` give one value per group: their binding is the group's variables, ordered by name.
     pub head: Vec<PExpr>,
     /// If the head is nothing but group variables and results: for each column its slot.
     pub plain: Option<Vec<usize>>,
@@ -241,13 +240,14 @@ pub struct AggregateSpec {
 /// One aggregate of a head.
 #[derive(Clone, Debug)]
 pub struct AggregateColumn {
-    /// Which.
+    /// The aggregate function.
     pub function: ir::AggregateFn,
-    /// Types of its arguments if they can be told.
+    /// The types of its arguments, if they can be inferred.
     pub args: Vec<Option<ir::Tokens>>,
     /// `CountDistinct` only: within a group, each combination has its own `x`, so a counter suffices.
     pub each_once: bool,
-    /// A combination may be taken back (views over something removable): `min` needs more than the best.
+    /// Whether a match may be retracted (in views over removable relations). `min` must then keep all values, not only
+    /// the least.
     pub retracts: bool,
 }
 
@@ -266,7 +266,7 @@ pub struct Index {
     pub new: bool,
 }
 
-/// Net changes that are kept for a state relation. "Visible" is meant throughout.
+/// The net changes of visible rows that are tracked for a state relation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Track {
     /// `news`: rows that are true and not carried over, and `lost`: rows carried over that are not true.
@@ -280,16 +280,16 @@ pub struct Track {
     pub timer: bool,
 }
 
-/// Whether equal rows of an event relation may come about within a tick, and what to do.
+/// Whether a relation needs deduplication within a tick.
 ///
-/// Rows of events are sets; where nobody can notice a repetition, it may stay.
+/// Events are sets, but a duplicate may remain where it has no observable effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dedup {
-    /// No two equal rows can come about, or nobody would notice: just append.
+    /// Duplicates cannot occur, or have no observable effect, so rows are simply appended.
     Never,
     /// Each rule by itself gives distinct rows; two rules might give the same one (rows scheduled by `<+`
     /// count as a rule).
     BetweenRules,
-    /// Equal rows must be looked for.
+    /// Every row must be checked for a duplicate.
     Always,
 }

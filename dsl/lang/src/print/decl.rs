@@ -1,4 +1,4 @@
-//! Declarations as tokens.
+//! Prints declarations as tokens.
 
 use super::rule::{bracketed, call, commas, fixed};
 use crate::ir::{
@@ -36,7 +36,7 @@ fn columns(columns: &[Column]) -> Vec<Tok> {
     commas(columns.iter().map(column))
 }
 
-/// Columns of a relation, `=>` behind the key; a key that lattice columns imply is left out.
+/// The columns of a relation, with `=>` after the key. A key that lattice columns imply is omitted.
 fn keyed(relation: &Relation) -> Vec<Tok> {
     let all = &relation.columns;
     let key = relation.key.filter(|k| !(all[*k..].iter().all(|c| c.lattice.is_some())));
@@ -152,7 +152,7 @@ impl super::Printer<'_> {
         let mut out = fixed("call");
         out.extend(call(&relation.name, keyed(relation)));
         out.extend(fixed("->"));
-        // The answer repeats the key.
+        // `done` repeats the key before the results.
         let key = relation.key.unwrap_or(relation.columns.len());
         let done = self.ir.of_call(relation, Call::Done).map(|rel| self.ir.relation(rel));
         let results = done.and_then(|done| done.columns.get(key..)).unwrap_or_default();
@@ -163,7 +163,7 @@ impl super::Printer<'_> {
 
     fn request(&self, relation: &Relation, request: &Request, role: &str) -> Vec<Tok> {
         let mut out = fixed("request");
-        // The first column is the `Req`, which nobody writes.
+        // The first column is the implicit `Req`.
         out.extend(call(&relation.name, columns(&relation.columns[1..])));
         out.extend(fixed("->"));
         out.extend(bracketed("(", columns(&request.reply), ")"));
@@ -185,7 +185,7 @@ impl super::Printer<'_> {
         out
     }
 
-    /// What stands before the relation's kind.
+    /// The qualifiers before the relation's keyword, such as `durable`.
     pub(super) fn qualifiers(relation: &Relation) -> String {
         let words =
             [(relation.durable, "durable"), (relation.ghost, "ghost"), (relation.replicated, "replicated")];
@@ -193,7 +193,7 @@ impl super::Printer<'_> {
         said.join(" ")
     }
 
-    /// The word that declares a relation of a role; `None` for those that come by themselves.
+    /// The keyword that declares a relation of a role. `None` for other kinds of relation.
     pub(super) fn keyword(relation: &Relation) -> Option<&'static str> {
         match relation.kind {
             RelationKind::Event => Some("event"),
@@ -205,7 +205,7 @@ impl super::Printer<'_> {
         }
     }
 
-    /// The declaration of a relation of a role, by itself; `None` for those that come by themselves.
+    /// The separate declaration of a relation of a role. `None` for implicit and global relations.
     pub(super) fn local(&self, relation: &Relation) -> Option<Vec<Tok>> {
         let mut out = fixed(&Self::qualifiers(relation));
         match &relation.kind {
@@ -246,7 +246,7 @@ impl super::Printer<'_> {
         let mut out = fixed(if machine.durable { "durable machine" } else { "machine" });
         out.extend(call(&machine.name, columns(&feed.columns)));
         out.extend(fixed("->"));
-        // `done` repeats the slot before what the machine answers.
+        // `done` repeats the slot before the state machine's output.
         let done = &self.ir.relation(machine.done).columns;
         out.extend(bracketed("(", columns(&done[1..]), ")"));
         out.extend(fixed("="));

@@ -1,13 +1,12 @@
 //! The printer: IR to canonical DSL text.
 //!
-//! Canonical text is what is hashed, stored and emitted. It is a function of the IR alone (spans and the
-//! layout of the source do not matter), reads like a program written by hand, and parsing it gives the IR
-//! again in the numbering of [`normalize`]. A relation declared by its first rule stays so, its types left
-//! to inference; where a rewrite has changed the rules that inference looked at,
-//! [`settle`](crate::driver::settle) writes them down.
+//! Canonical text is the form that is hashed, stored and emitted. It depends only on the IR, not on spans or source
+//! layout, and reads like a hand-written program. Parsing it gives the same IR, in the numbering of [`normalize`]. A
+//! relation that its first rule declares is printed that way, with inferred types. If a rewrite has changed the rules
+//! that inference used, [`settle`](crate::driver::settle) makes the types explicit.
 //!
-//! Read next: [`order`] for what stands where, [`rule`] and [`decl`] for single statements. Spaces and line
-//! breaks are the formatter's ([`crate::fmt`]).
+//! Read next: [`order`] for the order of statements, and [`rule`] and [`decl`] for single statements. The formatter
+//! ([`crate::fmt`]) decides spaces and line breaks.
 
 mod decl;
 pub mod order;
@@ -21,14 +20,14 @@ use crate::token::lex::{Kind, Tok};
 use order::Entry;
 use rule::fixed;
 
-/// The inside of a `protocol!` block, canonical.
+/// The canonical text of a protocol, as the contents of a `protocol!` block.
 pub fn print(ir: &Protocol) -> String {
     let mut printer = Printer::new(ir);
     printer.protocol();
     crate::layout::arrange(&printer.out, 0)
 }
 
-/// The same as a Rust item.
+/// The canonical text, wrapped in `anabranch::protocol! { … }`.
 pub fn print_macro(ir: &Protocol) -> String {
     let mut printer = Printer::new(ir);
     printer.protocol();
@@ -116,8 +115,8 @@ impl<'a> Printer<'a> {
         out
     }
 
-    /// The inside of an `at` block. Empty lines part what belongs together: declarations with the rules
-    /// that follow, whatever is documented, what follows an `on` block.
+    /// Prints the contents of an `at` block. An empty line precedes a declaration that follows a rule, a documented
+    /// rule, and a rule after an `on` block.
     fn entries(&mut self, entries: &[Entry]) {
         let ir = self.ir;
         for (i, entry) in entries.iter().enumerate() {
@@ -162,7 +161,7 @@ impl<'a> Printer<'a> {
         self.gap = false;
     }
 
-    /// Whether a relation is always declared by itself.
+    /// Whether a relation always has its own declaration, instead of being declared by a rule.
     fn lasts(relation: &Relation) -> bool {
         use crate::ir::RelationKind::*;
         matches!(relation.kind, Table | Var(_) | Timer(_) | MachineFeed(_))

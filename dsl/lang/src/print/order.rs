@@ -1,23 +1,23 @@
-//! Where everything stands in the canonical text, and the numbering that follows from it.
+//! The order of statements in the canonical text, and the numbering that follows from it.
 //!
-//! The IR does not know where a declaration stood among the rules, so the printer decides: before the
-//! first rule that mentions the relation or one declared later, or with the rule that declares it. Order
-//! among declarations and among rules is kept, and the place depends on nothing that printing loses: so
-//! printing what was parsed from printed text changes nothing.
+//! The IR does not record where a declaration was among the rules. The printer puts it before the first rule that
+//! mentions the relation or a later-declared one, or with the rule that declares it. Declarations and rules each keep
+//! their order, and the position depends on nothing that printing loses. Printing a parsed canonical text therefore
+//! reproduces it.
 
 use crate::ir::Origins;
 use crate::ir::visit::{Relations, Rename, Visit, VisitMut};
 use crate::ir::{GroupId, Head, Invariant, MachineId, Protocol, RelId, Relation, RelationKind, Rule, RuleId};
 use std::collections::BTreeSet;
 
-/// One thing in an `at` block.
+/// One statement in an `at` block.
 #[derive(Debug)]
 pub(super) enum Entry {
-    /// A declaration by itself.
+    /// A separate declaration.
     Declare(RelId),
-    /// A rule; if so flagged, the declaration of its relation too.
+    /// A rule, and whether it also declares its relation.
     Rule(RuleId, bool),
-    /// An `on` block: the length of its prefix, an example of it, its rules.
+    /// An `on` block: the length of its prefix, a rule that has the prefix, and its rules.
     On(usize, RuleId, Vec<RuleId>),
 }
 
@@ -47,7 +47,7 @@ fn block(ir: &Protocol, role: usize) -> Vec<Entry> {
         done += needed;
         block.push(entry);
     }
-    // What no rule mentions is read by invariants and timers, if at all.
+    // Relations that no rule mentions come last. At most properties and timers read them.
     block.extend(declared[done..].iter().map(|rel| Entry::Declare(*rel)));
     block
 }
@@ -75,7 +75,7 @@ fn declaring(ir: &Protocol, rel: RelId) -> Option<RuleId> {
     (derives && plain && Some(rule.role) == relation.role).then_some(id)
 }
 
-/// Rules, those of one `on` block together where they stand together and begin alike.
+/// Groups consecutive rules of one `on` block that have the same prefix.
 fn group(ir: &Protocol, rules: &[RuleId]) -> Vec<Entry> {
     let printer = super::Printer::new(ir);
     let text = |id: RuleId, n: usize| -> Vec<String> {
@@ -127,15 +127,15 @@ fn mentions(ir: &Protocol, entry: &Entry) -> Vec<usize> {
     out
 }
 
-/// The same protocol in the order and numbering of its canonical text: what parsing that text gives.
+/// Returns the protocol in the order and numbering of its canonical text, as parsing that text would.
 ///
-/// Rules are sorted by role, relations by where they are declared, leaves by where they stand. Rules that
-/// were parted from their `on` block get one of their own.
+/// Rules are sorted by role, relations by the position of their declaration, and leaves by their position. Rules that
+/// were separated from their `on` block get their own block.
 pub fn normalize(ir: &Protocol) -> Protocol {
     normalize_traced(ir).0
 }
 
-/// [`normalize`], and where each rule was before.
+/// Like [`normalize`], and also returns the previous id of each rule.
 pub(crate) fn normalize_traced(ir: &Protocol) -> (Protocol, Origins) {
     let blocks = arrange(ir);
     let relations = relation_order(ir, &blocks);
@@ -194,8 +194,8 @@ pub(crate) fn normalize_traced(ir: &Protocol) -> (Protocol, Origins) {
     (out, Origins(origins))
 }
 
-/// Relations in the order of the canonical text: those of roles, messages, requests and calls, then by role what
-/// is declared by itself and what rules declare.
+/// The relations in canonical order: those of roles, then messages, requests and calls, then for each role its
+/// separately declared relations and those that rules declare.
 fn relation_order(ir: &Protocol, blocks: &[Vec<Entry>]) -> Vec<RelId> {
     let mut order = Vec::new();
     for role in &ir.roles {
@@ -224,7 +224,7 @@ fn relation_order(ir: &Protocol, blocks: &[Vec<Entry>]) -> Vec<RelId> {
             }
         }
     }
-    // `replaced` is there as long as a rule reads it.
+    // `replaced` exists only if a rule reads it.
     let read = |rel: &RelId| {
         ids(ir.rules.len()).any(|id| mentions(ir, &Entry::Rule(id, false)).contains(&rel.index()))
     };
@@ -267,7 +267,7 @@ pub fn read_by(property: &Invariant) -> BTreeSet<RelId> {
     read
 }
 
-/// Takes out rules that have neither head nor body, and ghosts that nothing mentions.
+/// Removes rules that have neither head nor body, and ghost relations that nothing mentions.
 pub fn prune(ir: &mut Protocol) {
     let says = |rule: &Rule| rule.head != Head::Nothing || !rule.body.is_empty();
     let mut used: BTreeSet<RelId> = ir.invariants.iter().flat_map(read_by).collect();

@@ -1,4 +1,4 @@
-//! Rules, literals, patterns and expressions as tokens.
+//! Prints rules, literals, patterns and expressions as tokens.
 
 use crate::ir::{
     Aggregate, AggregateFn, Atom, Expr, Head, Hole, Invariant, Literal, Pattern, PropertyKind, Protocol,
@@ -11,7 +11,7 @@ pub(super) fn fixed(text: &str) -> Vec<Tok> {
     lex(text).expect("the printer's own words are tokens")
 }
 
-/// Parts between commas.
+/// Joins `parts` with commas.
 pub(super) fn commas(parts: impl IntoIterator<Item = Vec<Tok>>) -> Vec<Tok> {
     let mut out = Vec::new();
     for (i, part) in parts.into_iter().enumerate() {
@@ -23,7 +23,7 @@ pub(super) fn commas(parts: impl IntoIterator<Item = Vec<Tok>>) -> Vec<Tok> {
     out
 }
 
-/// `open` parts `close`.
+/// Puts `inside` between the brackets `open` and `close`.
 pub(super) fn bracketed(open: &str, inside: Vec<Tok>, close: &str) -> Vec<Tok> {
     let mut out = vec![Tok::new(Kind::Open, open)];
     out.extend(inside);
@@ -122,7 +122,7 @@ impl super::Printer<'_> {
         out
     }
 
-    /// Literals between commas.
+    /// A body, as comma-separated literals.
     pub(super) fn body(&self, body: &[Literal]) -> Vec<Tok> {
         commas(body.iter().map(|l| self.literal(l)))
     }
@@ -180,7 +180,7 @@ impl super::Printer<'_> {
         }
     }
 
-    /// An expression, what stands in its holes included.
+    /// An expression, with its holes filled in.
     pub(super) fn expr(&self, expr: &Expr) -> Vec<Tok> {
         let mut out = Vec::new();
         for tok in from_stream(&expr.tokens.0) {

@@ -1,4 +1,4 @@
-//! Atoms, and which relation their names mean.
+//! Resolves atoms, and the relations that they name.
 
 use super::leaf::Site;
 use super::rules::{Rules, arity_error};
@@ -91,7 +91,7 @@ impl Rules<'_> {
         Some(Atom { rel, version: atom.version, negated: atom.negated, args, at, place: Place(atom.span) })
     }
 
-    /// `t(x) at every role`: all instances of the role have such a row. What it says is a count, and is kept as one.
+    /// Resolves `t(x) at every role` (all instances have such a row) to a condition on a count.
     pub(super) fn every(
         &mut self,
         atom: &ast::Atom,
@@ -151,7 +151,7 @@ impl Rules<'_> {
         leaves.expr(&Raw::new(&flatten(all), atom.span), Site::Body)
     }
 
-    /// The relation that a rule of this role reads under a name.
+    /// Resolves a relation name in a rule of `role`.
     fn readable(&mut self, role: RoleId, name: &ast::Name) -> Option<RelId> {
         let text = name.text();
         let Some(rel) = self.names.relation(Some(role), &text) else {
@@ -213,7 +213,7 @@ impl Rules<'_> {
         self.errors.push(error);
     }
 
-    /// The relation that an invariant reads under a name.
+    /// Resolves a relation name in a property, which may read any role.
     fn anywhere(&mut self, name: &ast::Name) -> Option<RelId> {
         let text = name.text();
         let found = self.names.anywhere(&text);

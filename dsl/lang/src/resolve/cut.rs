@@ -1,4 +1,4 @@
-//! Cuts what is not Rust out of expressions: look-ups, aggregates and the arguments of the tick.
+//! Replaces the parts of expressions that are not Rust by holes: lookups, aggregates, and values from the tick.
 
 use super::leaf::{Leaves, Site};
 use super::rules::Rules;
@@ -10,18 +10,18 @@ use crate::token::cursor::{
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::ToTokens;
 
-/// What heads may add up.
+/// The names of the aggregate functions.
 pub(super) const AGGREGATES: [&str; 8] =
     ["count", "sum", "min", "max", "collect", "choose", "index", "first_gap"];
 
-/// An aggregate in a rule's body.
+/// The error for an aggregate in a rule's body.
 pub(super) fn aggregate_in_body(name: &str, span: Span) -> Diagnostic {
     Diagnostic::error("aggregate", span, format!("the aggregate `{name}` cannot stand in a body"))
         .help("aggregates stand in heads: give the aggregate a view of its own and read that")
 }
 
 impl Leaves<'_> {
-    /// Cuts out look-ups, aggregates and `unique()`, `now_ms()`, `random()`.
+    /// Replaces lookups, aggregates, `unique()`, `now_ms()` and `random()` by holes.
     pub(super) fn cut(&mut self, tokens: &[TokenTree], site: Site) -> Option<(TokenStream, Vec<Hole>)> {
         let before = self.errors.len();
         let mut holes = Vec::new();
@@ -78,8 +78,7 @@ impl Leaves<'_> {
         out.into_iter().collect()
     }
 
-    /// The hole that begins here, if any, and how many tokens it takes. An inner `None` is a mistake that
-    /// has been reported.
+    /// The hole that begins here, if any, and its number of tokens. An inner `None` means that an error was reported.
     fn hole(&mut self, name: &Ident, tokens: &[TokenTree], site: Site) -> Option<(Option<Hole>, usize)> {
         let text = name.to_string();
         let group = |i: usize, delimiter: Delimiter| match tokens.get(i) {
@@ -151,7 +150,7 @@ impl Leaves<'_> {
         {
             return None;
         }
-        // A property has no rule whose head could add up.
+        // A property has no head, so its aggregates appear in the body.
         if self.role.is_none()
             && site == Site::Body
             && let inside = flatten(g.stream())
@@ -247,7 +246,7 @@ impl Leaves<'_> {
             errors: self.errors,
             doubtful: self.doubtful,
         };
-        // What is bound outside is the same here; what is bound here stays here.
+        // Outer variables stay bound inside the aggregate, and its own variables are local.
         let (over, bound) = rules.body(None, &literals.iter().collect::<Vec<_>>(), self.bound.clone());
         let outside = std::mem::replace(&mut self.bound, bound);
         let value = (at > 0).then(|| self.expr(&Raw::new(&inside.tokens[..at], span), Site::Aggregate));
@@ -258,7 +257,7 @@ impl Leaves<'_> {
 
     fn lookup(&mut self, rel: crate::ir::RelId, group: &Group, span: Span) -> Option<Hole> {
         let mut key = Raw::inside(group);
-        // `t[(a, b)]`, as one would write it for a map, is `t[a, b]` where the key has several columns.
+        // If the key has several columns, accept `t[(a, b)]` for `t[a, b]`, as with a map.
         if let ([TokenTree::Group(tuple)], Some(2..)) = (&key.tokens[..], self.relations[rel.index()].key)
             && tuple.delimiter() == Delimiter::Parenthesis
         {
@@ -284,7 +283,7 @@ pub(super) fn renumber_holes(expr: syn::Expr, holes: &mut [Hole]) -> (syn::Expr,
     if own.is_empty() {
         return (expr, own);
     }
-    // What was parsed once parses again: only identifiers changed.
+    // This cannot fail, because only identifiers changed.
     (syn::parse2(stream).unwrap_or(expr), own)
 }
 

@@ -1,15 +1,15 @@
-//! Names, arity, variables, holes and types: from the syntax tree to the rule IR.
+//! Resolves the syntax tree to the rule IR: names, arities, variables, holes and types.
 //!
-//! Relations are put into a canonical order, so that printing an IR and reading it again gives the same:
-//! first the relations that come with roles (instances, `start`), then messages and requests, then role by
-//! role what is declared with its columns or as a machine, then what its first rule declares. Rules are
-//! grouped by role and otherwise stay in source order.
+//! Relations get a canonical order, so that printing and parsing an IR reproduces it. First come the implicit relations
+//! of roles (instances, `start`), then messages and requests. Then, for each role, come its relations with declared
+//! columns and its state machines, and then the relations that their first rule declares. Rules are grouped by role and
+//! otherwise stay in source order.
 //!
 //! A relation whose columns follow from its first rule gets their types by unification over all rules.
 //! Where that fails, the user declares the columns first: `event e(x: T);` or `view v(k: K => x: T);` and
 //! writes the rule by itself.
 
-// A diagnostic is large and made once per mistake.
+// A diagnostic is large, but is only built on an error.
 #![allow(clippy::result_large_err)]
 
 mod atoms;
@@ -40,8 +40,7 @@ use names::Names;
 use std::collections::BTreeSet;
 use types::{Ty, Types};
 
-/// Resolves a protocol. What is wrong is left out of the result, which is complete only if no errors were
-/// added.
+/// Resolves a protocol. Invalid items are omitted, so the result is complete only if no errors were added.
 pub fn resolve(ast: &ast::Protocol, errors: &mut Vec<Diagnostic>) -> Protocol {
     let mut r = Resolver::new(ast);
     r.globals(ast, errors);
@@ -59,7 +58,7 @@ struct Resolver {
     types: Types,
     /// Written column types; `None` for columns that a rule declares.
     written: Vec<Vec<Option<Ty>>>,
-    /// Relations that a rule declares but whose rule could not be read.
+    /// Relations whose declaring rule has an error.
     broken: BTreeSet<RelId>,
 }
 
@@ -110,7 +109,7 @@ impl Resolver {
             return;
         }
         let found = self.rules(errors).routing(&declared, routing);
-        // One that is wrong has been reported: the declaration does say something.
+        // An invalid routing is already reported. A placeholder avoids a second error about a missing routing.
         let nothing = || Expr {
             leaf: LeafId(0),
             tokens: Tokens(Default::default()),

@@ -1,5 +1,5 @@
-//! Lowered bodies for the closure of [`crate::keys`]: variables are slots, relations those of the plan. Everything is
-//! asked within a tick.
+//! Adapts lowered rules and pipelines to the closure of [`crate::keys`]. Variables are slots, relations are those of
+//! the plan, and all dependencies are within one tick.
 
 use crate::keys::body::{Body as Steps, Cell, Columns, Dependency, NOW, Term, Value};
 use crate::keys::{is_range, told, whole};
@@ -8,7 +8,7 @@ use crate::plan::pipeline::*;
 use crate::plan::types::{AggregateSpec, RelIx, Relation};
 use std::collections::BTreeMap;
 
-/// A body, ready to be asked.
+/// A lowered body in the form that the closure needs.
 pub struct Body<'r> {
     relations: &'r [Relation],
     steps: Steps<RelIx>,
@@ -30,9 +30,9 @@ impl<'r> Body<'r> {
                     let cells = a.cols.iter().map(|p| body.pattern(p)).collect();
                     body.steps.read(a.rel, cells, false);
                 }
-                // A key that is only checked may have two rows while changes go through.
+                // A key that is only checked may have two rows while changes are applied.
                 Lit::Lookup { rel, key, values, result } if relations[rel.index()].checked_key.is_some() => {
-                    // There may be no row, so what holds of the view's rows says nothing of the key.
+                    // There may be no row, so the view's dependencies must not determine the key.
                     let (key, values, result) = (body.all(key), body.all(values), body.slot(*result));
                     let cells =
                         key.iter().map(|k| Cell::Of(vec![*k])).chain(values.iter().copied().map(Cell::Is));
@@ -57,12 +57,12 @@ impl<'r> Body<'r> {
         body
     }
 
-    /// What a pipeline goes through to reach a tail. Probes that stop at the first match do not multiply.
+    /// The body formed by a pipeline up to the head of `tail`. Probes that stop at the first match add no matches.
     pub(crate) fn of_tail(relations: &'r [Relation], p: &Pipeline, tail: &Tail) -> Body<'r> {
         Body::of_ops(relations, p, &p.ops, &tail.ops)
     }
 
-    /// What a pipeline goes through until some operations are done.
+    /// The body formed by a pipeline's start, followed by `ops` and `more`.
     pub(crate) fn of_ops(relations: &'r [Relation], p: &Pipeline, ops: &[Op], more: &[Op]) -> Body<'r> {
         let mut body = Body::new(relations);
         let read = |body: &mut Body<'r>, rel: RelIx, cols: &[Col]| {
@@ -176,7 +176,7 @@ fn range(e: &PExpr) -> bool {
     matches!(e, PExpr::Rust(e) if syn::parse2(e.expr.tokens.0.clone()).is_ok_and(|e| is_range(&e)))
 }
 
-/// Variables whose values can be read off the value of an expression. An id from `unique()` belongs to one binding.
+/// The variables that can be recovered from an expression's value. An id from `unique()` determines its binding.
 pub fn visible(e: &PExpr) -> Vec<Slot> {
     match e {
         PExpr::Var(s) => vec![*s],

@@ -1,14 +1,15 @@
-//! Which tails give distinct rows, and where equal facts must be looked for.
+//! Decides which tails emit distinct rows, and which relations need deduplication.
 //!
-//! A repeated event does harm only where it shows: an answer or a message that is `once` would leave twice, an aggregate
-//! that goes by combinations would count twice. Everything else (tables, deletions) takes repetitions as they come. So the
-//! question goes backwards: what must not repeat needs rules that give distinct rows from starts that do not repeat,
-//! or else is looked after.
+//! A duplicate event row matters only where it is observable: a response or a `once` message would be sent twice, or an
+//! aggregate over matches would count twice. Tables and deletions are idempotent. The analysis therefore works
+//! backwards: a target that must have no duplicates needs either rules that derive distinct rows from duplicate-free
+//! inputs, or deduplication.
 //!
-//! A plain message may leave as often as a tick has ways to give it. Rules and events on the way to it may repeat it as they
-//! like; only what they all start from, the messages taken, must be there once each: equal ones are one fact.
+//! A plain message may be sent once per derivation, so the rules and events that lead to it may have duplicates. Only
+//! the received messages that they start from must be deduplicated, because equal ones are one fact.
 //!
-//! An event that follows from itself, within a tick or by `<+`, is always a set: its copies could double in each round.
+//! An event that depends on itself, within a tick or through `<+`, is always deduplicated. Otherwise its copies could
+//! double in each round.
 
 use super::closure::{Body, visible};
 use crate::components::components;
@@ -19,15 +20,15 @@ use crate::plan::step::{RolePlan, Step};
 use crate::plan::types::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Something that must or need not be free of repetitions.
+/// An output of a tail that may need to be free of duplicates.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Target {
     Event(RelIx),
     Send(ir::RelId),
     Answer(ir::RelId),
-    /// Contributions that go by combinations.
+    /// Contributions to an aggregate over matches (`count()`, `sum`, `collect`).
     Sum(RelIx),
-    /// Ids: one per binding, also if an event is there twice.
+    /// Generated ids. Each binding gets one, even if an event row is duplicated.
     Draw,
 }
 
@@ -50,7 +51,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
             p.tails[t].distinct = distinct;
         }
     }
-    // In a recursive stratum several pipelines may come to one binding.
+    // Recursive strata are skipped, because several of their pipelines may reach the same binding.
     for step in &mut plan.steps {
         if let Step::Run(all) = step {
             all.iter_mut().for_each(|p| fresh(&relations, p));
@@ -60,7 +61,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
 
     let mut writers: BTreeMap<Target, Vec<Writer>> = BTreeMap::new();
     let mut recursive: BTreeSet<RelIx> = BTreeSet::new();
-    // A group is one way to give a fact, however many of its numbers come to that fact.
+    // A group counts as one derivation, however many of its `index` numbers give the same fact.
     let mut numbered: BTreeSet<Target> = BTreeSet::new();
     for step in &plan.steps {
         let pipelines: Vec<&Pipeline> = match step {
@@ -80,7 +81,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
                         if aggregate(&plan.relation(*rel).class).is_some_and(|s| s.enumerates && Some(s.rule) == tail.rule));
                     numbered.extend((numbers && !tail.distinct).then_some(target));
                 }
-                if tail_exprs(p, tail).into_iter().any(draws) {
+                if tail_exprs(p, tail).into_iter().any(generates_id) {
                     let writer = Writer { distinct: true, reads: events(plan, p, tail) };
                     writers.entry(Target::Draw).or_default().push(writer);
                 }
@@ -88,10 +89,10 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         }
     }
 
-    recursive.extend(follow_from_themselves(&writers, plan.relations.len()));
+    recursive.extend(cyclic_events(&writers, plan.relations.len()));
 
-    // From the outside inwards: first what must not repeat at all, then what may as often as it has ways, up to where
-    // nothing repeats anyway.
+    // Work backwards from the outputs: first those that allow no duplicates, then those that allow one per derivation.
+    // Stop where duplicates cannot occur.
     let by_ways = |t: &Target| matches!(t, Target::Send(rel) if !protocol.relation(*rel).delivery.is_once());
     let told = |rel: &RelIx| {
         let relation = plan.relation(*rel);
@@ -112,13 +113,14 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
         while let Some(target) = open.pop() {
             let own = writers.get(&target).map_or(&[][..], Vec::as_slice);
             let (how, passes_on) = match target {
-                // Contributions are not looked at: what they come from must not repeat.
+                // Contributions are not deduplicated, so their sources must be.
                 Target::Sum(_) | Target::Draw => (Dedup::Never, true),
                 Target::Event(rel) => match &plan.relation(rel).class {
                     _ if may_repeat(&rel) => (Dedup::Always, false),
                     Class::Input(_) | Class::MachineOutput(_) => (Dedup::Never, false),
                     _ if recursive.contains(&rel) => (Dedup::Always, false),
-                    // A rule that drops columns of a message often takes few of them: it is cheaper to look at what it gives.
+                    // If a rule drops columns of a message, it is often cheaper to deduplicate the rule's narrower
+                    // output.
                     _ if !sets && own.iter().any(|w| !w.distinct && w.reads.iter().any(may_repeat)) => {
                         (Dedup::Always, false)
                     }
@@ -163,8 +165,8 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
     }
 }
 
-/// The events that lie on a cycle, among `count` relations.
-fn follow_from_themselves(writers: &BTreeMap<Target, Vec<Writer>>, count: usize) -> Vec<RelIx> {
+/// The events that are on a cycle, among `count` relations.
+fn cyclic_events(writers: &BTreeMap<Target, Vec<Writer>>, count: usize) -> Vec<RelIx> {
     let reads = |event: usize| -> Vec<usize> {
         let own = writers.get(&Target::Event(RelIx(event as u32))).into_iter().flatten();
         own.flat_map(|w| &w.reads).map(|rel| rel.index()).collect()
@@ -222,7 +224,7 @@ pub fn events(plan: &RolePlan, p: &Pipeline, tail: &Tail) -> Vec<RelIx> {
     out
 }
 
-/// Marks ids that are drawn once per binding anyway.
+/// Marks the `unique()` calls that are evaluated at most once per binding.
 fn fresh(relations: &[Relation], p: &mut Pipeline) {
     let decide = |e: &mut PExpr, body: &Body| {
         if let PExpr::Rust(e) = e {
@@ -233,7 +235,7 @@ fn fresh(relations: &[Relation], p: &mut Pipeline) {
             }
         }
     };
-    // What is drawn on the way is drawn once for all that follows.
+    // An id generated by an operation is shared by all later operations.
     let mut ops = std::mem::take(&mut p.ops);
     for i in 0..ops.len() {
         let body = Body::of_ops(relations, p, &ops[..i], &[]);
@@ -263,7 +265,7 @@ fn tail_exprs<'p>(p: &'p Pipeline, tail: &'p Tail) -> Vec<&'p PExpr> {
     ops.chain(tail.emit.exprs()).collect()
 }
 
-fn draws(e: &PExpr) -> bool {
+fn generates_id(e: &PExpr) -> bool {
     matches!(e, PExpr::Rust(e) if e.holes.iter().any(|h| matches!(h, Hole::Unique { .. })))
 }
 

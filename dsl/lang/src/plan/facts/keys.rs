@@ -1,5 +1,5 @@
-//! Which columns determine others in relations of a plan. Declared relations have it from [`crate::keys`]; what lowering
-//! made up is asked here, by the same closure.
+//! Computes the functional dependencies of a plan's relations. Declared relations take them from [`crate::keys`].
+//! Hidden relations are analysed here, with the same closure.
 
 use super::closure::Body;
 use crate::keys::Keys;
@@ -10,8 +10,8 @@ use crate::plan::types::*;
 
 /// Sets [`Relation::known`] of views and of hidden relations.
 ///
-/// What holds of a view holds once it is up to date, which is when events read it; while changes go through, a row may be
-/// there beside the one that it replaces. So this comes after what decides how views are kept.
+/// A view's dependencies hold only once it is up to date, which is when event rules read it. While changes are applied,
+/// a row may coexist with the row that it replaces. So this must run after the storage of views is decided.
 pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule], keys: &Keys<'_>) {
     for relation in &mut plan.relations {
         if let (Some(source), Class::View { .. }) = (relation.source, &relation.class) {

@@ -1,5 +1,5 @@
-//! Facts about a plan that make it cheap to carry out. Each is decided by an analysis of its own; all err on the
-//! side of "not known". The executor in the verifier asserts them while it runs.
+//! Analyses whose results make a plan cheaper to run. Each is conservative, and the verifier's executor asserts the
+//! results at run time.
 
 pub mod closure;
 pub mod distinct;

@@ -1,7 +1,7 @@
-//! Which state relations can ever lose a row.
+//! Decides which state relations can ever lose a row.
 //!
-//! A table can if a rule deletes from it, if `<+` replaces (keyed), or if a column merges. A view can if
-//! something that it reads can, or if it reads an absence, a look-up or an aggregate.
+//! A table can if a rule deletes from it, if `<+` replaces a keyed row, or if it has a lattice column. A view can if
+//! one of its inputs can, or if it uses negation, a lookup or an aggregate.
 
 use crate::ir::RuleId;
 use crate::plan::lower::logical::{Lit, Rule};
@@ -31,7 +31,7 @@ pub(crate) fn decide(relations: &mut [Relation], rules: &[Rule], standing: &[(Ru
     }
     for relation in relations.iter_mut() {
         relation.removable |= matches!(relation.class, Class::MachineNext(_));
-        // What is restored takes the place of the first value, which may be another one by now.
+        // A restored row replaces the initial value, which may differ from it.
         relation.removable |= relation.durable && matches!(relation.class, Class::Var(_));
     }
     loop {

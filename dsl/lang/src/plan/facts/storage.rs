@@ -1,4 +1,4 @@
-//! What views must store: counts of derivations, rows, or nothing of their own.
+//! Decides what each view stores: counts of derivations, rows, or nothing of its own.
 
 use super::closure::{Body, visible};
 use crate::ir::AggregateFn as F;
@@ -86,7 +86,7 @@ fn projection(plan: &mut RolePlan, rule: &Rule) -> Option<ViewStorage> {
 fn columns(plan: &RolePlan, spec: &mut AggregateSpec, rule: &Rule) {
     let Emit::Contribute { group, args, .. } = &rule.emit else { panic!("an aggregate") };
     let retracts = rule.body.iter().any(|lit| match lit {
-        // The log of another version of the program may delete what this one never would.
+        // A WAL written by another version of the program may delete rows that this version never deletes.
         Lit::Atom(a) => a.negated || plan.relation(a.rel).removable || is_restored(plan, a.rel),
         Lit::Lookup { .. } => true,
         _ => false,
@@ -99,7 +99,7 @@ fn columns(plan: &RolePlan, spec: &mut AggregateSpec, rule: &Rule) {
     }
 }
 
-/// Whether a relation is durable, or a view of what is.
+/// Whether a relation is durable, or is a view over a durable relation.
 fn is_restored(plan: &RolePlan, rel: RelIx) -> bool {
     let (mut open, mut seen) = (vec![rel], vec![rel]);
     while let Some(rel) = open.pop() {
@@ -127,7 +127,7 @@ fn group_size(plan: &mut RolePlan, view: RelIx, spec: &AggregateSpec, rule: &Rul
     let Emit::Contribute { group, .. } = &rule.emit else { return None };
     let of_group: Vec<usize> = group.iter().map(|s| column_of(cols, *s)).collect::<Option<_>>()?;
     let index = exact_index(plan, rel, &of_group)?;
-    // An index tells the sizes of its groups to one view.
+    // An index can supply its group sizes to only one view.
     let taken = |other: &Relation| matches!(&other.class, Class::View { storage: ViewStorage::GroupSize { rel: r, index: i, .. }, .. } if (*r, *i) == (rel, index));
     if plan.relations.iter().any(taken) {
         return None;
@@ -138,7 +138,7 @@ fn group_size(plan: &mut RolePlan, view: RelIx, spec: &AggregateSpec, rule: &Rul
     Some(ViewStorage::GroupSize { rel, index, columns, lags })
 }
 
-/// The index on exactly some columns, made if need be; `None` if they are more than the key.
+/// The index on exactly `columns`, created if needed. `None` if they repeat, or are a strict superset of the key.
 fn exact_index(plan: &mut RolePlan, rel: RelIx, columns: &[usize]) -> Option<IndexIx> {
     let mut sorted = columns.to_vec();
     sorted.sort_unstable();

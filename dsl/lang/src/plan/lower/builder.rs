@@ -1,4 +1,4 @@
-//! What lowering builds up: the plan's relations and the logical rules.
+//! The state that lowering builds: the plan's relations and the logical rules.
 
 use super::super::pipeline::PExpr;
 use super::super::types::*;
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Builder<'a> {
     /// The program.
     pub protocol: &'a ir::Protocol,
-    /// The same, with indexes of its rules.
+    /// The program, with indexes of its rules.
     pub(super) indexed: ir::Indexed<'a>,
     /// The role.
     pub role: ir::RoleId,
     /// Relations so far.
     pub relations: Vec<Relation>,
-    /// Those with a declaration.
+    /// Maps each declared relation to its relation in the plan.
     pub of: BTreeMap<ir::RelId, RelIx>,
     /// Rules so far.
     pub rules: Vec<Rule>,
@@ -30,9 +30,9 @@ pub struct Builder<'a> {
     pub prefixes: BTreeMap<ir::GroupId, super::hidden::Prefix>,
     /// Types of variables.
     pub typed: Typed,
-    /// Which columns determine others, whatever comes.
+    /// The functional dependencies that hold for any inputs.
     pub keys: Keys<'a>,
-    /// Messages that come once.
+    /// The messages that never arrive twice.
     single: BTreeSet<ir::RelId>,
 }
 
@@ -102,12 +102,12 @@ impl<'a> Builder<'a> {
             _ => own.key = relation.key,
         }
         own.known = match (&own.class, own.key) {
-            // More comes later: see `facts::keys`.
+            // `facts::keys` adds more dependencies later.
             (Class::View { .. }, Some(key)) => vec![Dependency::key(key, relation.columns.len())],
             (Class::View { .. }, None) => vec![],
             _ => self.keys.dependencies(id).to_vec(),
         };
-        // What is called leaves the node as durable events do, but not by way of the log.
+        // Calls leave the node like durable events, but are not written to the WAL.
         own.durable = relation.durable || relation.call == Some(ir::Call::Made);
         own.ghost = relation.ghost;
         own.shown = relation.is_alarm();
@@ -214,7 +214,7 @@ fn groups_by_key(protocol: &ir::Indexed<'_>, id: ir::RelId, relation: &ir::Relat
         && args[key..].iter().all(|e| e.vars.iter().all(|v| known.contains(&v)))
 }
 
-/// The index on some (sorted) columns, made if need be. Where the columns contain the key, that of the key.
+/// The index on the sorted `columns`, created if needed. If they contain the key, returns the key's index.
 pub fn index_of(relation: &mut Relation, mut columns: Vec<usize>) -> IndexIx {
     if let Some(k) = relation.key
         && (0..k).all(|c| columns.contains(&c))

@@ -1,14 +1,15 @@
-//! Rules of one `on` block share their prefix: one loop over the event, one set of probes, several tails.
+//! Fuses the rules of one `on` block so that they share their prefix: one loop over the event, one set of probes, and
+//! several tails.
 //!
-//! Two pipelines are fused if they come from the same block and do the same things first. Slots bound by what is shared
-//! have equal numbers in both (prefixes are translated first); the others are renumbered. Where they do not (only
-//! one rule mints ids and needs the routing value as a hidden variable), the rules stay apart from there on.
+//! Two pipelines are fused if they come from the same block and start with the same operations. Slots bound by the
+//! shared part have equal numbers in both, because prefixes are translated first. The other slots are renumbered. Where
+//! the numbers differ (for example, if only one rule generates ids and needs a hidden routing variable), sharing stops.
 
 use super::super::pipeline::*;
 use crate::ir;
 use std::collections::BTreeMap;
 
-/// Fuses what can be of the pipelines of a step. `blocks` says which block each comes from.
+/// Fuses the pipelines of a step where possible. `blocks` gives the block of each pipeline.
 pub fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pipeline> {
     let mut out: Vec<Pipeline> = vec![];
     let mut first: BTreeMap<ir::GroupId, usize> = BTreeMap::new();
@@ -33,7 +34,7 @@ fn join(a: &Pipeline, b: &Pipeline) -> Option<Pipeline> {
         _ => return None,
     };
     let ops: Vec<Op> = a.ops.iter().zip(&b.ops).map_while(|(x, y)| same_op((a, x), (b, y))).collect();
-    // What was shared before must stay so, or else the earlier tails would lose it.
+    // Operations that are already shared must stay shared, or the earlier tails would lose them.
     if ops.len() < a.ops.len() && a.tails.len() > 1 {
         return None;
     }
@@ -77,10 +78,10 @@ fn bound(cols: &[Col]) -> Vec<Slot> {
     cols.iter().flat_map(slots).collect()
 }
 
-/// Columns that do for both: where one binds what the other does not need, it is bound.
+/// Merges the columns of two accesses. A column that only one of them binds is bound.
 fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Col>> {
     let (p, q) = (a.0, b.0);
-    // Equal literals are other values where the rules give them other types.
+    // Equal literals are different values if the rules give them different types.
     let alike = |x: &Slot| match (p.vars.get(x.index()), q.vars.get(x.index())) {
         (Some(own), Some(other)) => own.name == other.name && own.sure == other.sure && own.ty == other.ty,
         _ => false,
@@ -105,7 +106,7 @@ fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Co
         .collect()
 }
 
-/// The slots that are bound on the way to a head, each as often as it is.
+/// The slots that are bound on the path to a head, once for each binding.
 pub fn bound_on_way(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
     let mut slots = bound_by(&p.start, &p.ops);
     slots.extend(bound_by(&Start::Unit, &tail.ops));
@@ -150,7 +151,7 @@ fn same_op((p, a): (&Pipeline, &Op), (q, b): (&Pipeline, &Op)) -> Option<Op> {
     }
 }
 
-/// The same expression in two rules, whatever its number.
+/// Whether two expressions are equal, ignoring leaf numbers.
 fn same_expr(a: &PExpr, b: &PExpr) -> bool {
     match (a, b) {
         (PExpr::Var(x), PExpr::Var(y)) => x == y,

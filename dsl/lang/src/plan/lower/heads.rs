@@ -1,4 +1,4 @@
-//! Heads of rules, aggregated ones included.
+//! Lowers the heads of rules, including aggregated ones.
 //!
 //! An aggregated head over an event or a view makes that relation an aggregate. Any other aggregated head
 //! (`next(p, min(i)) <+ ..`, a message, a table) goes through a hidden aggregate with the group's variables and the
@@ -65,7 +65,8 @@ impl Builder<'_> {
         self.rules.push(rule);
     }
 
-    /// A block does all or nothing for a match of its prefix: asks whether what its rules calculate from that has a value.
+    /// Adds a check that no expression that the block's rules compute from the prefix has an arithmetic error. This
+    /// makes a block all-or-nothing for each match of its prefix.
     fn sound(&mut self, scope: &mut Scope, group: ir::GroupId) {
         let protocol = self.protocol;
         let told = |e: &ir::Expr| {
@@ -114,7 +115,7 @@ impl Builder<'_> {
     }
 
     fn aggregated(&mut self, id: ir::RuleId, rule: &ir::Rule, mut scope: Scope, exprs: &[&ir::Expr]) {
-        // What the head says outside of aggregates: the group.
+        // The group consists of the head's variables outside aggregates.
         let mut group: Vec<Slot> = vec![];
         let mut functions: Vec<AggregateColumn> = vec![];
         let mut args: Vec<Vec<PExpr>> = vec![];
@@ -269,8 +270,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Variables of a head's expression outside of aggregates. In rules over state, look-ups are made by the body
-    /// and their results belong to the group.
+    /// Adds the variables of a head's expression that are outside aggregates to `group`. In rules over state, the body
+    /// performs the lookups, and their results belong to the group.
     fn group_of(
         &mut self,
         scope: &mut Scope,
@@ -408,7 +409,7 @@ pub fn head_exprs(head: &ir::Head) -> Option<Vec<&ir::Expr>> {
     })
 }
 
-/// What a head says, with types; whom it is said to aside.
+/// The arguments of a head with their types, excluding the receiver and the `Req`.
 fn typed_exprs<'p>(protocol: &'p ir::Protocol, head: &'p ir::Head) -> Vec<(&'p ir::Expr, ir::Tokens)> {
     let columns = |rel: &ir::RelId| protocol.relation(*rel).columns.iter().map(|c| c.ty.clone());
     match head {
@@ -430,7 +431,7 @@ fn typed_exprs<'p>(protocol: &'p ir::Protocol, head: &'p ir::Head) -> Vec<(&'p i
     }
 }
 
-/// A head with a `String` for each `"text"` in the place of one.
+/// Converts each string literal in a `String` position of a head to a `String`.
 fn with_owned_texts(protocol: &ir::Protocol, head: &ir::Head) -> ir::Head {
     let owned = |(e, ty): (&ir::Expr, ir::Tokens)| Some((e.leaf, owned_text(protocol, e, &ty)?));
     let mut owned: BTreeMap<_, _> = typed_exprs(protocol, head).into_iter().filter_map(owned).collect();
@@ -447,7 +448,7 @@ fn aggregates(e: &ir::Expr) -> bool {
     e.holes.iter().any(|h| matches!(h, ir::Hole::Aggregate(_)))
 }
 
-/// The type of an aggregate's result, if it can be told.
+/// The type of an aggregate's result, if it can be inferred.
 fn result_type(f: &AggregateColumn) -> Option<ir::Tokens> {
     use ir::AggregateFn as F;
     match f.function {

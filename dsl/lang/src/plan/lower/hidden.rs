@@ -1,12 +1,11 @@
-//! Hidden relations: what rules say in one word and plans carry out in several steps.
+//! Introduces hidden relations for constructs that a plan evaluates in several steps.
 //!
-//! - `new r(x, _)`: columns matched by `_` are projected out first, into a view of the others. (Without it, a row
-//!   of which another was carried over would count as new.)
-//! - `new (a, b)`: a view of the join's named variables. Variables that a `let` computes from others are
-//!   not columns of it, but computed again outside, where their types need not be known.
+//! - `new r(x, _)`: a view that projects out the columns matched by `_`. Without it, a row would count as new even if
+//!   another row with the same `x` was carried over.
+//! - `new (a, b)`: a view of the join's named variables. Variables that a `let` computes from others are not columns of
+//!   the view. They are recomputed outside it, where their types need not be known.
 //! - A timer: a view of the rows that hold.
-//! - A prefix of an `on` block that draws `unique()` or `random()`: an event, so that all rules of the block
-//!   see the same values.
+//! - An `on` prefix that uses `unique()` or `random()`: an event, so that all rules of the block see the same values.
 
 use super::super::pipeline::*;
 use super::super::types::*;
@@ -62,7 +61,7 @@ impl Builder<'_> {
         view
     }
 
-    /// `new (body)` at the end of a scope.
+    /// Appends `new (body)` to a scope.
     pub fn new_join(&mut self, scope: &mut Scope, body: &[ir::Literal]) {
         let mut inner = Scope::typed(true, &scope.types);
         let mut again = vec![];
@@ -134,8 +133,8 @@ impl Builder<'_> {
         }
     }
 
-    /// The scope that a rule of an `on` block with drawing prefix starts from: one atom over the prefix's event,
-    /// which is made for the first such rule.
+    /// The initial scope for a rule of an `on` block whose prefix generates values. It has one atom over the prefix's
+    /// hidden event, which is created for the first such rule.
     pub fn prefix(&mut self, group: ir::GroupId, literals: &[ir::Literal], types: &Vars) -> Scope {
         let prefix = match self.prefixes.get(&group) {
             Some(known) => known.clone(),

@@ -1,10 +1,9 @@
-//! Events that need no list: rules that an event drives are carried out where it is derived.
+//! Inlines events: the rules that an event drives run where the event is derived, so it needs no list.
 //!
-//! If one rule derives an event, each of its rows once, and the rules driven by it read nothing else that changes
-//! within a tick, then they may as well run row by row, at once: their heads are written earlier than planned, and whoever
-//! reads those waits for the later step anyway. The event's own head stays for those who look on. Nothing is
-//! inlined that is recursive, scheduled by `<+`, told to the application, probed, or keyed (a conflict must be noticed
-//! first).
+//! This applies if one rule derives the event without duplicates, and the driven rules read nothing else that changes
+//! within a tick. Their heads are then written earlier than planned, which is safe because their readers still run in a
+//! later step. The event's own head stays, for tracing. An event is not inlined if it is recursive, scheduled by `<+`,
+//! output to the application, probed, or keyed (a conflict must be detected first).
 
 use super::super::facts::closure::{Body, visible};
 use super::super::pipeline::*;
@@ -12,7 +11,7 @@ use super::super::step::{RolePlan, Step};
 use super::super::types::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where a head stands: step, pipeline, tail.
+/// The position of a head: step, pipeline and tail.
 type At = (usize, usize, usize);
 
 /// Where relations are written and read.
@@ -72,7 +71,7 @@ impl Uses {
     }
 }
 
-/// Inlines all events that can be.
+/// Inlines all eligible events.
 pub(crate) fn events(plan: &mut RolePlan) {
     let Uses { mut heads, drivers, listed } = Uses::of(plan);
     // Inlined pipelines keep their places until the end, so that positions stay valid.
@@ -113,9 +112,9 @@ fn writes_once(plan: &RolePlan, event: RelIx, (s, p, t): At) -> bool {
     let pipeline = &run(plan, s)[p];
     let tail = &pipeline.tails[t];
     let Emit::Row { args, .. } = &tail.emit else { return false };
-    // What is drawn or calculated for the row must be so once: it needs a place that all rules share.
+    // The row's expressions must be evaluated only once, so they need a position that all tails share.
     let alone = pipeline.tails.len() == 1;
-    let copied = args.iter().all(|a| matches!(a, PExpr::Var(_))) && !tail.ops.iter().any(draws);
+    let copied = args.iter().all(|a| matches!(a, PExpr::Var(_))) && !tail.ops.iter().any(generates_id);
     let once = Body::of_tail(&plan.relations, pipeline, tail)
         .determined_by(args.iter().flat_map(visible).collect::<Vec<_>>());
     (alone || copied) && once
@@ -131,7 +130,7 @@ fn run(plan: &RolePlan, step: usize) -> &[Pipeline] {
 /// Whether a pipeline reads nothing that changes within a tick, besides its start.
 fn is_steady(plan: &RolePlan, p: &Pipeline) -> bool {
     reads(p).iter().all(|r| matches!(plan.relation(*r).class, Class::Instances(_)))
-        && (p.tails.len() == 1 || !p.ops.iter().any(draws))
+        && (p.tails.len() == 1 || !p.ops.iter().any(generates_id))
 }
 
 /// Takes a pipeline out of a step, and leaves an empty one.
@@ -142,7 +141,7 @@ fn take(plan: &mut RolePlan, (s, p): (usize, usize)) -> Pipeline {
     Pipeline { ops, tails, vars, ..all[p].clone() }
 }
 
-fn draws(op: &Op) -> bool {
+fn generates_id(op: &Op) -> bool {
     match op {
         Op::If(e) | Op::Let(_, e) | Op::For(_, e) => {
             matches!(e, PExpr::Rust(e) if e.holes.iter().any(|h| matches!(h, Hole::Unique { .. })))
@@ -181,14 +180,14 @@ fn reads(p: &Pipeline) -> Vec<RelIx> {
     out
 }
 
-/// Moves the rules that an event drives behind its head.
+/// Moves the rules that an event drives into the pipeline that derives it.
 fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At, drivers: Vec<Pipeline>) {
     let types: Vec<_> = plan.relation(event).columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
     let Step::Run(all) = &mut plan.steps[s] else { unreachable!("the writer is in a run") };
     let writer = &mut all[p];
     if let [tail] = &mut writer.tails[..] {
         writer.ops.append(&mut tail.ops);
-        // What is not a variable becomes one.
+        // Bind each argument that is not a variable to a new variable.
         let Emit::Row { args, .. } = &mut tail.emit else { unreachable!("the head writes the event") };
         for (arg, (name, ty)) in args.iter_mut().zip(types.iter().cloned()) {
             if !matches!(arg, PExpr::Var(_)) {
@@ -211,7 +210,7 @@ fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At, drivers: Vec<Pipelin
             _ => unreachable!("all columns are variables"),
         })
         .collect();
-    // Copies of what binds them stand apart from the head that gave them their types.
+    // Annotate the types, because copies of the bindings are separate from the head that determined them.
     for (value, (_, ty)) in values.iter().zip(types).filter(|(_, (_, ty))| ty.is_some()) {
         let var = &mut writer.vars[value.index()];
         (var.ty, var.sure) = (ty, true);
@@ -219,7 +218,7 @@ fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At, drivers: Vec<Pipelin
     let before = writer.tails[t].ops.clone();
     for driver in drivers {
         let Start::Rows { cols, .. } = driver.start else { unreachable!("driven by an event") };
-        // The driver's variables: those that the event binds are the writer's, the others are new.
+        // Map the driver's variables: those that the event binds become the writer's, and the others are new.
         let mut slots: Vec<Option<Slot>> = vec![None; driver.vars.len()];
         for (col, value) in cols.iter().zip(&values) {
             if let Col::Bind(s) = col {
@@ -238,7 +237,7 @@ fn inline(plan: &mut RolePlan, event: RelIx, (s, p, t): At, drivers: Vec<Pipelin
         let mut ops = before.clone();
         let (checks, binds): (Vec<_>, Vec<_>) =
             cols.into_iter().zip(&values).partition(|(c, _)| matches!(c, Col::Check(_) | Col::Same(_)));
-        // What is bound comes first: comparisons may use it.
+        // Bind variables first, because the comparisons may use them.
         for (col, value) in binds.into_iter().chain(checks) {
             let mut col = match col {
                 Col::Skip | Col::Bind(_) => continue,

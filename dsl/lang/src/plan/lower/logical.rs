@@ -1,7 +1,7 @@
-//! Logical rules: IR rules with variables numbered and relations those of the plan, before join orders.
+//! Logical rules: IR rules with numbered variables and the plan's relations, before a join order is chosen.
 //!
-//! A logical rule is either over state alone (views, standing table rules, timer rows) or driven by events.
-//! In the former, look-ups have become literals of their own, because deltas must flow through them.
+//! A logical rule is either over state alone (views, standing table rules, timer rows) or driven by events. In rules
+//! over state, lookups are separate literals, because deltas must flow through them.
 
 use super::super::pipeline::{Emit, PExpr, Slot, Variable, Version};
 use super::super::types::RelIx;
@@ -59,7 +59,7 @@ pub struct Atom {
     pub negated: bool,
     /// One per column.
     pub cols: Vec<Pat>,
-    /// Where it stands, if a rule has it.
+    /// Its span, if it comes from a rule.
     pub place: ir::Place,
 }
 
@@ -97,7 +97,7 @@ impl Pat {
 }
 
 impl Lit {
-    /// Variables without which it cannot be carried out.
+    /// The variables that must be bound before it can be evaluated.
     pub fn needs(&self) -> Vec<Slot> {
         match self {
             Lit::Atom(a) if a.negated => a.cols.iter().flat_map(Pat::vars).collect(),

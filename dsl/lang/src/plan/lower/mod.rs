@@ -1,12 +1,12 @@
 //! Lowering: from the checked rules of a role to its plan.
 //!
-//! In this order: rules become logical rules (`logical`) (`translate`, `heads`), what needs it gets hidden
-//! relations (`hidden`); it is decided which relations can lose rows ([`super::facts::removable`]); rules over state become
-//! delta pipelines (`views`), rules driven by events steps (`steps`); then the analyses in [`super::facts`] fill in what makes
-//! the plan cheap to carry out.
+//! The stages are:
+//! 1. Rules become logical rules (`logical`, `translate`, `heads`), with hidden relations where needed (`hidden`).
+//! 2. [`super::facts::removable`] decides which relations can lose rows.
+//! 3. Rules over state become delta pipelines (`views`), and rules driven by events become steps (`steps`).
+//! 4. The analyses in [`super::facts`] add the facts that make the plan cheap to run.
 //!
-//! The program must have passed all checks: what they exclude (unbound variables, unstratified programs) is
-//! an assertion here.
+//! The protocol must have passed all checks. Lowering panics on unbound variables or an unstratified program.
 
 mod builder;
 mod fuse;

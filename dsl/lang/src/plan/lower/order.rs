@@ -1,10 +1,12 @@
-//! Join orders: from a rule and a place to start from to a pipeline.
+//! Chooses join orders: turns a rule and a starting atom into a pipeline.
 //!
-//! Greedy by bound variables. After each atom, everything that has become possible is done at once, filters
-//! before further joins; then the atom comes that promises the fewest rows: one with at most one match, then one
-//! with some column known (the more the better), then lists of events, then instances of roles, then scans.
-//! `if`, `let` and `for` keep their order among themselves, since one may guard the next. An atom may do so, too: what calls or
-//! calculates waits for those to its left, unless they would be scans that have nothing to do with what is bound.
+//! The order is greedy by bound variables. After each atom, every literal that has become ready runs, filters before
+//! further joins. The next atom is the one with the fewest expected rows: one with at most one match, then one with
+//! known columns (the more the better), then event lists, then role instances, then scans.
+//!
+//! `if`, `let` and `for` keep their relative order, since one may guard the next. An atom may be a guard too, so an
+//! expression that calls a function or may fail waits for the atoms to its left, except for scans unrelated to the
+//! bound variables.
 
 use super::super::pipeline::*;
 use super::super::types::*;
@@ -45,8 +47,8 @@ struct Planner<'b, 'a> {
     ops: Vec<Op>,
 }
 
-/// Makes the pipeline. `body` is the rule's body without [`Lit::Lookup`]s (see `views::expand`). `first` says how
-/// many literals of the body are to be carried out before the others (a shared prefix).
+/// Builds the pipeline. `body` is the rule's body without [`Lit::Lookup`]s (see `views::expand`). The leading `first`
+/// literals (a shared prefix) run before the others.
 pub fn pipeline(
     b: &mut Builder<'_>,
     rule: &Rule,
@@ -100,11 +102,11 @@ pub fn pipeline(
 }
 
 impl Planner<'_, '_> {
-    /// Carries out all that can be of `left`, in a good order.
+    /// Schedules as many of the literals in `left` as possible, in greedy order.
     fn schedule(&mut self, body: &[Lit], left: &mut Vec<usize>) {
         loop {
             let ready = |p: &Self, i: usize| body[i].needs().iter().all(|s| p.bound.contains(s));
-            // Something that stands to the left is still to come.
+            // Whether a literal to the left is still unscheduled.
             let early = |i: usize| left.iter().any(|j| *j < i);
             let last = |i: usize| matches!(&body[i], Lit::If(PExpr::Sound(_))) && early(i);
             let is_atom = |i: usize| matches!(body[i], Lit::Atom(_));
@@ -174,7 +176,7 @@ impl Planner<'_, '_> {
         self.cols(std::slice::from_ref(p)).remove(0)
     }
 
-    /// What to do with each column; variables bound here are bound from now on.
+    /// The operation for each column. Marks the variables that it binds as bound.
     fn cols(&mut self, pats: &[Pat]) -> Vec<Col> {
         let before = self.bound.clone();
         pats.iter()
@@ -200,7 +202,7 @@ impl Planner<'_, '_> {
             _ => atom.version,
         };
         let relation = &mut self.b.relations[atom.rel.index()];
-        // News are kept apart from the rows.
+        // `news` is stored separately from the rows.
         relation.probed |= version != Version::New;
         relation.probed_by_deltas |=
             self.purpose == Purpose::Delta || matches!(self.purpose, Purpose::Work(_));
@@ -225,7 +227,7 @@ impl Planner<'_, '_> {
         Access { rel: atom.rel, version, index, cols, exclude_start, unique, once, place: atom.place }
     }
 
-    /// Smaller is earlier: class, then minus the number of known columns.
+    /// The sort key of an atom, where smaller is earlier: its class, then the negated number of known columns.
     fn cost(&self, atom: &Atom) -> (u8, i32) {
         let known: Vec<usize> = (0..atom.cols.len())
             .filter(|c| match &atom.cols[*c] {
@@ -251,10 +253,10 @@ impl Planner<'_, '_> {
     }
 }
 
-/// The class of an atom of which nothing is known.
+/// The class of an atom with no known columns.
 const SCAN: u8 = 4;
 
-/// Whether a literal has a value, and at once, whatever it is given.
+/// Whether a literal is cheap and cannot fail, for any input.
 fn harmless(lit: &Lit) -> bool {
     fn expr(e: &PExpr) -> bool {
         let PExpr::Rust(e) = e else { return true };

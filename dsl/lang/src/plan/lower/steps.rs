@@ -1,4 +1,4 @@
-//! Rules driven by events, and the order of phase C.
+//! Lowers the rules that events drive, and orders the steps of phase C.
 
 use super::super::pipeline::*;
 use super::super::step::{Fixpoint, FixpointDelta, Step, Unit};
@@ -16,7 +16,8 @@ pub fn steps(b: &mut Builder<'_>, views: &Views) -> Vec<Step> {
     let rules = b.rules.clone();
     let count = b.relations.len();
     let machines = b.protocol.machines.len();
-    // A machine runs in one step and answers questions about its state in a later one: they may depend on its `next`.
+    // A state machine applies commands in one step and runs queries in a later one, since they may depend on its
+    // `next`.
     let (machine_run, answers) =
         (|m: &ir::MachineId| count + m.index(), |m: &ir::MachineId| count + machines + m.index());
     let is = |i: usize, parts: [ir::RelId; 2]| b.relations[i].source.is_some_and(|rel| parts.contains(&rel));

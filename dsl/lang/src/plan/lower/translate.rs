@@ -1,5 +1,5 @@
-//! From IR rules to logical rules: names become slots, relations those of the plan, and what the plan does not
-//! know becomes hidden relations ([`super::hidden`]).
+//! Translates IR rules to logical rules. Names become slots, relations become those of the plan, and constructs that
+//! plans lack become hidden relations ([`super::hidden`]).
 
 use super::super::pipeline::*;
 use super::super::types::*;
@@ -14,28 +14,28 @@ use std::collections::BTreeMap;
 pub struct Scope {
     /// Variables.
     pub vars: Vec<Variable>,
-    /// Named ones.
+    /// The slots of the named variables.
     pub names: BTreeMap<String, Slot>,
-    /// Named ones of the body, in order of first appearance.
+    /// The body's named variables, in order of first appearance.
     pub named: Vec<Slot>,
     /// Literals so far.
     pub body: Vec<Lit>,
-    /// Over state alone: look-ups become literals.
+    /// The rule reads only state, so lookups become literals.
     pub state: bool,
     /// The first column of the first positive event.
     pub route: Option<Slot>,
-    /// That event was met.
+    /// Whether a positive event has been seen.
     pub driven: bool,
     /// `unique()` occurs, so the first column of that event must be known.
     pub unique: bool,
-    /// Types of named variables that no column tells.
+    /// The inferred types of named variables, for those that no column determines.
     pub types: Vars,
     /// Negated atoms with variables that are bound further to the right.
     late: Vec<ir::Atom>,
 }
 
 impl Scope {
-    /// An empty one.
+    /// An empty scope.
     pub fn new(state: bool) -> Scope {
         Scope {
             vars: vec![],
@@ -51,7 +51,7 @@ impl Scope {
         }
     }
 
-    /// An empty one, for variables of known types.
+    /// An empty scope with known variable types.
     pub fn typed(state: bool, types: &Vars) -> Scope {
         Scope { types: types.clone(), ..Scope::new(state) }
     }
@@ -64,7 +64,7 @@ impl Scope {
         slot
     }
 
-    /// The slot of a named variable, made if need be.
+    /// The slot of a named variable, created if needed.
     pub fn name(&mut self, name: &str, place: ir::Place, ty: Option<ir::Tokens>) -> Slot {
         let told = self.types.get(name);
         let sure = told.is_some_and(|told| told.known == Known::Sure);
@@ -99,7 +99,7 @@ impl Scope {
         })
     }
 
-    /// Ends as a rule.
+    /// Finishes the scope as a rule.
     pub fn rule(self, id: Option<ir::RuleId>, emit: Emit) -> Rule {
         Rule { id, vars: self.vars, body: self.body, emit, state: self.state, on: None }
     }
@@ -110,7 +110,7 @@ impl Builder<'_> {
     pub fn literals(&mut self, scope: &mut Scope, body: &[ir::Literal]) {
         for literal in body {
             match literal {
-                // Negated atoms bind nothing, so their place does not matter.
+                // Negated atoms bind nothing, so they can be moved later.
                 ir::Literal::Atom(a) if a.negated && !scope.knows(a) => scope.late.push(a.clone()),
                 _ => self.literal(scope, literal),
             }
@@ -174,7 +174,7 @@ impl Builder<'_> {
         }
         let mut first = None;
         if drives && scope.unique && scope.route.is_none() && types.len() == cols.len() && !cols.is_empty() {
-            // The ids that the rule draws inherit the routing value of this column.
+            // The ids that the rule generates inherit the routing value of this column.
             let slot = scope.hidden("route", types[0].clone());
             first = Some(std::mem::replace(&mut cols[0], Pat::Var(slot))).filter(|p| !matches!(p, Pat::Wild));
             scope.route = Some(slot);
@@ -198,7 +198,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Translates an expression for a place of some type: see [`owned_text`].
+    /// Translates an expression whose expected type is `ty`: see [`owned_text`].
     pub fn expr_for(&mut self, scope: &mut Scope, e: &ir::Expr, ty: Option<ir::Tokens>) -> PExpr {
         match ty.and_then(|ty| owned_text(self.protocol, e, &ty)) {
             Some(owned) => self.expr(scope, &owned),
@@ -242,7 +242,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds a look-up to the body of a rule over state; gives the variable that holds its value.
+    /// Adds a lookup to the body of a rule over state, and returns the variable that holds its value.
     fn lookup(&mut self, scope: &mut Scope, rel: RelIx, key: Vec<PExpr>) -> Slot {
         let columns: Vec<_> = self.at(rel).columns.iter().map(|c| c.ty.clone()).collect();
         let mut slots = vec![];
@@ -277,12 +277,12 @@ fn option(ty: &ir::Tokens) -> proc_macro2::TokenStream {
     quote!(Option<#ty>)
 }
 
-/// `"text"` in the place of a `String`: a constant of that type, as whoever writes the pattern means it.
+/// Converts string literals in `e` to `String` where the type `ty` expects one. Returns `None` if nothing changes.
 pub fn owned_text(protocol: &ir::Protocol, e: &ir::Expr, ty: &ir::Tokens) -> Option<ir::Expr> {
     Some(ir::Expr { tokens: with_strings(protocol, &e.tokens, ty)?, ..e.clone() })
 }
 
-/// The same for any tokens. Such places are also in tuples, in `Some`, and at the ends of branches. `None` if nothing changes.
+/// Like [`owned_text`], for any tokens. Literals are also converted in tuples, in `Some`, and at the ends of branches.
 pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Tokens) -> Option<ir::Tokens> {
     fn own(protocol: &ir::Protocol, e: &mut syn::Expr, ty: &syn::Type) -> bool {
         use syn::{Expr, Type};
@@ -341,7 +341,7 @@ pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Token
     own(protocol, &mut e, &syn::parse2(ty.0.clone()).ok()?).then(|| ir::Tokens(quote!(#e)))
 }
 
-/// The type of an expression that is nothing but a draw.
+/// The type of an expression that is exactly `random()` or `now_ms()`.
 fn drawn(e: &ir::Expr) -> Option<ir::Tokens> {
     match (&e.holes[..], e.tokens.0.to_string().as_str()) {
         ([ir::Hole::Random | ir::Hole::NowMs], "__hole0") => Some(ir::Tokens(quote!(u64))),

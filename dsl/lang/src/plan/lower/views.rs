@@ -1,4 +1,4 @@
-//! Rules over state: delta pipelines, units of recursive views, and their order.
+//! Lowers rules over state to delta pipelines and units of recursive views, and orders their release.
 
 use super::super::pipeline::*;
 use super::super::step::{RecursiveUnit, Standing, Unit};
@@ -8,13 +8,13 @@ use super::logical::{Atom, Lit, Pat, Rule};
 use super::order::{From, Purpose, pipeline};
 use crate::components::components;
 
-/// What is known about views after this stage.
+/// The result of lowering the rules over state.
 pub struct Views {
     /// Order of release.
     pub units: Vec<Unit>,
     /// Recursive units.
     pub recursive: Vec<RecursiveUnit>,
-    /// Pipelines for the beginning.
+    /// The pipelines that run at initialisation.
     pub init: Vec<Pipeline>,
     /// Standing rules.
     pub standing: Vec<Standing>,
@@ -50,7 +50,7 @@ pub fn views(b: &mut Builder<'_>) -> Views {
             continue;
         }
         for body in expand(b, rule) {
-            // Instances are there from the beginning, and never change.
+            // Instances exist from the start and never change, so they need no delta pipelines.
             let mut waits = false;
             for (at, lit) in body.iter().enumerate() {
                 if let Lit::Atom(atom) = lit
@@ -87,8 +87,8 @@ pub fn target(rule: &Rule) -> RelIx {
     rule.emit.now().expect("a rule over state derives a view")
 }
 
-/// The body of a rule with each look-up carried out as a join, in both cases: there is a row under the key, or
-/// there is none. At most one of the bodies holds for a binding.
+/// Expands each lookup of a rule into two joins: one where the key has a row, and one where it has none. At most one of
+/// the resulting bodies holds for a binding.
 pub fn expand(b: &Builder<'_>, rule: &Rule) -> Vec<Vec<Lit>> {
     let mut bodies: Vec<Vec<Lit>> = vec![vec![]];
     for lit in &rule.body {
