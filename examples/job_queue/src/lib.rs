@@ -1,50 +1,50 @@
-//! A durable job queue: leases that run out, delays, jobs that are made once, dead letters.
+//! A durable job queue with expiring leases, delays, deduplication and dead letters.
 
 use anabranch::core::id::Id;
 use anabranch::{Bytes, Data};
 use std::time::Duration;
 
-/// A job in the hands of a worker, until it says what becomes of it or the lease runs out.
+/// A worker's hold on a job, until the worker settles the job or the lease expires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Lease {
     /// The job.
     pub job: Id,
-    /// Which of its leases this is, from 1.
+    /// The number of this lease among the job's leases, from 1. It serves as a fencing token.
     pub token: u64,
-    /// What is to be done.
+    /// The job's payload.
     pub payload: Bytes,
 }
 
-/// What becomes of a job.
+/// How a worker settles a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum How {
-    /// It is done.
+    /// The job is done.
     Done,
-    /// Somebody shall try again, after so long.
+    /// Retry the job after this delay.
     Again(Duration),
-    /// The worker needs more time: the lease begins anew.
+    /// The worker needs more time: restart the lease.
     Extend,
 }
 
-/// Why a worker's word had no effect.
+/// Why `settle` had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Lost {
-    /// The lease ran out: somebody else has the job, or will have it.
+    /// The lease expired. Another worker has the job, or will get it.
     Expired,
-    /// The job is done, or there never was one.
+    /// The job is done, or never existed.
     Gone,
 }
 
-/// What is in a queue.
+/// The counts of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Stats {
-    /// Jobs that any worker may have.
+    /// Jobs that are ready to be leased.
     pub ready: u64,
-    /// Jobs whose delay is not over.
+    /// Jobs whose delay has not elapsed.
     pub delayed: u64,
-    /// Jobs in the hands of workers.
+    /// Jobs that are leased to workers.
     pub leased: u64,
-    /// Jobs that were leased too often.
+    /// Dead letters: jobs that used up their tries.
     pub dead: u64,
     /// Workers that wait for a job.
     pub workers: u64,
@@ -55,10 +55,10 @@ anabranch::protocol! {
     protocol job_queue;
     use crate::{How, Lease, Lost, Stats};
 
-    role shard;                                     // each queue is at one
-    param tries: u64 = 5;                           // leases until a job is dead
+    role shard;                                     // each queue lives on one shard
+    param tries: u64 = 5;                           // leases before a job becomes a dead letter
     param patience: Duration = 5s;                  // how long a worker waits for a job
-    param remember: Duration = 5min;                // how long no second job is made for a key
+    param remember: Duration = 5min;                // how long a deduplication key is kept
 
     request enqueue(queue: String, payload: Bytes, delay: Duration, key: Option<String>)
         -> (job: Id) at shard by queue;
@@ -69,9 +69,11 @@ anabranch::protocol! {
 
     at shard {
         durable table jobs(job: Id => queue: String, payload: Bytes);
+        // How often a job has been leased, and its limit.
         durable table tried(job: Id => leases: u64, most: u64);
 
-        // Of several requests with one key, the first makes a job, and all are told that one.
+        // --- Enqueueing ---
+        // Of several requests with the same key, the first creates the job, and all get its id.
         durable table known(queue: String, key: String => job: Id);
         timer forget_key(queue: String, key: String) after remember while known(queue, key, _);
         known(q, k, _) <- forget_key(q, k);
@@ -89,7 +91,8 @@ anabranch::protocol! {
         }
         reply enqueue(req, j) <~ keyed(req, q, k), known(q, k, j);
 
-        // A job stands in line at once, or when its delay is over. After a crash delays begin anew.
+        // --- Delays ---
+        // A job becomes ready at once, or after its delay (`later`). A crash restarts the delays.
         event put(job: Id, queue: String, delay: Duration);
         event ready(queue: String, job: Id);
         durable table later(job: Id => queue: String, delay: Duration);
@@ -101,7 +104,8 @@ anabranch::protocol! {
             later(j, ..) <-;
         }
 
-        // Jobs join a line at its end and leave at its front, so that it has no holes.
+        // --- The queue of ready jobs ---
+        // Jobs join `line` at the back and leave at the front, so its positions have no gaps.
         durable table line(queue: String, pos: u64 => job: Id);
         view front(q => min(pos)) <= line(q, pos, _);
         view back(q => max(pos)) <= line(q, pos, _);
@@ -109,7 +113,8 @@ anabranch::protocol! {
         line(q, pos, j) <+ join(q, js), let next = back[q].map_or(0, |pos| pos + 1),
             for (pos, j) in (next..).zip(js);
 
-        // Workers wait for jobs: each has the job at its own place, counted from the front.
+        // --- Leasing ---
+        // The n-th waiting worker gets the n-th job from the front.
         table waiting(queue: String, req: Req => hold: Duration);
         waiting(q, req, hold) <= lease(req, q, hold);
         waiting(q, req, _) <- lease.gone(req, q, _);
@@ -131,7 +136,8 @@ anabranch::protocol! {
             reply lease(req, None) <~;
         }
 
-        // The worker says what becomes of the job, or the lease runs out.
+        // --- Settling ---
+        // The worker settles the job, or the lease expires. `verdict` picks one of this tick's `settle` requests.
         durable table leased(job: Id => queue: String, token: u64, hold: Duration, extended: u64);
         timer expired(job: Id, token: u64, extended: u64) after hold
             while leased(job, _, token, hold, extended);
@@ -158,7 +164,8 @@ anabranch::protocol! {
             leased(j, ..) <-;
         }
 
-        // Dead jobs go back on demand. Their tokens go on, so that an old lease proves nothing.
+        // --- Dead letters ---
+        // `redrive` requeues dead jobs. Their tokens keep increasing, so an old lease stays invalid.
         durable table dead(queue: String, job: Id);
         on redrive(_, q), dead(q, j), tried(j, n, _) {
             dead(q, j) <-;
@@ -168,6 +175,7 @@ anabranch::protocol! {
         view deaths(q => count(j)) <= dead(q, j);
         reply redrive(req, deaths[q].unwrap_or(0)) <~ redrive(req, q);
 
+        // --- Statistics ---
         view in_line(q => count(j)) <= line(q, _, j);
         view delayed(q => count(j)) <= later(j, q, _);
         view in_hand(q => count(j)) <= leased(j, q, ..);

@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for the job queue.
+//! The `anabranch` subcommands for the job queue.
 
 anabranch_cli::main!(job_queue::job_queue::protocol());

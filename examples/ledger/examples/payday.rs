@@ -1,5 +1,5 @@
-//! Pays somebody: `cargo run -p ledger --example payday ada 2027-01`. Run it as often as you like: the key sees to it that each month is
-//! paid once.
+//! Pays a salary: `cargo run -p ledger --example payday ada 2027-01`. It is safe to run again: the idempotency key
+//! ensures that each month is paid once.
 
 use anabranch::deploy::Deployment;
 use ledger::Op;
@@ -13,7 +13,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (Some(who), Some(month)) = (words.next(), words.next()) else {
         return Err("say who is paid for which month: payday ada 2027-01".into());
     };
-    // The file from which the banks run. Where it leaves addresses open, `deploy` has written them beside it.
+    // The banks' deployment file. If it omits addresses, `deploy` has written them to a file beside it.
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("deployment.toml");
     let client = Client::connect(&Deployment::load_running(&file, protocol())?).await?;
     for account in ["company", &who] {

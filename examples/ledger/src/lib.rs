@@ -1,49 +1,49 @@
 //! A ledger: accounts, transfers between them, and holds.
 //!
-//! Each account does one thing at a time. A transfer keeps its account busy until the other one has said yes or no, so that all see it
-//! as one moment. Credits get through to a busy account: no two wait for each other.
+//! Each account runs one job at a time. A transfer locks its source account until the destination has accepted or
+//! rejected it, so the transfer appears atomic. A locked account still accepts credits, which prevents deadlock.
 
 use anabranch::Data;
 use anabranch::core::id::Req;
 use std::time::Duration;
 
-/// What is done with an account's money.
+/// An operation on an account.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Op {
-    /// Money comes in.
+    /// Adds this amount.
     Deposit(i64),
-    /// Money goes to another account.
+    /// Moves an amount to another account.
     Transfer(String, i64),
-    /// Money is set aside, for so long.
+    /// Reserves an amount for a duration.
     Hold(i64, Duration),
-    /// The money held under the same key goes to another account.
+    /// Moves the amount held under the same key to another account.
     Capture(String),
-    /// The money held under the same key is free again.
+    /// Frees the amount held under the same key.
     Release,
 }
 
-/// What became of it.
+/// The result of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Outcome {
-    /// It is done, now or by an earlier request with this key.
+    /// The operation took effect, now or in an earlier request with this key.
     Done,
     /// There is no such account.
     NoAccount,
-    /// There is not so much money, or nothing is held.
+    /// The balance is too low, or nothing is held under this key.
     NotEnough,
-    /// The other account does not exist, or cannot take so much.
+    /// The destination does not exist, or its balance would overflow.
     NotTaken,
-    /// Another change was made under this key.
+    /// The key was already used for a different operation.
     KeyUsed,
 }
 
 impl Op {
-    /// Whether it ends a hold: a key is used once to set money aside, and once more to end that.
+    /// Whether this operation ends a hold. A hold's key is used twice: to reserve the money, and to end the hold.
     pub fn ends(&self) -> bool {
         matches!(self, Op::Release | Op::Capture(_))
     }
 
-    /// What it adds to the free money of its account.
+    /// The change to the account's free balance, if the operation's amount is `n`.
     pub fn adds(&self, n: i64) -> i64 {
         match self {
             Op::Deposit(_) | Op::Release => n,
@@ -52,7 +52,7 @@ impl Op {
         }
     }
 
-    /// Whose the money becomes, if another account's.
+    /// The destination account, if the operation has one.
     pub fn to(&self) -> Option<String> {
         match self {
             Op::Transfer(to, _) | Op::Capture(to) => Some(to.clone()),
@@ -61,23 +61,24 @@ impl Op {
     }
 }
 
-/// What an account has to do, the most urgent first.
+/// A job for an account. Waiting jobs run in the order of these variants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Job {
-    /// A change under a key; nobody asks for the end of a hold that runs out.
+    /// An operation under an idempotency key. The release of an expired hold has no request.
     Change(Option<Req>, String, Op),
-    /// Somebody wants to know how much there is.
+    /// Reads the balance.
     Balance(Req),
-    /// Somebody wants to see lines, from one on and so many.
+    /// Reads statement lines: the first line's number, and the most lines to return.
     Statement(Req, u64, u64),
 }
 
-/// Whether an account exists and can take so much more.
+/// Whether an account exists and can receive `n` without overflow.
 pub fn takes(free: Option<i64>, held: i64, n: i64) -> bool {
     free.and_then(|free| free.checked_add(held)).is_some_and(|all| all.checked_add(n).is_some())
 }
 
-/// What to answer, and how much is moved, if anything is. `before` was done under this key, and `hold` is held under it.
+/// Decides an operation's outcome, and the amount to move if there is one. `before` is the operation already done under
+/// this key, and `hold` the amount held under it.
 pub fn judge(
     account: &str,
     op: &Op,
@@ -110,7 +111,7 @@ anabranch::protocol! {
     use crate::{Job, Op, Outcome, judge, takes};
 
     role bank;
-    type Deal = (Option<Req>, String, Op, i64);     // who asked, under which key, what, and how much
+    type Deal = (Option<Req>, String, Op, i64);     // a transfer: request, key, operation, amount
 
     request open(account: String) -> () at bank by account;
     request change(account: String, key: String, op: Op) -> (outcome: Outcome) at bank by account;
@@ -119,6 +120,7 @@ anabranch::protocol! {
         -> (lines: Vec<(u64, i64, String)>) at bank by account;
 
     at bank {
+        // Free balances, holds, completed operations by idempotency key, and statement lines. `kept` is the total held.
         durable table free(account: String => n: i64);
         durable table held(account: String, key: String => n: i64, valid: Duration);
         durable table done(account: String, key: String, ends: bool => op: Op, n: i64);
@@ -128,7 +130,7 @@ anabranch::protocol! {
         free(a, 0) <= open(_, a), !old free(a, _);
         reply open(req) <~ open(req, _);
 
-        // One job at a time for each account.
+        // --- Scheduling: one job per account at a time ---
         use module transactions(bank, String, Job, jobs, turn, Deal, begin, asked, accept, settled,
                 locked) as transfer;
         timer expire(account: String, key: String) after valid while held(account, key, _, valid);
@@ -137,7 +139,8 @@ anabranch::protocol! {
         jobs(a, Job::Balance(req)) <= balance(req, a);
         jobs(a, Job::Statement(req, after, limit)) <= statement(req, a, after, limit);
 
-        // A change happens at once, or begins with a message to the other account.
+        // --- Deciding an operation ---
+        // A local operation is `applied` at once. A transfer or capture starts a transaction with the destination.
         event applied(account: String, key: String, op: Op, n: i64);
         event told(req: Req, outcome: Outcome);
         on turn(a, Job::Change(who, key, op)),
@@ -149,6 +152,7 @@ anabranch::protocol! {
         }
         reply change(req, outcome) <~ told(req, outcome);
 
+        // --- Transfers: credit the destination, then settle at the source ---
         event changed(account: String, by: i64, key: String);
         on asked(b, _, (_, key, _, n)), if takes(free[b], kept[b].unwrap_or(0), n) {
             accept(b) <=;
@@ -159,6 +163,7 @@ anabranch::protocol! {
             told(req, if ok { Outcome::Done } else { Outcome::NotTaken }) <= let Some(req) = who;
         }
 
+        // --- Updating the account ---
         on applied(a, key, op, n) {
             done(a, key, op.ends(), op, n) <+;
             changed(a, op.adds(n), key) <= if op.adds(n) != 0;
@@ -169,12 +174,14 @@ anabranch::protocol! {
         view size(account => count(i)) <= lines(account, i, ..);
         lines(a, size[a].unwrap_or(0), by, key) <+ changed(a, by, key);
 
+        // --- Reads ---
         reply balance(req, free[a], kept[a].unwrap_or(0)) <~ turn(a, Job::Balance(req));
         event page(account, req => collect((i, by, key))) <= turn(account, Job::Statement(req, after, limit)),
             for i in after..after.saturating_add(limit.min(100)), lines(account, i, by, key);
         reply statement(req, page[a, req].unwrap_or_default()) <~ turn(a, Job::Statement(req, ..));
 
-        // For the properties alone: what has left an account for good, and its books, which must come to nothing.
+        // --- Ghost state, for the properties only ---
+        // `got` and `left` record each account's transfers in and out. `off` is any discrepancy in its books.
         durable ghost table got(account: String, deal: Deal);
         got(b, deal) <= asked(b, _, deal), accept(b);
         durable ghost table left(account: String, deal: Deal);
@@ -191,6 +198,7 @@ anabranch::protocol! {
     never overdrawn(a, n) <= free(a, n) at _, if n < 0;
     never unbalanced(a, x) <= off(a, x) at _;
     never drift(a, n, m) <= free(a, n) at p, book(a, m) at p, if n != m;
+    // A transfer is credited only while it is in flight or after it was debited, and every debited one is credited.
     /// Money arrives only while it is on its way, or after it has left; and what has left has arrived.
     never made(deal) <= got(_, deal) at _, !left(_, deal) at _, !locked(.., deal) at _;
     never lost(deal) <= left(_, deal) at _, !got(_, deal) at _;

@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for the ledger.
+//! The `anabranch` subcommands for the ledger.
 
 anabranch_cli::main!(ledger::ledger::protocol());

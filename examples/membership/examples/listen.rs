@@ -11,12 +11,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (Some(who), Some(topic)) = (words.next(), words.next()) else {
         return Err("say who listens to which topic: listen ada news".into());
     };
-    // The file from which the members run. Where it leaves addresses open, `deploy` has written them beside it.
+    // The members' deployment file. If it omits addresses, `deploy` has written them to a file beside it.
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("deployment.toml");
     let client = Client::connect(&Deployment::load_running(&file, protocol())?).await?;
     let mut from = 0;
     loop {
-        // The member answers when there is something, or after `hold`. `who` always comes to the same member, which knows the place.
+        // The member responds when it has messages, or after `hold`. Offsets are per member, so `who` routes every
+        // request to the same one.
         let (next, texts) = client.subscribe(who.clone(), topic.clone(), from).await?;
         texts.iter().for_each(|(_, text)| println!("{text}"));
         from = next;

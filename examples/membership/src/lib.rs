@@ -2,15 +2,15 @@
 
 use anabranch::Data;
 
-/// What is held of a member. Of two opinions about one incarnation the worse one counts.
+/// A member's status. Of two reports about the same incarnation, the worse one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Health {
-    /// It answers.
+    /// The member responds to probes.
     #[default]
     Alive,
-    /// It does not, and has some time to object.
+    /// The member missed a probe, and has some time to refute the suspicion.
     Suspected,
-    /// It has not objected.
+    /// The member did not refute the suspicion in time.
     Dead,
 }
 
@@ -20,15 +20,16 @@ anabranch::protocol! {
     use crate::Health;
 
     role member;
-    param period: Duration = 200ms;                 // between two probes of a member
-    param reach: Duration = 60ms;                   // until others are asked to probe it, too
-    param patience: Duration = 180ms;               // until it is suspected
-    param mercy: Duration = 1s;                     // until it is dead
-    param hot: Duration = 2s;                       // how long news are passed on
+    param period: Duration = 200ms;                 // the interval between a member's probes
+    param reach: Duration = 60ms;                   // timeout of a direct probe, before indirect ones
+    param patience: Duration = 180ms;               // timeout of the whole probe, before suspicion
+    param mercy: Duration = 1s;                     // how long a suspect has until it is declared dead
+    param hot: Duration = 2s;                       // how long an update is piggybacked
+    // The number of members asked for an indirect probe, and the gossip fanout.
     param helpers: u64 = 3;
     param hold: Duration = 5s;                      // how long subscribers wait
 
-    type Life = (u64, u64);                         // since its last start it has objected so often
+    type Life = (u64, u64);                         // SWIM's incarnation number: (start, refutations since that start)
     type Standing = (Life, Health);
     type News = Vec<(member, Standing)>;
 
@@ -38,19 +39,23 @@ anabranch::protocol! {
 
     request members() -> (all: Vec<(member, Health)>) at member;
     request publish(topic: String, text: String) -> () at member;
+    // Long-polls for a topic's messages from the offset `from` on. Offsets are per member, so requests are routed by
+    // subscriber.
     /// What there is from a place on, or comes soon. Places are those of one member, so that subscribers stay with it.
     request subscribe(who: String, topic: String, from: u64)
         -> (next: u64, texts: Vec<(u64, String)>) at member by who;
 
     at member {
-        // Everybody is taken for alive until found otherwise.
+        // --- Member list ---
+        // Every member is presumed alive at first.
         table known(who: member, is: Max<Standing>);
         known(m, Standing::default()) <= start(_), member(m);
         known(me, ((life, 0), Health::Alive)) <= start(life);
         view all(=> collect((m, s.1))) <= known(m, s);
         reply members(req, all[].unwrap_or_default()) <~ members(req);
 
-        // Every message brings news: what is fresh, who is in trouble, and the sender.
+        // --- Dissemination ---
+        // Every message piggybacks `news`: recent updates, suspected and dead members, and the sender's own status.
         table fresh(who: member, is: Standing);
         timer cold(who: member, is: Standing) after hot while fresh(who, is);
         fresh(m, s) <= new known(m, s);
@@ -64,7 +69,8 @@ anabranch::protocol! {
         heard(list) <= ping_req(_, _, _, list);
         known(m, s) <= heard(list), for (m, s) in list;
 
-        // All are probed, one after the other in random order; the dead too, so that those who were cut off come back.
+        // --- Probing ---
+        // Probe all members in turn, in random order. This includes dead ones, so that partitioned members can return.
         timer beat every period jitter 20ms;
         table todo(who: member);
         table probe(id: Id => whom: member);
@@ -77,13 +83,15 @@ anabranch::protocol! {
             ping(id, me, me, list) @ m <~;
         }
 
-        // Answers return the way the question came.
+        // An `ack` returns along the path of its `ping`.
         ack(id, asker, list) @ via <~ ping(id, asker, via, _), news(list);
         ack(id, asker, list) @ asker <~ ack(id, asker, _), news(list), if asker != me;
         ping(id, asker, me, list) @ whom <~ ping_req(id, asker, whom, _), news(list);
         probe(id, _) <- ack(id, _, _);
 
-        // No answer: others try. Still none: suspected, and dead unless it objects.
+        // --- Indirect probes and suspicion ---
+        // Without an `ack`, ask other members to probe. If that fails too, suspect the member, and declare it dead
+        // unless it refutes the suspicion with a higher incarnation number.
         timer late(id: Id, whom: member) after reach while probe(id, whom);
         timer failed(id: Id, whom: member) after patience while probe(id, whom);
         timer condemned(who: member, life: Life) after mercy while known(who, (life, Health::Suspected));
@@ -96,7 +104,9 @@ anabranch::protocol! {
         known(me, ((life.0, life.1 + 1), Health::Alive)) <+ new known(me, (life, s)), if s != Health::Alive;
         view doubted(m) <= known(m, (_, s)), if s != Health::Alive;
 
-        // What is published reaches everybody. `feed` has the order in which it arrived here.
+        // --- Publishing ---
+        // Gossip delivers each message to every member. `feed` has the messages in their order of arrival at this
+        // member.
         use module gossip(member, (id: Req, topic: String, text: String), post, posted, helpers, period);
         post(req, topic, text) <= publish(req, topic, text);
         reply publish(req) <~ publish(req, ..);
@@ -110,7 +120,8 @@ anabranch::protocol! {
             end(at + count(id)) <+;
         }
 
-        // Subscribers wait until there is something.
+        // --- Subscribing ---
+        // A subscriber waits until there is a message, or until `hold` elapses.
         table waiting(req: Req => topic: String, from: u64);
         timer lapse(req: Req) after hold while waiting(req, _, _);
         waiting(req, topic, from) <= subscribe(req, _, topic, from);

@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for the membership.
+//! The `anabranch` subcommands for the membership protocol.
 
 anabranch_cli::main!(membership::membership::protocol());

@@ -1,4 +1,4 @@
-//! Movies: their numbers, who plays in them, and what happens. Only this module changes any of it.
+//! Movies: their ids, years, casts and plots. Only this module writes these tables.
 
 use anabranch::Data;
 use anabranch_workflows::{Ctx, Table, Workflow};
@@ -6,17 +6,17 @@ use anabranch_workflows::{Ctx, Table, Workflow};
 /// A movie.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Movie {
-    /// Its title, by which it is found.
+    /// The title, by which the movie is looked up.
     pub title: String,
-    /// When it came out.
+    /// The year of release.
     pub year: u32,
-    /// Who plays in it.
+    /// The actors.
     pub cast: Vec<String>,
-    /// What happens.
+    /// A summary of the plot.
     pub plot: String,
 }
 
-/// Enters a movie, or corrects one. Gives its number.
+/// Adds or updates a movie, and returns its id.
 pub const ADD_MOVIE: Workflow<Movie, u64> = Workflow::new("add movie");
 
 const IDS: Table<String, u64> = Table::new("movie ids");
@@ -36,22 +36,22 @@ pub(crate) async fn add_movie(mut ctx: Ctx, movie: Movie) -> u64 {
     id
 }
 
-/// The number of a movie.
+/// The id of the movie with this title.
 pub async fn id(ctx: &mut Ctx, title: &str) -> Option<u64> {
     ctx.get(IDS, title).await
 }
 
-/// When it came out.
+/// A movie's year of release.
 pub async fn year(ctx: &mut Ctx, id: u64) -> u32 {
     ctx.get(YEARS, id).await.unwrap_or_default()
 }
 
-/// Who plays in it.
+/// A movie's actors.
 pub async fn cast(ctx: &mut Ctx, id: u64) -> Vec<String> {
     ctx.get(CASTS, id).await.unwrap_or_default()
 }
 
-/// What happens.
+/// A movie's plot.
 pub async fn plot(ctx: &mut Ctx, id: u64) -> String {
     ctx.get(PLOTS, id).await.unwrap_or_default()
 }

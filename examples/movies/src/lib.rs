@@ -1,4 +1,4 @@
-//! Reviews of movies. A review appears with its movie, with who wrote it and in the rating, or nowhere, whatever crashes meanwhile.
+//! Movie reviews. Despite crashes, a review appears under its movie, under its author and in the rating, or nowhere.
 //!
 //! `cargo run -p movies` shows a page with all runs, and takes reviews over HTTP.
 
@@ -11,33 +11,34 @@ use anabranch_workflows::{Ctx, Definition, Workflow};
 use films::Movie;
 use reviews::{Rating, Review};
 
-/// What somebody has written.
+/// A review as a user submits it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Draft {
-    /// Who.
+    /// The author's name.
     pub user: String,
     /// The movie's title.
     pub title: String,
-    /// What it says.
+    /// The review's text.
     pub text: String,
     /// From 1 to 5.
     pub stars: u32,
 }
 
-/// A movie with what people say of it.
+/// A movie with its rating and reviews.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Page {
     /// The movie.
     pub movie: Movie,
-    /// How it is rated.
+    /// The movie's rating.
     pub rating: Rating,
     /// The newest reviews.
     pub reviews: Vec<Review>,
 }
 
-/// Publishes a review. Gives its id, or says what is wrong with it.
+/// Publishes a review. Returns its id, or the reason why it is invalid.
 pub const REVIEW: Workflow<Draft, Result<String, String>> = Workflow::new("review");
-/// The same without a transaction, to see what that costs: others see it in one place, and not yet in another.
+/// Like [`REVIEW`], but with a separate transaction for each write, to measure the cost of atomicity. Readers may see
+/// the review in one place before another.
 pub const REVIEW_APART: Workflow<Draft, Result<String, String>> = Workflow::new("review apart");
 /// Shows a movie.
 pub const PAGE: Workflow<String, Option<Page>> = Workflow::new("page");
@@ -77,7 +78,7 @@ async fn review_apart(mut ctx: Ctx, draft: Draft) -> Result<String, String> {
     Ok(id)
 }
 
-/// A review from what somebody has written, with the numbers of whom and what it is about.
+/// Validates a draft, and resolves its user and movie to ids.
 async fn compose(ctx: &mut Ctx, draft: Draft) -> Result<Review, String> {
     let text = tidy(&draft.text)?;
     if !(1..=5).contains(&draft.stars) {

@@ -1,4 +1,4 @@
-//! Takes reviews, in this process and in the folder `data`.
+//! Serves the review workflows in this process, with state in the directory `data`.
 
 use anabranch_workflows::{Workflows, http};
 use movies::films::{ADD_MOVIE, Movie};
@@ -21,7 +21,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             http::serve(listener, workflows).await;
         }
         [what, rates @ ..] if !rates.is_empty() && what == "load" => {
-            // All are begun before the first is waited for.
+            // Start all runs before waiting for the first.
             for n in 0..MOVIES {
                 workflows.start(ADD_MOVIE, &format!("add movie {n}"), movie(n)).await?;
             }

@@ -1,28 +1,28 @@
-//! Reviews, and where they appear: with their movie, with who wrote them, and in the rating. Only this module changes any of it.
+//! Reviews, their lists by movie and by author, and ratings. Only this module writes these tables.
 
 use anabranch::Data;
 use anabranch_workflows::{Ctx, Table, Tx};
 
-/// So many of a movie's, or a user's, are listed: the newest.
+/// How many of the newest reviews are listed for each movie and each user.
 pub const LISTED: usize = 100;
 
 /// A review.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Review {
-    /// Who wrote it.
+    /// The author's id.
     pub user: u64,
-    /// Of which movie.
+    /// The movie's id.
     pub movie: u64,
-    /// What it says.
+    /// The review's text.
     pub text: String,
     /// From 1 to 5.
     pub stars: u32,
 }
 
-/// All reviews of a movie together.
+/// The totals of a movie's reviews.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Rating {
-    /// How many there are.
+    /// The number of reviews.
     pub reviews: u64,
     /// The sum of their stars.
     pub stars: u64,
@@ -33,22 +33,22 @@ const OF_MOVIE: Table<u64, Vec<String>> = Table::new("reviews of movie");
 const BY_USER: Table<u64, Vec<String>> = Table::new("reviews by user");
 const RATINGS: Table<u64, Rating> = Table::new("ratings");
 
-/// Keeps a review.
+/// Stores a review.
 pub async fn store(tx: &mut Tx<'_>, id: &str, review: &Review) {
     tx.put(REVIEWS, id, review.clone()).await;
 }
 
-/// Has it appear with its movie.
+/// Adds a review to its movie's list.
 pub async fn list_with_movie(tx: &mut Tx<'_>, id: &str, review: &Review) {
     tx.update(OF_MOVIE, review.movie, |ids| add(ids, id)).await;
 }
 
-/// Has it appear with who wrote it.
+/// Adds a review to its author's list.
 pub async fn list_with_user(tx: &mut Tx<'_>, id: &str, review: &Review) {
     tx.update(BY_USER, review.user, |ids| add(ids, id)).await;
 }
 
-/// Has it count.
+/// Adds a review to its movie's rating.
 pub async fn rate(tx: &mut Tx<'_>, review: &Review) {
     let count = |rating: &mut Rating| {
         rating.reviews += 1;
@@ -64,7 +64,7 @@ fn add(ids: &mut Vec<String>, id: &str) {
     }
 }
 
-/// The newest reviews of a movie, the oldest of them first, and how it is rated.
+/// Up to `most` of a movie's newest reviews, oldest first, and its rating.
 pub async fn of_movie(ctx: &mut Ctx, movie: u64, most: usize) -> (Vec<Review>, Rating) {
     let rating = ctx.get(RATINGS, movie).await.unwrap_or_default();
     let ids = ctx.get(OF_MOVIE, movie).await.unwrap_or_default();
@@ -81,13 +81,13 @@ pub async fn review(tx: &mut Tx<'_>, id: &str) -> Option<Review> {
     tx.get(REVIEWS, id).await
 }
 
-/// Which reviews of a movie are listed, and how it is rated.
+/// The ids of a movie's listed reviews, and its rating.
 pub async fn listed_with_movie(tx: &mut Tx<'_>, movie: u64) -> (Vec<String>, Rating) {
     let ids = tx.get(OF_MOVIE, movie).await.unwrap_or_default();
     (ids, tx.get(RATINGS, movie).await.unwrap_or_default())
 }
 
-/// Which reviews by a user are listed.
+/// The ids of a user's listed reviews.
 pub async fn listed_with_user(tx: &mut Tx<'_>, user: u64) -> Vec<String> {
     tx.get(BY_USER, user).await.unwrap_or_default()
 }

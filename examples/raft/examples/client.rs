@@ -9,7 +9,7 @@ use std::path::Path;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // The file from which the servers run. Where it leaves addresses open, `deploy` has written them beside it.
+    // The servers' deployment file. If it omits addresses, `deploy` has written them to a file beside it.
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("deployment.toml");
     let client = Client::connect(&Deployment::load_running(&file, protocol())?).await?;
     let key = Bytes::from("visitors");
@@ -22,7 +22,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             None => 0,
         };
         let next = Bytes::from((count + 1).to_string());
-        // Somebody else may have counted meanwhile.
+        // Retry if another client has incremented the count meanwhile.
         if client.submit(Command::CompareAndSet(key.clone(), before, next)).await? == Outcome::Swapped(true) {
             println!("visitor {}", count + 1);
             return Ok(());

@@ -1,8 +1,9 @@
-//! Raft (Ongaro, Ousterhout: *In search of an understandable consensus algorithm*, 2014) under a key-value store.
+//! Raft (Ongaro, Ousterhout: *In search of an understandable consensus algorithm*, 2014), replicating a key-value
+//! store.
 
 pub mod store;
 
-/// The greatest index that `k` servers have reached. `reached` is sorted upwards, as `collect` gives it.
+/// The highest index that `k` servers have reached. `reached` is ascending, as `collect` returns it.
 pub fn reached_by(k: u64, reached: &[u64]) -> u64 {
     usize::try_from(k).ok().and_then(|k| reached.len().checked_sub(k)).map_or(0, |i| reached[i])
 }
@@ -14,24 +15,26 @@ anabranch::protocol! {
     use crate::store::{Command, Outcome, Store};
 
     role server;
-    param keep: u64 = 1000;                         // entries that stay after they were carried out, at least 1
-    type Term = (u64, server);                      // with its leader, so that no two servers have the same
-    type At = (Term, u64);                          // an entry: its term and index
-    type Entry = Option<(Req, Command)>;            // None: a term begins
+    param keep: u64 = 1000;                         // applied entries that stay in the log, at least 1
+    type Term = (u64, server);                      // includes the leader, so no two servers have the same term
+    type At = (Term, u64);                          // an entry's term and index
+    type Entry = Option<(Req, Command)>;            // `None` is the no-op that starts a term
 
     request submit(command: Command) -> (outcome: Outcome) at server, resend;
+    // AppendEntries, its two responses, and InstallSnapshot.
     message append(term: Term, after: At, entries: Vec<(u64, Term, Entry)>, commit: u64) to server;
     message appended(term: Term, by: server, upto: u64) to server;
     message refused(term: Term, by: server, after: u64, last: u64) to server;
     message install(term: Term, last: At, state: Bytes) to server;
 
-    // Nobody votes for a server whose log ends before his own: a leader has all that a majority has.
+    // --- Leader election ---
+    // A server votes only for a log at least as up to date as its own, so a leader has all that a majority has.
     use module election(server, leads, follows = leader, top = term, Rank = Option<At>, rank = last[]);
 
     at server {
         durable table log(index: u64 => term: Term, entry: Entry);
         durable machine kv(index: u64, entry: Entry) -> (done: Option<(Req, Outcome)>) = Sessions<Store>;
-        var commit(index: Max<u64>);                // lost in a crash: the leader says it again
+        var commit(index: Max<u64>);                // volatile: the leader sends it again
 
         log(0, Term::default(), None) <= start(_), !old log(..);
         view last(=> max((t, i))) <= log(i, t, _);
@@ -39,7 +42,8 @@ anabranch::protocol! {
         term(t) <= append(t, ..);
         term(t) <= install(t, ..);
 
-        // The leader appends what clients ask for. What comes to nobody who leads is dropped: clients ask again.
+        // --- Leader: append commands ---
+        // A server that knows no leader drops the request, and the client retries.
         event begun(t) <= new leads(t);
         event entry(e: Entry);
         entry(None) <= begun(_);
@@ -48,7 +52,9 @@ anabranch::protocol! {
         log(n + 1 + i, t, e) <+ numbered(i, e), leads(t), last((_, n));
         redirect submit(req, s) <~ submit(req, _), leader(s), if s != me;
 
-        // Each follower is sent what comes from `next` on: when there is more, and with each pulse, which tells `commit` too.
+        // --- Leader: replicate the log ---
+        // `next` is nextIndex, and `turn` sets it. `feed` sends a follower the entries from there on: when there are
+        // new ones, and with each `pulse`, which also carries the commit index.
         table next(term: Term, to: server => index: u64);
         event turn(term: Term, to: server, index: u64);
         next(t, s, min(i)) <+ turn(t, s, i);
@@ -61,12 +67,13 @@ anabranch::protocol! {
         event batch(s => collect((j, t, e))) <= feed(_, s, i), last((_, n)), for j in i..n + 1, log(j, t, e);
         on feed(t, s, i), last((_, n)), let p = i - 1 {
             append(t, (pt, p), batch[s].unwrap_or_default(), c) @ s <~ log(p, pt, _), commit(c);
-            kv.save(s) <= !log(p, ..);              // the entry is gone: the store goes instead
+            kv.save(s) <= !log(p, ..);              // the entry is compacted: send a snapshot instead
             turn(t, s, n + 1) <=;
         }
         install(t, (pt, p), state) @ s <~ kv.saved(s, n, state), leads(t), let p = n - 1, log(p, pt, _);
 
-        // Followers take what continues their log, and cut off what contradicts it.
+        // --- Follower: append entries ---
+        // Accept entries that continue the log (`fits`), and truncate the log at the first conflict (`clash`).
         event fits(t: Term, after: u64, entries: Vec<(u64, Term, Entry)>, commit: u64);
         fits(t, p, es, c) <= append(t, (pt, p), es, c), term(t), log(p, pt, _), !loaded(_);
         fits(t, p, es, c) <= append(t, (_, p), es, c), term(t), first(low), if p < low, !loaded(_);
@@ -79,11 +86,12 @@ anabranch::protocol! {
         event allowed(index: u64);
         on fits(t, p, es, c), let upto = p + es.len() as u64 {
             appended(t, me, upto) @ t.1 <~;
-            allowed(c.min(upto)) <+;                // when the entries are there
+            allowed(c.min(upto)) <+;                // next tick, once the entries are in the log
         }
         commit(i) <= allowed(i);
 
-        // What a majority has is committed, with all before it, if it is of the leader's own term.
+        // --- Leader: advance the commit index ---
+        // An entry of the leader's own term is committed, with all earlier ones, once a majority has it.
         table matched(term: Term, by: server, upto: Max<u64>);
         matched(t, s, i) <= appended(t, s, i), leads(t);
         matched(t, me, i) <= leads(t), last((_, i));
@@ -94,7 +102,8 @@ anabranch::protocol! {
             matched(o, ..) <- matched(o, ..), if o != t;
         }
 
-        // What is committed is carried out. `Sessions` does each request once, and answers repeats from its record.
+        // --- Apply committed entries ---
+        // `Sessions` executes each request once, and responds to retries from its record.
         ghost table ran(index: u64, entry: Entry);
         on new commit(c), old kv.next(n) {
             kv(i, e) <= for i in n..c + 1, log(i, _, e);
@@ -102,7 +111,8 @@ anabranch::protocol! {
         }
         reply submit(req, out) <~ kv.done(_, Some((req, out))), leads(_);
 
-        // Old entries go. Who lacks them is sent the store, which takes the place of all up to `i`.
+        // --- Log compaction and snapshots ---
+        // A follower that lacks compacted entries gets a snapshot, which replaces all entries up to `i`.
         log(i, ..) <- kv.done(now, _), let Some(i) = now.checked_sub(keep);
         event loaded(max((t, i))) <= install(now, (t, i), _), term(now), old kv.next(n), if i >= n;
         on install(t, (_, i), state), term(t) {

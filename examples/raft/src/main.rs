@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for Raft.
+//! The `anabranch` subcommands for Raft.
 
 anabranch_cli::main!(raft::raft::protocol());

@@ -1,11 +1,11 @@
-//! The state that is replicated: a deterministic machine in plain Rust. Raft does not look into it.
+//! The replicated state: a deterministic state machine in plain Rust, which is opaque to Raft.
 
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data};
 use std::collections::BTreeMap;
 
-/// What a client asks for.
+/// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Command {
     /// Reads a key.
@@ -18,7 +18,7 @@ pub enum Command {
     Delete(Bytes),
 }
 
-/// What it gives.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Outcome {
     /// The value before the command.

@@ -1,7 +1,7 @@
-//! A counter whose values are held by a majority of replicas before anybody hears of them.
+//! A counter that returns a value only once a majority of replicas has stored it.
 //!
 //! `cargo run -p replicated_counter -- deploy examples/replicated_counter/deployment.toml` starts it,
-//! `… call examples/replicated_counter/deployment.toml increment` draws a value.
+//! `… call examples/replicated_counter/deployment.toml increment` gets the next value.
 
 anabranch::protocol! {
     /// Every increment draws another value; a value is answered once a majority of replicas holds it.
@@ -17,13 +17,13 @@ anabranch::protocol! {
     message stored(value: u64, by: replica) to leader;
 
     at leader {
-        durable var next(value: u64) = 1;           // durable: no value is drawn twice
-        durable var confirmed(value: Max<u64>);     // the highest that was answered
-        table open(value: u64 => req: Req);         // lost in a crash: its clients hear "unknown"
+        durable var next(value: u64) = 1;           // durable, so that no value is issued twice
+        durable var confirmed(value: Max<u64>);     // the highest value returned to a client
+        table open(value: u64 => req: Req);         // lost in a crash: its clients get an unknown outcome
         table copies(value: u64, by: replica);
         timer again(value: u64) every 200ms..2s while open(value, _);
 
-        // Increments that arrive in one tick are numbered within it.
+        // Number the increments of one tick, so that each gets its own value.
         event draw(index(), req) <= increment(req);
         on draw(i, req), next(n) {
             open(n + i, req) <=;
@@ -46,7 +46,7 @@ anabranch::protocol! {
     at replica {
         durable var held(value: Max<u64>);
         held(value) <= store(_, value);
-        stored(value, me) @ l <~ store(l, value);   // also when it is held already: the answer may be lost
+        stored(value, me) @ l <~ store(l, value);   // also for a retry: the first response may be lost
     }
 
     /// No replica holds a value that the leader may draw again.

@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for the replicated counter.
+//! The `anabranch` subcommands for the replicated counter.
 
 anabranch_cli::main!(replicated_counter::replicated_counter::protocol());

@@ -1,13 +1,13 @@
-//! Who follows whom.
+//! The follower graph.
 
 use anabranch_workflows::{Ctx, Table, Tx, Workflow};
 use std::collections::BTreeSet;
 
-/// `(who, whom)`: from now on, who reads what whom posts.
+/// Takes `(follower, author)`, and subscribes the follower to the author's future posts.
 pub const FOLLOW: Workflow<(String, String), ()> = Workflow::new("follow");
-/// The contrary.
+/// Reverses [`FOLLOW`].
 pub const UNFOLLOW: Workflow<(String, String), ()> = Workflow::new("unfollow");
-/// Has this user be followed by all of these, and nobody else.
+/// Replaces a user's whole set of followers.
 pub const GATHER: Workflow<(String, BTreeSet<String>), ()> = Workflow::new("gather");
 
 const FOLLOWERS: Table<String, BTreeSet<String>> = Table::new("followers");
@@ -28,7 +28,7 @@ pub(crate) async fn gather(mut ctx: Ctx, (whom, followers): (String, BTreeSet<St
     ctx.put(FOLLOWERS, whom, followers).await;
 }
 
-/// Who follows somebody. Nobody begins or ceases to until the transaction is over.
+/// A user's followers. The set cannot change until the transaction ends.
 pub async fn followers(tx: &mut Tx<'_>, whom: &str) -> BTreeSet<String> {
     tx.get(FOLLOWERS, whom).await.unwrap_or_default()
 }

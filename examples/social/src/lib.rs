@@ -1,4 +1,4 @@
-//! A social network. A post is on the timelines of all who should read it, or on none, whatever crashes meanwhile.
+//! A social network. Despite crashes, a post is on the timelines of all its readers, or on none.
 //!
 //! `cargo run -p social` shows a page with all runs, and takes posts over HTTP.
 
@@ -10,20 +10,21 @@ use anabranch::Data;
 use anabranch_workflows::{Ctx, Definition, Workflow};
 use posts::{Post, Timeline};
 
-/// What somebody has written.
+/// A post as a user submits it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Draft {
-    /// Who.
+    /// The author.
     pub who: String,
-    /// What. `@Ada` has Ada read it; addresses are made short.
+    /// The text. `@Ada` makes Ada a reader, and URLs are shortened.
     pub text: String,
-    /// Names of pictures and films.
+    /// The names of attached images and videos.
     pub media: Vec<String>,
 }
 
-/// Publishes a post, and gives its id.
+/// Publishes a post, and returns its id.
 pub const POST: Workflow<Draft, String> = Workflow::new("post");
-/// The same without a transaction, to see what that costs: some read it before others can.
+/// Like [`POST`], but with a separate transaction for each step, to measure the cost of atomicity. Some readers may see
+/// the post before others.
 pub const POST_APART: Workflow<Draft, String> = Workflow::new("post apart");
 
 /// All functions of this program.
@@ -77,7 +78,7 @@ async fn post_apart(mut ctx: Ctx, Draft { who, text, media }: Draft) -> String {
     id
 }
 
-/// Where a post appears. Always in one order, so that two posts rarely hold what the other one wants.
+/// The timelines on which a post appears. The order is fixed, so that two posts rarely deadlock.
 fn timelines(post: Post) -> impl Iterator<Item = Timeline> {
     std::iter::once(Timeline::By(post.who)).chain(post.readers.into_iter().map(Timeline::For))
 }

@@ -1,4 +1,4 @@
-//! Takes posts, in this process and in the folder `data`.
+//! Serves the social network's workflows in this process, with state in the directory `data`.
 
 use anabranch_workflows::{NoResult, Workflows, http};
 use social::graph::GATHER;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 
 const USERS: u64 = 962;
-/// Of each user.
+/// Followers per user.
 const FOLLOWERS: u64 = 10;
 
 #[tokio::main(flavor = "current_thread")]
@@ -42,7 +42,7 @@ fn user(n: u64) -> String {
     format!("user{}", n % USERS)
 }
 
-/// One request: of ten, six read what is for them, three what somebody wrote, and one writes.
+/// Sends request `n`. Of every ten, six read a home timeline, three read an author's timeline, and one posts.
 async fn ask(workflows: &Workflows, together: bool, key: &str, n: u64) -> Result<(), NoResult> {
     let who = user(n.wrapping_mul(7_919));
     let timeline = match n % 10 {

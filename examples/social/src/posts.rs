@@ -4,30 +4,30 @@ use anabranch::Data;
 use anabranch_workflows::{Ctx, Table, Tx, Workflow};
 use std::collections::BTreeSet;
 
-/// So many posts are on a timeline: the newest.
+/// How many of the newest posts a timeline keeps.
 pub const LISTED: usize = 100;
-/// So many are shown.
+/// How many posts a read returns.
 const SHOWN: usize = 10;
 
 /// A post.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Post {
-    /// Who wrote it.
+    /// The author.
     pub who: String,
-    /// What it says.
+    /// The text.
     pub text: String,
-    /// Names of pictures and films.
+    /// The names of attached images and videos.
     pub media: Vec<String>,
-    /// Whose home timelines it is on: those of followers, and of people whom it mentions.
+    /// The users with this post on their home timelines: followers and mentioned users.
     pub readers: BTreeSet<String>,
 }
 
 /// A timeline: ids of posts, the oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Timeline {
-    /// What somebody wrote.
+    /// The posts that this user wrote.
     By(String),
-    /// What somebody is to read.
+    /// This user's home timeline.
     For(String),
 }
 
@@ -37,12 +37,12 @@ pub const READ: Workflow<Timeline, Vec<Post>> = Workflow::new("read");
 const POSTS: Table<String, Post> = Table::new("posts");
 const TIMELINES: Table<Timeline, Vec<String>> = Table::new("timelines");
 
-/// Keeps a post.
+/// Stores a post.
 pub async fn store(tx: &mut Tx<'_>, id: &str, post: &Post) {
     tx.put(POSTS, id, post.clone()).await;
 }
 
-/// Puts it on a timeline.
+/// Adds a post to a timeline.
 pub async fn list(tx: &mut Tx<'_>, id: &str, timeline: Timeline) {
     let add = |ids: &mut Vec<String>| {
         ids.push(id.to_string());
@@ -67,7 +67,7 @@ pub async fn post(tx: &mut Tx<'_>, id: &str) -> Option<Post> {
     tx.get(POSTS, id).await
 }
 
-/// What is on a timeline.
+/// The ids of the posts on a timeline.
 pub async fn listed(tx: &mut Tx<'_>, timeline: Timeline) -> Vec<String> {
     tx.get(TIMELINES, timeline).await.unwrap_or_default()
 }

@@ -1,14 +1,14 @@
-//! What is in a text: people who are mentioned, and addresses, which are made short.
+//! Mentions and URL shortening in a post's text.
 
 use anabranch_workflows::{Ctx, Table, Tx, Workflow};
 use std::collections::BTreeSet;
 
-/// The address behind a short one.
+/// Resolves a short URL.
 pub const LINK: Workflow<String, Option<String>> = Workflow::new("link");
 
 const LINKS: Table<String, String> = Table::new("links");
 
-/// Who is mentioned: `@Ada`.
+/// The users that the text mentions, as in `@Ada`.
 pub fn mentions(text: &str) -> BTreeSet<String> {
     let name = |word: &str| {
         let name = word.strip_prefix('@')?.trim_end_matches(|c: char| !c.is_alphanumeric());
@@ -17,7 +17,7 @@ pub fn mentions(text: &str) -> BTreeSet<String> {
     text.split_whitespace().filter_map(name).collect()
 }
 
-/// The text with short addresses in the place of long ones, and both.
+/// Replaces the text's URLs with short ones. Returns the new text, and the pairs of short and long URLs.
 pub async fn shorten(ctx: &mut Ctx, text: &str) -> (String, Vec<(String, String)>) {
     let (mut words, mut links) = (Vec::new(), Vec::new());
     for word in text.split_whitespace() {
@@ -32,7 +32,7 @@ pub async fn shorten(ctx: &mut Ctx, text: &str) -> (String, Vec<(String, String)
     (words.join(" "), links)
 }
 
-/// Has short addresses lead somewhere.
+/// Stores pairs of short and long URLs.
 pub async fn keep(tx: &mut Tx<'_>, links: Vec<(String, String)>) {
     for (short, long) in links {
         tx.put(LINKS, short, long).await;

@@ -1,51 +1,51 @@
-//! Which hotels there are, where, and what a night costs.
+//! Hotels, their locations and their prices.
 
 use anabranch::Data;
 use anabranch_workflows::{Ctx, Table, Workflow};
 
-/// A place on the map: metres to the north and to the east of the town's middle.
+/// A location, in metres north and east of the town centre.
 pub type Spot = (i64, i64);
 
-/// A hotel as the town's list has it.
+/// A hotel in the town's list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Hotel {
     /// Its name.
     pub name: String,
-    /// Where it is.
+    /// Its location.
     pub at: Spot,
-    /// How good guests found it.
+    /// Its guest rating.
     pub stars: u32,
-    /// What a night costs mostly.
+    /// Its usual price per night.
     pub cents: i64,
 }
 
-/// What matters to somebody who asks for a recommendation.
+/// The criterion for a recommendation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum By {
-    /// That it is near.
+    /// Nearest to this location.
     Distance(Spot),
-    /// That others liked it.
+    /// Highest rating.
     Stars,
-    /// That it is cheap.
+    /// Lowest price.
     Price,
 }
 
 /// The five nearest hotels within ten kilometres, with tonight's prices.
 pub const SEARCH: Workflow<Spot, Vec<(String, i64)>> = Workflow::new("search");
-/// The best hotels in one respect.
+/// The best hotels by one criterion.
 pub const RECOMMEND: Workflow<By, Vec<String>> = Workflow::new("recommend");
-/// What a hotel says of itself.
+/// A hotel's description.
 pub const PROFILE: Workflow<String, Option<String>> = Workflow::new("profile");
 
-/// One row, since tables cannot be searched.
+/// All hotels are in one row, since tables cannot be searched.
 const HOTELS: Table<String, Vec<Hotel>> = Table::new("hotels");
 const TOWN: &str = "town";
 const RATES: Table<String, i64> = Table::new("rates");
 const PROFILES: Table<String, String> = Table::new("profiles");
-/// What a night costs in a hotel that has not said anything.
+/// The price per night of a hotel that has no rate.
 const USUAL_RATE: i64 = 12_000;
 
-/// Enters the hotels of the town.
+/// Stores the town's hotels.
 pub async fn open(ctx: &mut Ctx, hotels: Vec<Hotel>) {
     for hotel in &hotels {
         ctx.put(RATES, &hotel.name, hotel.cents).await;
@@ -70,7 +70,7 @@ async fn near(ctx: &mut Ctx, from: Spot) -> Vec<String> {
     near.into_iter().take(5).map(|hotel| hotel.name).collect()
 }
 
-/// What a night costs.
+/// A hotel's price per night, in cents.
 pub async fn rate(ctx: &mut Ctx, hotel: &str) -> i64 {
     ctx.get(RATES, hotel).await.unwrap_or(USUAL_RATE)
 }
@@ -90,7 +90,7 @@ pub(crate) async fn profile(mut ctx: Ctx, hotel: String) -> Option<String> {
     ctx.get(PROFILES, hotel).await
 }
 
-/// Squared, which is as good for comparing. What is too far to say is as far as can be said.
+/// The squared distance, which suffices for comparisons. It saturates instead of overflowing.
 fn distance(a: Spot, b: Spot) -> i64 {
     let [north, east] = [a.0.saturating_sub(b.0), a.1.saturating_sub(b.1)];
     north.saturating_mul(north).saturating_add(east.saturating_mul(east))

@@ -1,7 +1,8 @@
-//! Travel: hotels are found, and a room and a seat are booked together or not at all, and paid for once, whatever crashes meanwhile.
+//! A travel agency with hotel search and booking. Despite crashes, a room and a seat are booked together or not at all,
+//! and paid for once.
 //!
-//! `cargo run -p travel -- order-1 Ada` books a trip. End it at any moment and start it again: it goes on. Without arguments it shows a page
-//! with all orders, and takes more over HTTP.
+//! `cargo run -p travel -- order-1 Ada` books a trip. If you kill it and start it again, the booking resumes. Without
+//! arguments, it shows a page with all orders, and takes more over HTTP.
 
 pub mod hotels;
 pub mod money;
@@ -13,10 +14,10 @@ use anabranch::calls::CallId;
 use anabranch_workflows::{Cancelled, Ctx, Definition, Workflow};
 use hotels::Hotel;
 
-/// What somebody wants.
+/// A booking request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Trip {
-    /// Who travels.
+    /// The traveller.
     pub who: String,
     /// The hotel's name.
     pub hotel: String,
@@ -26,7 +27,7 @@ pub struct Trip {
     pub day: u32,
 }
 
-/// What became of it.
+/// The result of a booking.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Outcome {
     /// Booked and paid.
@@ -35,7 +36,7 @@ pub enum Outcome {
         room: u32,
         /// The seat's number.
         seat: u32,
-        /// What was paid in all.
+        /// The total price.
         cents: i64,
         /// The bank's receipt.
         receipt: String,
@@ -44,19 +45,19 @@ pub enum Outcome {
     Full,
     /// The card was declined: room and seat are free again.
     Declined,
-    /// Somebody cancelled it before it was paid, or while it was: room and seat are free again, and the money is back.
+    /// The order was cancelled before or during payment. Room and seat are free again, and any charge is refunded.
     Cancelled,
 }
 
 /// Books a trip.
 pub const BOOK: Workflow<Trip, Outcome> = Workflow::new("book");
-/// The same without a transaction over room and seat, to see what that costs: others see the one without the other, and who cancels it in
-/// between leaves the room taken.
+/// Like [`BOOK`], but with separate transactions for room and seat, to measure the cost of atomicity. Readers may see
+/// one without the other, and a cancellation between the two leaves the room taken.
 pub const BOOK_APART: Workflow<Trip, Outcome> = Workflow::new("book apart");
-/// Opens the agency, with so many hotels and users.
+/// Creates the given numbers of hotels and users.
 pub const OPEN: Workflow<(u32, u32), ()> = Workflow::new("open");
 
-/// What a seat costs.
+/// The price of a seat, in cents.
 const SEAT: i64 = 9_900;
 
 /// All functions of this program.
@@ -77,7 +78,7 @@ async fn book(mut ctx: Ctx, trip: Trip) -> Outcome {
     let order = ctx.key();
     let night = hotels::rate(&mut ctx, &trip.hotel).await;
     let mut tx = ctx.begin();
-    // Without `commit` nothing has happened: a room without a seat is given back by returning.
+    // Nothing takes effect without `commit`, so returning early releases the room.
     let Some(room) = stock::take(&mut tx, &trip.hotel, trip.day, &order).await else { return Outcome::Full };
     let Some(seat) = stock::take(&mut tx, &trip.flight, trip.day, &order).await else { return Outcome::Full };
     tx.commit().await;
@@ -103,8 +104,8 @@ async fn book_apart(mut ctx: Ctx, trip: Trip) -> Outcome {
     pay(ctx, trip, night, room, seat).await
 }
 
-/// Pays for what an order has, or gives it back. No step may come between taking it and this: a run that is cancelled ends at its next
-/// step, unless that can be undone.
+/// Pays for an order's room and seat, or releases them. Call it directly after taking them: a cancelled run ends at its
+/// next step, unless that step handles the cancellation.
 async fn pay(mut ctx: Ctx, trip: Trip, night: i64, room: u32, seat: u32) -> Outcome {
     let cents = night + SEAT;
     let paid = ctx.unless_cancelled(async |ctx| {
@@ -117,10 +118,10 @@ async fn pay(mut ctx: Ctx, trip: Trip, night: i64, room: u32, seat: u32) -> Outc
         Ok(Err(_)) => Outcome::Declined,
         Err(Cancelled) => Outcome::Cancelled,
     };
-    // Who cancels an order that was declined must not keep this from happening.
+    // Cancelling a declined order must not interrupt this compensation.
     let undone = ctx.uninterrupted(async |ctx| {
         if outcome == Outcome::Cancelled {
-            // The charge may have been under way. The bank knows, and gives back what there is.
+            // The charge may have been in flight. The bank refunds it if it was made.
             ctx.run("refund", |id| refund(id, trip.who.clone())).await;
         }
         let order = ctx.key();
@@ -133,12 +134,13 @@ async fn pay(mut ctx: Ctx, trip: Trip, night: i64, room: u32, seat: u32) -> Outc
     outcome
 }
 
-/// Stands for a bank. `Err`: nobody knows, and it is asked again with the same id. `Ok(Err(..))`: it says no.
+/// A stub for a bank. `Err` is an unknown outcome, and the call is retried with the same id. `Ok(Err(..))` means
+/// declined.
 async fn charge(id: CallId, who: String, cents: i64) -> Result<Result<String, String>, String> {
     Ok(if who.is_empty() { Err("whose card?".into()) } else { Ok(format!("receipt {id} for {cents}")) })
 }
 
-/// The same bank: gives back what was charged for this trip, if anything was.
+/// A stub for the same bank: refunds this trip's charge, if there was one.
 async fn refund(_: CallId, _: String) -> Result<(), String> {
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Books a trip, in this process and in the folder `data`.
+//! Books a trip in this process, with state in the directory `data`.
 
 mod spread;
 
@@ -48,7 +48,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// One request: of 200, 120 search, 78 ask for advice, one signs in, and one books, unless all do.
+/// Sends request `n`. Of every 200, 120 search, 78 get recommendations, one signs in, and one books. With `only_book`,
+/// all book.
 async fn ask(
     workflows: &Workflows,
     together: bool,

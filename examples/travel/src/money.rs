@@ -1,25 +1,25 @@
-//! What was ordered, and who has how much money. Only this module moves any: what one has more, another has less.
+//! Orders and account balances. Only this module moves money, and every credit has a matching debit.
 
 use crate::Trip;
 use anabranch::Data;
 use anabranch_workflows::{Ctx, Table, Tx, Workflow};
 
-/// What was ordered and paid under this number.
+/// Looks up the paid order with this key.
 pub const ORDER: Workflow<String, Option<Trip>> = Workflow::new("order");
 
-/// Somebody with money.
+/// The owner of a balance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Account {
-    /// A traveller, who owes what was taken from the card.
+    /// A traveller, whose balance is debited by the amount charged to the card.
     Traveller(String),
-    /// A hotel or an airline, by what it sells.
+    /// A hotel or an airline, identified by the hotel's name or the flight number.
     Seller(String),
 }
 
 const CENTS: Table<Account, i64> = Table::new("cents");
 const ORDERS: Table<String, Trip> = Table::new("orders");
 
-/// Enters an order that was paid, and shares out the money.
+/// Records a paid order, and credits the sellers.
 pub async fn place_order(ctx: &mut Ctx, trip: &Trip, room: i64, seat: i64) {
     let order = ctx.key();
     let mut tx = ctx.begin();
@@ -38,7 +38,7 @@ pub(crate) async fn order(mut ctx: Ctx, order: String) -> Option<Trip> {
     ctx.get(ORDERS, order).await
 }
 
-/// How much somebody has.
+/// An account's balance.
 pub async fn cents(tx: &mut Tx<'_>, account: Account) -> i64 {
     tx.get(CENTS, account).await.unwrap_or(0)
 }

@@ -1,4 +1,5 @@
-//! How long a run takes whose rows lie on many nodes: without durability, speculatively, and under group commit.
+//! Measures the latency of a run whose rows are on many nodes: without durability, with speculative durability, and
+//! with group commit.
 
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 use travel::{BOOK, OPEN, Trip, functions};
 
 const NODES: u32 = 10;
-/// What each sync takes longer than the disk does, in milliseconds.
+/// The delays added to each fsync, in milliseconds.
 const DELAYS: [u64; 3] = [0, 1, 10];
 const MODES: [(&str, Durability); 3] = [
     ("no durability", Durability::Off),
@@ -26,14 +27,14 @@ const RUNS: u64 = 21;
 const STEPS: Workflow<(u64, u64), ()> = Workflow::new("steps");
 const VISITS: Table<(u64, u64), i64> = Table::new("visits");
 
-/// So many rows, one after the other, each on the node that keeps it.
+/// Writes `length` rows in sequence, each on the node that owns it.
 async fn steps(mut ctx: Ctx, (run, length): (u64, u64)) {
     for step in 0..length {
         ctx.add(VISITS, (run, step), 1).await;
     }
 }
 
-/// Prints medians in milliseconds, and draws them.
+/// Prints median latencies in milliseconds, and plots them in the file `picture`.
 pub async fn measure(picture: Option<&String>) -> Result<(), Box<dyn Error>> {
     let folder = std::env::temp_dir().join(format!("travel-{}", std::process::id()));
     let mut charts = Vec::new();
@@ -80,7 +81,7 @@ async fn start(
     Ok((workflows, cluster))
 }
 
-/// What a kind of run takes in each mode.
+/// The median latency of `run` in each mode.
 async fn in_turns<E>(
     all: &[(Workflows, LocalCluster)],
     name: &str,

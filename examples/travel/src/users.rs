@@ -1,14 +1,14 @@
-//! Who may book.
+//! User accounts.
 
 use anabranch_workflows::{Ctx, Table, Workflow};
 
-/// Whether somebody of this name has this password.
+/// Checks a user's name and password.
 pub const SIGN_IN: Workflow<(String, String), bool> = Workflow::new("sign in");
 
-/// An example: keep a slow, salted hash where the passwords are those of people.
+/// Plain text, for this example only. Store real passwords as slow, salted hashes.
 const PASSWORDS: Table<String, String> = Table::new("passwords");
 
-/// Lets somebody in from now on.
+/// Registers a user.
 pub async fn sign_up(ctx: &mut Ctx, name: &str, password: &str) {
     ctx.put(PASSWORDS, name, password.to_string()).await;
 }

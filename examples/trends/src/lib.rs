@@ -1,18 +1,21 @@
-//! Alerts when people search for something far more often than a moment ago: three stages, each of which reads what the one before has written.
-//! A stage keeps nothing. It may die at any moment and begin anew, also somewhere else: each of its results is there once.
+//! Raises alerts for trending search terms, in a pipeline of three stages. Each stage consumes the log of the previous
+//! one.
+//!
+//! Stages are stateless. A stage may crash at any time and restart on any host, and each result is still written
+//! exactly once.
 
 use anabranch::Bytes;
 use anabranch_log::groups::{Consumer, log_of, results};
 use anabranch_log::{Batch, LogError, Logs};
 use std::collections::BTreeMap;
 
-/// The topic with all searches, a line each. What came in one batch counts as one moment.
+/// The topic with all searches, one per record. Each batch is one time window.
 pub const SEARCHES: &str = "searches";
-/// In an alert something was asked at least so often, and so many times as often as in the moment before.
+/// A word raises an alert if it has at least `OFTEN` searches, and `TIMES` times as many as in the previous window.
 const OFTEN: u64 = 10;
 const TIMES: u64 = 3;
 
-/// The words of each moment, as people may have meant them.
+/// Stage 1: splits each window's searches into lowercase words.
 pub async fn words(logs: &Logs) -> Result<(), LogError> {
     let words = |searches: &Batch| {
         let text = searches.records.iter().map(|line| String::from_utf8_lossy(line).to_lowercase());
@@ -21,7 +24,7 @@ pub async fn words(logs: &Logs) -> Result<(), LogError> {
     stage(logs, SEARCHES, "words", async |searches| Ok(words(searches))).await
 }
 
-/// How often each was asked.
+/// Stage 2: counts each word.
 pub async fn counts(logs: &Logs) -> Result<(), LogError> {
     let count = |words: &Batch| {
         let mut counts: BTreeMap<_, u64> = BTreeMap::new();
@@ -31,7 +34,7 @@ pub async fn counts(logs: &Logs) -> Result<(), LogError> {
     stage(logs, &log_of(SEARCHES, "words"), "counts", async |words| Ok(count(words))).await
 }
 
-/// What is asked far more often than in the moment before.
+/// Stage 3: finds the words that are far more frequent than in the previous window.
 pub async fn alerts(logs: &Logs) -> Result<(), LogError> {
     let topic = all_counts();
     stage(logs, &topic, "alerts", async |now| {
@@ -51,7 +54,7 @@ fn all_counts() -> String {
     log_of(&log_of(SEARCHES, "words"), "counts")
 }
 
-/// Does the same work for each batch of a topic, for ever.
+/// Applies `work` to each batch of a topic, forever.
 async fn stage(
     logs: &Logs,
     topic: &str,

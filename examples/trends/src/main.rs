@@ -26,7 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A stage begins anew after a failure, as when no store can be reached, unless another program has taken its place.
+/// Restarts a stage after a failure, such as unreachable stores, unless another process has taken over the stage.
 async fn keep<S: Future<Output = Result<(), LogError>>>(stage: impl Fn() -> S) -> Result<(), LogError> {
     loop {
         match stage().await {
@@ -37,7 +37,7 @@ async fn keep<S: Future<Output = Result<(), LogError>>>(stage: impl Fn() -> S) -
     }
 }
 
-/// The lines that come in, second by second.
+/// Appends the lines of standard input, in one batch per second.
 async fn publish(logs: &Logs) -> Result<(), LogError> {
     let (send, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -55,7 +55,7 @@ async fn publish(logs: &Logs) -> Result<(), LogError> {
     if !searches.is_empty() {
         logs.append(SEARCHES, 0, searches).await?;
     }
-    // The stages go on until somebody ends the program.
+    // Keep the stages running until the program is stopped.
     std::future::pending().await
 }
 

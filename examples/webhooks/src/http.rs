@@ -1,15 +1,16 @@
-//! As much of HTTP as a delivery needs. A program that has an HTTP client already uses that.
+//! A minimal HTTP client for deliveries. If your program already has an HTTP client, use that instead.
 
 use std::io::{Error, ErrorKind, Result};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-/// Posts a text and gives the status of the response. Receivers that see one `key` twice have taken the text before.
+/// Posts `body`, and returns the response's status code. `key` is the idempotency key by which receivers detect
+/// duplicates.
 pub async fn post(url: &str, body: &str, key: &str) -> Result<u16> {
     let wrong = |what: &str| Error::new(ErrorKind::InvalidInput, format!("{url:?} {what}"));
     let rest = url.strip_prefix("http://").ok_or_else(|| wrong("does not begin with http://"))?;
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    // What is written into the header must not end it.
+    // The URL goes into the header, so it must not contain characters that end a header field.
     if url.contains(|c: char| c.is_control() || c.is_whitespace()) {
         return Err(wrong("contains a space"));
     }

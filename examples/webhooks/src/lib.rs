@@ -1,7 +1,7 @@
-//! Webhooks: what is published is posted to its receiver until that takes it, whatever crashes meanwhile.
+//! Webhooks: each published message is posted to its receiver until the receiver accepts it, despite crashes.
 //!
 //! `cargo run -p webhooks -- deploy examples/webhooks/deployment.toml` starts it,
-//! `… call examples/webhooks/deployment.toml publish http://localhost:8000/hook hello` has something delivered.
+//! `… call examples/webhooks/deployment.toml publish http://localhost:8000/hook hello` publishes a message.
 
 pub mod http;
 
@@ -11,6 +11,8 @@ use anabranch::core::node::Protocol;
 use std::time::Duration;
 
 anabranch::protocol! {
+    // A delivery is pending (`owed`) from the response to `publish` until its receiver accepts it, or responds with 410
+    // Gone.
     /// A delivery is owed from the moment in which it is answered until its receiver has taken it, or says that it is gone.
     protocol webhooks;
 
@@ -20,15 +22,17 @@ anabranch::protocol! {
 
     request publish(url: String, body: String) -> (delivery: Id) at sender by url;
     request pending() -> (deliveries: u64) at sender;
+    // Sends the HTTP request, and returns the response's status code.
     /// Posts it. The answer is the status of the response.
     call post(delivery: Id => url: String, body: String) -> (status: u16) at sender;
 
     at sender {
         durable table owed(delivery: Id => url: String, body: String);
-        table under_way(delivery: Id);              // lost in a crash, as calls are
-        // The pauses between attempts grow. After a crash they begin anew, for all that is still owed.
+        table under_way(delivery: Id);              // calls in flight; a crash loses both the rows and the calls
+        // Retries back off. After a crash, the backoff restarts for all pending deliveries.
         timer again(delivery: Id) every first_pause..longest_pause while owed(delivery, _, _);
 
+        // --- Accepting a delivery ---
         event accepted(delivery: Id, req: Req, url: String, body: String);
         accepted(unique(), req, url, body) <= publish(req, url, body);
         on accepted(d, req, url, body) {
@@ -36,6 +40,7 @@ anabranch::protocol! {
             reply publish(req, d) <~;
         }
 
+        // --- Attempts, one at a time per delivery ---
         event attempt(delivery: Id);
         attempt(d) <= accepted(d, ..);
         attempt(d) <= again(d), !old under_way(d);
@@ -45,7 +50,7 @@ anabranch::protocol! {
         }
         on post.done(d, status) {
             under_way(d) <-;
-            owed(d, ..) <- if (200..300).contains(&status) || status == 410;    // taken, or nobody wants it any more
+            owed(d, ..) <- if (200..300).contains(&status) || status == 410;    // accepted, or Gone
         }
         under_way(d) <- post.failed(d, _);
 
@@ -53,6 +58,7 @@ anabranch::protocol! {
         reply pending(req, open[].unwrap_or(0)) <~ pending(req);
     }
 
+    // A completed delivery is never posted again.
     /// Nobody is bothered with what was taken.
     never needless(d) <= under_way(d) at _, !owed(d, _, _) at _;
 }
@@ -62,7 +68,7 @@ pub fn protocol() -> &'static dyn Protocol {
     let post = Function::new("post", |id, (_, url, body): (Id, String, String)| async move {
         http::post(&url, &body, &id.to_string()).await
     });
-    // What `verify` and transcripts take for the world: every receiver takes what it gets.
+    // The model that `verify` and transcripts use instead of HTTP: every receiver accepts.
     let post = post.model(|_: (Id, String, String)| Ok(200_u16));
     equip(webhooks::protocol(), [post.within(Duration::from_secs(10)).at_once(32)])
 }

@@ -1,3 +1,3 @@
-//! The verbs of `anabranch` for webhooks.
+//! The `anabranch` subcommands for webhooks.
 
 anabranch_cli::main!(webhooks::protocol());
