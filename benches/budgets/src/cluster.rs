@@ -106,10 +106,10 @@ impl Outside for Network {
 }
 
 pub struct Cluster {
-    /// Each with the time of its next round, unless something arrives.
+    /// Each host, with the time of its next round if no input arrives.
     hosts: Vec<(Host<Network>, Duration)>,
     client: Client<Pipe>,
-    /// The client's.
+    /// The client's side of the network.
     network: Network,
     workload: Workload,
     now: Duration,
@@ -141,7 +141,7 @@ impl Cluster {
         Ok(Cluster { hosts, client, network: Network::default(), workload, now })
     }
 
-    /// Completes so many requests of closed-loop clients.
+    /// Completes `requests` requests from `clients` closed-loop clients.
     pub fn serve(&mut self, clients: usize, requests: u64) -> Result<()> {
         let mut numbers = 0..requests;
         while !numbers.is_empty() || self.client.open() > 0 {

@@ -16,7 +16,7 @@ use std::process::{Command, ExitCode};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const BUDGETS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/budgets.txt");
-/// Requests before the count, which fill tables and buffers, and requests that are counted.
+/// The number of warm-up requests, which fill tables and buffers, and also the number of counted requests.
 const REQUESTS: u64 = 32 << 10;
 const TOLERANCE_PERCENT: u64 = 5;
 

@@ -11,7 +11,7 @@ pub const PARTITIONS: [u32; 3] = [1, 3, 5];
 #[derive(Clone, Copy)]
 pub struct Program {
     pub pair: Pair,
-    /// What `anabranch scale` writes.
+    /// The scaled protocol that `anabranch scale` finds.
     pub searched: Scaled,
     /// Peak commands per second: the original, then each of [`PARTITIONS`].
     pub published: [u32; 4],

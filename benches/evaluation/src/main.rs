@@ -20,7 +20,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// What a part of the evaluation works with.
+/// The context of one part of the evaluation.
 struct Context<'a> {
     options: &'a Options,
     progress: Progress,

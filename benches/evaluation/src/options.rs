@@ -16,7 +16,7 @@ Runs the parts whose names contain any FILTER, or all parts.
   --no-throttle  do not use control groups
   --out DIR      where results and temporary data go (default: target/evaluation)";
 
-/// How much is measured.
+/// The number and length of the measurements.
 #[derive(Clone, Copy, Serialize)]
 pub struct Effort {
     pub name: &'static str,

@@ -1,23 +1,23 @@
-//! Lines over axes, as a picture for a page.
+//! Line charts, as SVG.
 
 use std::fmt::Write;
 
-/// Lines over one axis.
+/// A line chart.
 pub struct Chart {
-    /// What changes.
+    /// The label of the horizontal axis.
     pub x: String,
-    /// What is measured.
+    /// The label of the vertical axis.
     pub y: String,
     /// Names of the lines, and their points from left to right.
     pub lines: Vec<(String, Vec<(f64, f64)>)>,
 }
 
 const COLOURS: [&str; 4] = ["#0969da", "#cf222e", "#57606a", "#1a7f37"];
-/// Of a chart's lines, and what stands around them.
+/// The size of a chart's plot area, and of its margins.
 const SIZE: (f64, f64) = (330.0, 200.0);
 const AROUND: (f64, f64) = (70.0, 50.0);
 
-/// The marks of an axis that reaches this far: up to five steps of 1, 2 or 5 with zeros.
+/// The tick marks of an axis from 0 to at least `most`: up to five steps of 1, 2 or 5 times a power of ten.
 pub(crate) fn marks(most: f64) -> Vec<f64> {
     let unit = 10_f64.powf((most / 5.0).log10().floor());
     let step = [1.0, 2.0, 5.0, 10.0].map(|n| n * unit).into_iter().find(|step| step * 5.0 >= most);
@@ -25,13 +25,13 @@ pub(crate) fn marks(most: f64) -> Vec<f64> {
     (0..=(most / step - 1e-9).ceil() as u32).map(|mark| f64::from(mark) * step).collect()
 }
 
-/// A mark's number, without what rounding left.
+/// Formats a tick mark without floating-point noise or trailing zeros.
 pub(crate) fn number(value: f64) -> String {
     let text = format!("{value:.4}");
     text.trim_end_matches('0').trim_end_matches('.').to_string()
 }
 
-/// Charts side by side, as SVG.
+/// Renders charts side by side, as SVG.
 pub fn drawn(charts: &[Chart]) -> String {
     let width = charts.len() as f64 * (SIZE.0 + AROUND.0) + 20.0;
     let height = SIZE.1 + 2.0 * AROUND.1;

@@ -1,9 +1,9 @@
-//! A base program against a scaled form of it: by throughput as it ran, and by the busiest node.
+//! Compares an original protocol with a scaled one, by measured throughput and by the busiest node.
 //!
-//! On one machine all nodes share its cores, so that throughput as it ran says little about what separate machines
-//! would do. The busiest node does: a deployment on machines of its own takes at most 1 / (its CPU time per
-//! operation). CPU time per operation falls with the batch (what a tick takes in at once), so sides are compared
-//! at the same number of clients, and where their busiest nodes see the most similar batches.
+//! Nodes on one machine share its cores, so measured throughput says little about separate machines. The busiest node
+//! says more: with a machine for each node, throughput is at most the inverse of its CPU time per operation. That time
+//! falls as the batch (the inputs of one tick) grows. So the two sides are compared at the same number of clients, and
+//! also where their busiest nodes have the most similar batches.
 
 use super::report::{Measurement, NodeFigures, Report, median};
 use serde::Serialize;
@@ -17,17 +17,17 @@ pub struct Side {
     pub target: String,
     /// Closed-loop clients.
     pub clients: usize,
-    /// Operations per second, as it ran.
+    /// Measured operations per second.
     pub throughput: f64,
-    /// Median latency in microseconds, as it ran.
+    /// Measured median latency in microseconds.
     pub p50_us: f64,
     /// The role of the busiest node.
     pub busiest: String,
     /// Its CPU time, microseconds per operation of the whole deployment.
     pub busiest_cpu_us: f64,
-    /// Throughput that it would allow on a CPU of its own, operations per second.
+    /// The operations per second that the busiest node would sustain on its own CPU.
     pub allowed: f64,
-    /// Messages and requests that it takes in a tick.
+    /// The messages and requests that the busiest node receives per tick.
     pub busiest_batch: f64,
     /// CPU time of all nodes together, microseconds per operation.
     pub total_cpu_us: f64,
@@ -37,7 +37,7 @@ pub struct Side {
     pub roles: Vec<RoleFigures>,
 }
 
-/// A role's share.
+/// One role's CPU time and batch size.
 #[derive(Clone, Debug, Serialize)]
 pub struct RoleFigures {
     /// The role.
@@ -46,30 +46,30 @@ pub struct RoleFigures {
     pub nodes: usize,
     /// CPU time of all its nodes, microseconds per operation.
     pub cpu_us: f64,
-    /// CPU time of the busiest of them.
+    /// CPU time of its busiest node, microseconds per operation.
     pub busiest_cpu_us: f64,
-    /// Messages and requests that a tick of the busiest takes in.
+    /// The messages and requests that its busiest node receives per tick.
     pub batch: f64,
 }
 
 /// Two sides and their ratios.
 #[derive(Clone, Debug, Serialize)]
 pub struct Comparison {
-    /// Why these two runs: the same clients, or the most similar batches.
+    /// How the two runs were paired: by the same number of clients, or by the most similar batches.
     pub at: &'static str,
-    /// The base.
+    /// The original protocol.
     pub base: Side,
-    /// The scaled form.
+    /// The scaled protocol.
     pub scaled: Side,
-    /// Scaled over base: throughput as it ran.
+    /// The ratio of measured throughputs, scaled to original.
     pub throughput: f64,
-    /// Scaled over base: throughput that the busiest node allows.
+    /// The ratio of the throughputs that the busiest nodes allow, scaled to original.
     pub allowed: f64,
-    /// Scaled over base: CPU time of all nodes.
+    /// The ratio of the total CPU times, scaled to original.
     pub total_cpu: f64,
 }
 
-/// Messages and requests per macro-step: those ticks of it that were deferred take nothing new.
+/// Messages and requests per macro-step. Deferred ticks take no new input, so they are not counted.
 fn batch(node: &NodeFigures) -> f64 {
     let of = |name: &str| node.counters.get(name).copied().unwrap_or(0.0);
     let ticks = of("steps");
@@ -81,7 +81,7 @@ fn role(node: &NodeFigures) -> &str {
 }
 
 impl Side {
-    /// A target at a number of clients; `None` if it was not measured there.
+    /// The figures of `target` with `clients` clients, or `None` if there was no such run.
     pub fn of(report: &Report, target: &str, clients: usize) -> Option<Side> {
         let runs: Vec<&Measurement> = report.runs_of(target, clients).collect();
         let mid = |figure: &dyn Fn(&Measurement) -> f64| median(runs.iter().map(|m| figure(m)).collect());
@@ -127,8 +127,8 @@ impl Side {
     }
 }
 
-/// All comparisons of a scaled target with its base: one for each number of clients that both were driven with, and
-/// one where their busiest nodes saw the most similar batches.
+/// Compares a scaled target with its original, `base`: once for each number of clients that both ran with, and once
+/// where their busiest nodes had the most similar batches.
 pub fn comparisons(report: &Report, base: &str, scaled: &str) -> Vec<Comparison> {
     let sides = |target: &str| -> Vec<Side> {
         report.clients().into_iter().filter_map(|clients| Side::of(report, target, clients)).collect()
@@ -138,7 +138,7 @@ pub fn comparisons(report: &Report, base: &str, scaled: &str) -> Vec<Comparison>
     for b in &bases {
         out.extend(scales.iter().find(|s| s.clients == b.clients).map(|s| pair("the same clients", b, s)));
     }
-    // How far apart two batches are, and for equals the one with more load.
+    // The ratio between two batch sizes, at least 1.
     let apart = |b: &Side, s: &Side| {
         let ratio = b.busiest_batch.max(0.01) / s.busiest_batch.max(0.01);
         ratio.max(1.0 / ratio)

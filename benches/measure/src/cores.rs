@@ -1,4 +1,4 @@
-//! Which cores processes run on.
+//! Pins processes to CPU cores.
 
 use nix::errno::Errno;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -14,10 +14,10 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// `None` if there is only one.
+    /// Divides the available cores. Returns `None` if there is only one.
     pub fn divided() -> Result<Option<Cores>> {
         let all = sched_getaffinity(Pid::from_raw(0))?;
-        // The last one: interrupts go to the first, as a rule.
+        // Reserve the last core, since interrupts usually go to the first.
         let [_, .., last] = listed(&all)[..] else { return Ok(None) };
         let (mut one, mut rest) = (CpuSet::new(), all);
         one.set(last)?;
@@ -25,13 +25,13 @@ impl Cores {
         Ok(Some(Cores { one, rest, all }))
     }
 
-    /// Gives a core to a process, the others to the rest of them.
+    /// Pins the process `one` to the reserved core, and `rest` to the other cores.
     pub fn alone(&self, one: u32, rest: &[u32]) -> Result<()> {
         rest.iter().try_for_each(|&pid| run_on(pid, &self.rest))?;
         run_on(one, &self.one)
     }
 
-    /// Lets processes run anywhere again.
+    /// Lets processes run on any core again.
     pub fn together(&self, all: &[u32]) -> Result<()> {
         all.iter().try_for_each(|&pid| run_on(pid, &self.all))
     }
@@ -41,14 +41,14 @@ fn listed(cores: &CpuSet) -> Vec<usize> {
     (0..CpuSet::count()).filter(|&core| cores.is_set(core) == Ok(true)).collect()
 }
 
-/// All threads of a process; those that it starts later follow.
+/// Pins all threads of a process. Threads that it starts later inherit the affinity.
 fn run_on(pid: u32, cores: &CpuSet) -> Result<()> {
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let name = task?.file_name();
         let tid = name.to_str().and_then(|n| n.parse().ok());
         let tid = tid.ok_or_else(|| Error::other(format!("{name:?} is not a thread ID")))?;
         match sched_setaffinity(Pid::from_raw(tid), cores) {
-            // It has ended since.
+            // The thread has exited meanwhile.
             Err(Errno::ESRCH) => {}
             other => other?,
         }

@@ -16,27 +16,27 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const NODE: &str = "deployed-node";
-/// Logical clients of one session: machines remember no more of its requests.
+/// The maximum number of logical clients per session, since state machines remember only that many of its requests.
 pub(crate) const SESSION: usize = REMEMBERED as usize;
 
-/// How long nodes that live may take to answer a greeting.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a running node may take to complete a handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Becomes a node if the command line says so; otherwise returns.
+/// Runs as a node and exits if the command line asks for that. Otherwise returns.
 pub fn maybe_node(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) {
     if std::env::args().nth(1).is_some_and(|a| a == NODE) {
         std::process::exit(anabranch::launch::child(find));
     }
 }
 
-/// A running deployment, its addresses resolved. Whoever started it stops it, unless it was launched here.
+/// A running deployment with known addresses. It stops the nodes only if it launched them.
 pub struct Deployed {
     name: String,
     protocol: Arc<dyn Protocol>,
     deployment: Deployment,
     pub(crate) workload: Workload,
     nodes: Vec<(NodeProcess, Control)>,
-    /// Stops the nodes when it goes.
+    /// Stops the nodes when dropped.
     cluster: Option<Cluster>,
     /// Whether the nodes may be on other hosts, where their process ids mean nothing here.
     is_remote: bool,
@@ -106,8 +106,8 @@ impl Deployed {
         })
     }
 
-    /// Starts a process per node and loads it with the protocol's first request. The nodes are this program
-    /// again: it must call [`maybe_node`] first.
+    /// Starts a process per node, with the protocol's first request as the workload. The nodes run the current
+    /// executable, which must call [`maybe_node`] first.
     pub fn launch(name: &str, protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<Deployed> {
         let workload = Workload::new(protocol.as_ref(), &deployment.layout(), &[], &Shape::default());
         let options = LaunchOptions::this_program(&[NODE])?;
@@ -133,10 +133,9 @@ impl Deployed {
         Ok(deployed)
     }
 
-    /// A session with the nodes. One that is slow, since it has a small share of a CPU and much to do, is waited for as long
-    /// as its process lives.
+    /// Opens a client session. Keeps waiting for a node that is throttled and busy, while its process is alive.
     pub(crate) fn session(&self) -> Result<LoadClient> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + CONNECT_TIMEOUT;
         loop {
             match LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default()) {
                 Err(ConnectError::Unreachable { .. }) if !self.is_remote && Instant::now() < until => {
@@ -154,7 +153,7 @@ impl Deployed {
         self.boolean.contains(&tag)
     }
 
-    /// Its deployment, with the addresses that it runs at.
+    /// The deployment, with the nodes' actual addresses.
     pub fn deployment(&self) -> &Deployment {
         &self.deployment
     }
@@ -192,7 +191,7 @@ impl Target for Deployed {
         for token in 0..recorder.clients {
             submit(&mut sessions[token / SESSION], token);
         }
-        // Of several sessions the first waits for all, and not for long.
+        // With several sessions, only the first one blocks, and only briefly.
         let patience =
             if sessions.len() == 1 { Duration::from_millis(100) } else { Duration::from_micros(200) };
         let (mut is_answered, mut unsent) = (false, None);
@@ -247,7 +246,7 @@ impl Target for Deployed {
         let mut all = BTreeMap::new();
         for (node, control) in &mut self.nodes {
             let Ok(stats) = control.stats() else { continue };
-            // Whatever grows; a new counter of the runtime needs no change here.
+            // Take every numeric counter, so that a new one needs no change here.
             let Ok(serde_json::Value::Object(counters)) = serde_json::to_value(&stats.counters) else {
                 continue;
             };
@@ -271,7 +270,7 @@ pub(crate) fn outcome(completion: &Completion) -> Outcome {
     match &completion.outcome {
         Ok(_) => Outcome::Answered,
         Err(CallError::Refused(_)) => Outcome::Refused,
-        // What was never sent counts as a failure too: the figures must not hide it.
+        // An unsent request counts as a failure too, so that the figures do not hide it.
         Err(_) => Outcome::Unknown,
     }
 }

@@ -118,7 +118,7 @@ impl<'a> Loaded<'a> {
         Ok(loaded)
     }
 
-    /// The requests that were answered so far.
+    /// The number of successful requests so far.
     pub fn answered(&self) -> u64 {
         self.answered
     }
@@ -165,7 +165,7 @@ impl<'a> Loaded<'a> {
     }
 }
 
-/// Why a workload that mostly fails is not measured.
+/// The error message for a workload whose requests mostly fail.
 pub fn mostly_failed(protocol: &str, answered: u64, refused: u64, unanswered: u64) -> String {
     format!(
         "most requests to `{protocol}` fail, so there is nothing to measure: {answered} answered, {refused} refused, \
@@ -173,7 +173,8 @@ pub fn mostly_failed(protocol: &str, answered: u64, refused: u64, unanswered: u6
     )
 }
 
-/// Measures deployments against the first one. Each run takes about `duration`; `begin` is told the number of each round.
+/// Measures deployments against the first one. Each run takes about `duration`. `begin` is called with the number of
+/// each round.
 pub fn gains(
     targets: &[&Deployed],
     rounds: usize,

@@ -1,24 +1,24 @@
-//! Several targets in turn, so that they meet the same disturbances.
+//! Measures several targets in turn, so that all are exposed to the same noise.
 
 use super::Target;
 use super::recorder::Recorder;
 use super::report::{Measurement, Report};
 use std::time::Duration;
 
-/// What to run.
+/// The parameters of a measurement.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Numbers of clients.
     pub clients: Vec<usize>,
-    /// How often each is measured; figures are medians.
+    /// The number of rounds. Reported figures are medians over the rounds.
     pub rounds: usize,
-    /// Before each measurement.
+    /// The warm-up before each measurement.
     pub warm_up: Duration,
     /// Length of each measurement.
     pub duration: Duration,
-    /// End a measurement after so many operations, if that comes first.
+    /// Ends a measurement early after this many operations.
     pub at_most: Option<u64>,
-    /// Shows a run's progress; the first argument of [`interleave`]'s `begin` names the run.
+    /// Called with a run's progress, from 0 to 1. [`interleave`] passes the run's name to `begin`.
     pub progress: Option<fn(f64)>,
 }
 
@@ -35,7 +35,7 @@ impl Default for Plan {
     }
 }
 
-/// Loads every target with every number of clients, round by round. `begin` is told what starts.
+/// Measures every target with every number of clients, round by round. `begin` is called with the name of each run.
 pub fn interleave(
     targets: &mut [Box<dyn Target>],
     plan: &Plan,
@@ -44,7 +44,7 @@ pub fn interleave(
     let mut report = Report::default();
     for round in 0..plan.rounds.max(1) {
         for &clients in &plan.clients {
-            // Who comes first changes, lest one always follows an idle machine.
+            // Rotate the order, so that no target always follows an idle machine.
             let n = targets.len();
             for i in 0..n {
                 let target = &mut targets[(i + round) % n];
@@ -57,7 +57,7 @@ pub fn interleave(
     Ok(report)
 }
 
-/// One measurement.
+/// Measures one target once, with `clients` clients.
 pub fn measure(target: &mut dyn Target, clients: usize, plan: &Plan) -> std::io::Result<Measurement> {
     let before = target.counters();
     let mut recorder = Recorder::new(clients, plan.warm_up, plan.duration, target.nodes());

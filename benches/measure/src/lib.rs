@@ -1,8 +1,9 @@
-//! Measuring deployments: closed-loop load, latency, CPU time per operation of every node, ratios; and open-loop load ([`mod@open`]).
+//! Measures deployments under closed-loop or open-loop ([`mod@open`]) load: throughput, latency, and each node's CPU
+//! time per operation.
 //!
-//! A [`Target`] is a running deployment that can be loaded. [`interleave()`] loads several in turn, so that whatever
-//! disturbs the machine disturbs all of them, and [`report`] takes medians. [`gain`] estimates the throughput of a scaled
-//! protocol with a machine for each node. A node's CPU time is read from this machine's `/proc`.
+//! A [`Target`] is a running deployment that accepts load. [`interleave()`] measures several targets in turn, so that
+//! noise on the machine affects all of them, and [`report`] takes medians. [`gain`] estimates the throughput of a
+//! scaled protocol with a machine for each node. A node's CPU time is read from this machine's `/proc`.
 
 pub mod chart;
 pub mod compare;
@@ -43,19 +44,19 @@ use std::collections::BTreeMap;
 
 /// A running deployment under load.
 pub trait Target {
-    /// What it is called in reports.
+    /// The target's name in reports.
     fn name(&self) -> String;
     /// Its node processes.
     fn nodes(&self) -> Vec<NodeProcess>;
-    /// Keeps `recorder.clients` logical clients busy, each with one operation at a time, while
-    /// `recorder.running()` holds, then waits for what is under way.
+    /// Runs `recorder.clients` closed-loop clients while `recorder.running()` holds, then waits for the operations in
+    /// flight.
     fn drive(&mut self, recorder: &mut Recorder) -> std::io::Result<()>;
-    /// Counters by node name that grow with time: `ticks`, `messages`, `log_writes` and the like. Read before
-    /// and after; only differences count.
+    /// Each node's monotonic counters, such as `ticks`, `messages` and `log_writes`, by node name. They are read before
+    /// and after a run, and only the differences are used.
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
         BTreeMap::new()
     }
-    /// What each node reports to have used so far, if its process may be on another host.
+    /// Each node's self-reported resource usage so far, if the nodes may be on other hosts.
     fn reported_usage(&mut self) -> std::io::Result<Option<Vec<Usage>>> {
         Ok(None)
     }

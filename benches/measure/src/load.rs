@@ -1,4 +1,4 @@
-//! Closed-loop load: each logical client issues its next operation when the last one has ended.
+//! Closed-loop load: each logical client issues its next operation when the previous one has completed.
 
 use super::Recorder;
 use std::cell::RefCell;
@@ -6,21 +6,21 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// With an answer.
+    /// The operation got a response.
     Answered,
-    /// With a definite refusal.
+    /// The operation was definitely refused.
     Refused,
-    /// Nobody knows: it timed out or the connection broke.
+    /// The operation timed out, or the connection broke.
     Unknown,
 }
 
 /// Runs a recorder's clients as tasks on the current thread. `call(client, n)` is a client's n-th operation.
 ///
-/// Wants to run within a `tokio::task::LocalSet` or `Runtime::block_on`; it brings its own `LocalSet`. Tasks
-/// cost the load generator about half a microsecond per operation, none of it at the nodes.
+/// Must run within a `tokio::task::LocalSet` or `Runtime::block_on`; it creates its own `LocalSet`. The tasks cost the
+/// load generator about half a microsecond per operation, and the nodes nothing.
 pub async fn closed_loop<F, C>(recorder: &mut Recorder, call: C)
 where
     F: Future<Output = Outcome>,
@@ -49,7 +49,7 @@ where
                         recorder.at(now);
                     }
                     if outcome == Outcome::Unknown {
-                        // A target that answers nothing must not be asked a million times a second.
+                        // Back off, or an unresponsive target would get a million requests per second.
                         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
                         now = Instant::now();
                     }
@@ -74,26 +74,26 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn clients_have_one_operation_under_way_each() {
+    fn each_client_has_one_operation_in_flight() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let mut recorder = Recorder::new(5, Duration::ZERO, Duration::from_secs(1000), Vec::new());
         recorder.at_most = Some(1000);
-        let under_way = Rc::new(RefCell::new(vec![0; 5]));
+        let in_flight = Rc::new(RefCell::new(vec![0; 5]));
         let most = Rc::new(Cell::new(0));
-        let (inner, peak) = (under_way.clone(), most.clone());
+        let (inner, peak) = (in_flight.clone(), most.clone());
         runtime.block_on(closed_loop(&mut recorder, move |client, _| {
-            let (under_way, peak) = (inner.clone(), peak.clone());
+            let (in_flight, peak) = (inner.clone(), peak.clone());
             async move {
-                under_way.borrow_mut()[client] += 1;
-                assert_eq!(under_way.borrow()[client], 1);
-                peak.set(peak.get().max(under_way.borrow().iter().sum::<usize>()));
+                in_flight.borrow_mut()[client] += 1;
+                assert_eq!(in_flight.borrow()[client], 1);
+                peak.set(peak.get().max(in_flight.borrow().iter().sum::<usize>()));
                 tokio::task::yield_now().await;
-                under_way.borrow_mut()[client] -= 1;
+                in_flight.borrow_mut()[client] -= 1;
                 Outcome::Answered
             }
         }));
         assert!(recorder.operations() >= 1000);
         assert_eq!(most.get(), 5);
-        assert_eq!(under_way.borrow().iter().sum::<usize>(), 0);
+        assert_eq!(in_flight.borrow().iter().sum::<usize>(), 0);
     }
 }

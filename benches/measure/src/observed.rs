@@ -1,4 +1,4 @@
-//! What happens during a measurement of gains, and may explain a surprising figure.
+//! Observations during a measurement of gains, which may explain a surprising figure.
 
 use crate::gain::{Gain, tallied};
 use crate::{Deployed, Target, Usage};
@@ -20,7 +20,7 @@ pub struct Observed {
     pub deployments: Vec<Events>,
 }
 
-/// What one deployment did, per request that clients sent.
+/// One deployment's events, per request that clients sent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Events {

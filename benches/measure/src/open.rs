@@ -1,5 +1,5 @@
-//! Open-loop load: operations begin at a given rate, whether earlier ones are over or not, as where many people ask once each. The time that
-//! one takes counts from when it was due: where a target falls behind, nobody's waiting is left out.
+//! Open-loop load: operations start at a fixed rate, whether or not earlier ones have completed, as with many
+//! independent users. Latency is measured from an operation's scheduled start, which avoids coordinated omission.
 
 use crate::chart::{Chart, drawn};
 use crate::recorder::HOUR_NS;
@@ -13,28 +13,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// For how long each rate of a [`curve`] is kept up.
+/// How long a [`curve`] sustains each rate.
 const EACH: Duration = Duration::from_secs(10);
 
-/// What a rate led to.
+/// The results of one arrival rate.
 #[derive(Clone, Debug)]
 pub struct Arrivals {
-    /// So many operations were due a second.
+    /// The offered load, in operations per second.
     pub rate: NonZeroU32,
-    /// So many ended a second, until the last one had.
+    /// The completed operations per second, until the last completion.
     pub ended: f64,
-    /// What they took.
+    /// The latencies, in microseconds.
     pub latency_us: Latency,
-    /// How many failed.
+    /// The number of failed operations.
     pub failed: u64,
-    /// Why the first of these did.
+    /// The error of the first failure.
     pub why: Option<String>,
 }
 
 impl Arrivals {
-    /// Whether operations came faster than they ended.
+    /// Whether operations arrived faster than they completed.
     pub fn overloaded(&self) -> bool {
-        // What is still under way at the end is waited for, so that a little less is normal.
+        // The time includes the wait for the last operations in flight, so a slightly lower rate is normal.
         self.ended < 0.95 * f64::from(self.rate.get())
     }
 }
@@ -59,7 +59,8 @@ impl Display for Arrivals {
     }
 }
 
-/// Begins so many operations a second for this long, and waits for all. `operation(n)` is the n-th, from 0.
+/// Starts `rate` operations per second for `time`, and waits for all of them. `operation(n)` is the n-th operation,
+/// from 0.
 pub async fn open_loop<O, E>(
     rate: NonZeroU32,
     time: Duration,
@@ -72,7 +73,7 @@ where
     let total = (time.as_secs_f64() * f64::from(rate.get())).ceil() as u64;
     let start = Instant::now();
     let (send, mut due) = mpsc::unbounded_channel();
-    // Tokio's timers are a millisecond coarse, which is more than some operations take.
+    // Tokio's timers have a resolution of one millisecond, which is longer than some operations take.
     thread::spawn(move || {
         for n in 0..total {
             let at = start + Duration::from_secs_f64(n as f64 / f64::from(rate.get()));
@@ -97,20 +98,20 @@ where
             why.get_or_insert(trouble);
         }
     };
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let mut begun = 0;
     while let Some(at) = due.recv().await {
         let next = operation(begun);
         begun += 1;
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             let trouble = next.await.err().map(|error| error.to_string());
             (at.elapsed(), trouble)
         });
-        while let Some(ended) = under_way.try_join_next() {
+        while let Some(ended) = in_flight.try_join_next() {
             over(ended);
         }
     }
-    while let Some(ended) = under_way.join_next().await {
+    while let Some(ended) = in_flight.join_next().await {
         over(ended);
     }
     let us = |q: f64| latency.value_at_quantile(q) as f64 / 1000.0;
@@ -120,12 +121,14 @@ where
     Arrivals { rate, ended, latency_us, failed, why }
 }
 
-/// Latency against load: tries rates, and at each of them several ways to do the same, in turn, and prints a line for each. The last word may name
-/// a file for a picture, `*.svg`, which leaves out where a way was overloaded. `operation(way, name, n)` is the n-th operation in the way of this number. Its name is that of no other one, in
-/// other processes either.
+/// Measures latency against load. Runs each of the variants `ways` at each rate in `words`, and prints a line per run.
+/// If the last word is a file name `*.svg`, also draws a chart there, which omits overloaded runs.
+///
+/// `operation(way, name, n)` is the n-th operation of the variant with the index `way`. `name` is unique, even across
+/// processes.
 ///
 /// # Errors
-/// If another word is no whole number above 0, or the file cannot be written.
+/// If a rate is not a positive integer, or the file cannot be written.
 pub async fn curve<O, E>(
     words: &[String],
     ways: &[&str],
@@ -172,17 +175,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_must_wait_is_counted_from_when_it_was_due() {
+    fn latency_counts_from_the_scheduled_start() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let rate = NonZeroU32::new(100).expect("not 0");
-        // The first blocks all others for as long as there are any.
+        // The first operation blocks the thread until all others are overdue.
         let arrivals = runtime.block_on(open_loop(rate, Duration::from_millis(100), |n| async move {
             if n == 0 {
                 thread::sleep(Duration::from_millis(200));
             }
             if n == 9 { Err("the last one") } else { Ok(()) }
         }));
-        // The last was due after 90 ms, and began after 200 at the earliest.
+        // The last operation was due after 90 ms, and started after 200 ms at the earliest.
         assert!(arrivals.latency_us.p50 >= 100_000.0, "{arrivals}");
         assert_eq!((arrivals.failed, arrivals.why.as_deref()), (1, Some("the last one")));
     }

@@ -9,7 +9,7 @@ pub const INK: &str = "#1f2328";
 pub const GREY: &str = "#656d76";
 /// The colour of data.
 pub const BLUE: &str = "#0969da";
-/// The colour of what deserves attention.
+/// The colour of highlights.
 pub const RED: &str = "#cf222e";
 const GRID: &str = "#d8dee4";
 const LINES: [&str; 6] = [BLUE, RED, "#1a7f37", "#8250df", "#9a6700", GREY];
@@ -235,7 +235,7 @@ pub struct Bar {
     pub name: String,
     /// Its length.
     pub value: f64,
-    /// Whether it stands out.
+    /// Whether it is highlighted.
     pub is_marked: bool,
 }
 

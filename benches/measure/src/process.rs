@@ -1,8 +1,8 @@
-//! What a process has used so far, read from `/proc` from outside, so that nodes need not cooperate.
+//! A process's resource usage, read from `/proc` so that nodes need not cooperate.
 //!
-//! The process' CPU clock counts in nanoseconds and keeps what threads used that have ended since (a node writes its
-//! snapshots on such threads), but does not tell user from system; `stat` tells them apart in ticks of 10 ms. So the
-//! total comes from the former and the division from the latter. Context switches are counted for live threads only.
+//! The total CPU time comes from the process's CPU clock, which counts nanoseconds and includes threads that have
+//! exited, such as a node's snapshot threads. The split into user and system time comes from `stat`, which counts ticks
+//! of 10 ms. Context switches are counted for live threads only.
 
 use serde::Serialize;
 use std::ops::Sub;
@@ -16,30 +16,30 @@ pub struct NodeProcess {
     pub pid: u32,
 }
 
-/// What a process has used. Differences of two are what it used in between.
+/// A process's resource usage. Subtract two readings to get the usage in between.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct Usage {
     /// Time on a CPU, in nanoseconds.
     pub cpu_ns: u64,
-    /// Part of it in user mode, as far as ticks tell.
+    /// CPU time in user mode, in clock ticks.
     pub user_ticks: u64,
-    /// Part of it in the kernel.
+    /// CPU time in the kernel, in clock ticks.
     pub system_ticks: u64,
-    /// Voluntary context switches: it slept and was woken.
+    /// Voluntary context switches: the process slept and was woken.
     pub wakeups: u64,
-    /// Involuntary ones: it was made to wait.
+    /// Involuntary context switches: the process was preempted.
     pub preemptions: u64,
     /// Resident memory in KiB: a level, not a difference.
     pub rss_kib: u64,
 }
 
 impl Usage {
-    /// Reads a process' figures. `None` if it has ended, and on systems other than Linux.
+    /// Reads a process's usage. Returns `None` if it has exited, and on systems other than Linux.
     pub fn of(pid: u32) -> Option<Usage> {
         let mut usage = Usage { cpu_ns: cpu_ns(pid)?, ..Usage::default() };
         for task in std::fs::read_dir(format!("/proc/{pid}/task")).ok()? {
             let dir = task.ok()?.path();
-            // A thread may end between listing and reading.
+            // A thread may exit between listing and reading.
             let Ok(status) = std::fs::read_to_string(dir.join("status")) else { continue };
             usage.wakeups += field(&status, "voluntary_ctxt_switches:")?;
             usage.preemptions += field(&status, "nonvoluntary_ctxt_switches:")?;
@@ -50,7 +50,7 @@ impl Usage {
         // The name in parentheses may hold spaces; the state comes first after it, utime and stime are the 12th and 13th.
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
         if fields.next()? == "Z" {
-            return None; // it has ended, and its parent has not asked yet
+            return None; // a zombie: it has exited, but is not yet reaped
         }
         let mut fields = fields.skip(10);
         usage.user_ticks = fields.next()?.parse().ok()?;
@@ -58,7 +58,7 @@ impl Usage {
         Some(usage)
     }
 
-    /// Of the CPU time, the part in user mode, between 0 and 1. The tick counters are the only source.
+    /// The fraction of the CPU time that was spent in user mode, estimated from the tick counters.
     pub fn user_share(&self) -> f64 {
         let ticks = self.user_ticks + self.system_ticks;
         if ticks == 0 { 0.5 } else { self.user_ticks as f64 / ticks as f64 }

@@ -1,4 +1,4 @@
-//! Random numbers, the same in every run.
+//! A deterministic random number generator.
 
 /// SplitMix64: small, good enough to shuffle.
 pub struct Random(pub u64);

@@ -1,11 +1,11 @@
-//! Records one run: warm-up, measured interval, latencies, and what the nodes used in that interval.
+//! Records one run: its warm-up, its measured interval, and the latencies and the nodes' usage in that interval.
 
 use super::load::Outcome;
 use super::process::{NodeProcess, Usage};
 use hdrhistogram::Histogram;
 use std::time::{Duration, Instant};
 
-/// The longest latency that is told from longer ones.
+/// The largest latency that the histogram distinguishes.
 pub(crate) const HOUR_NS: u64 = 3_600_000_000_000;
 
 /// Collects what a target's [`drive`](super::Target::drive) reports.
@@ -13,13 +13,13 @@ pub(crate) const HOUR_NS: u64 = 3_600_000_000_000;
 pub struct Recorder {
     /// How many logical clients to keep busy.
     pub clients: usize,
-    /// How long nothing is counted.
+    /// The length of the warm-up, during which nothing is counted.
     pub warm_up: Duration,
-    /// How long is measured.
+    /// The length of the measured interval.
     pub duration: Duration,
-    /// Stop after so many operations, if that comes first: for runs that count operations, not seconds.
+    /// Ends the run early after this many operations.
     pub at_most: Option<u64>,
-    /// Called with the part of the run that has passed, between 0 and 1, some ten times a second.
+    /// Called about ten times per second with the run's progress, from 0 to 1.
     pub progress: Option<fn(f64)>,
     nodes: Vec<NodeProcess>,
     started: Instant,
@@ -29,7 +29,7 @@ pub struct Recorder {
     pub(super) answered: u64,
     pub(super) refused: u64,
     pub(super) unknown: u64,
-    /// Operations that ended at any time: what a target's counters, read before and after, have seen.
+    /// All completed operations, inside the measured interval or not. A target's counters cover the same operations.
     pub(super) total: u64,
     pub(super) measured: Duration,
     pub(super) usage: Vec<Option<Usage>>,
@@ -68,7 +68,7 @@ impl Recorder {
         }
     }
 
-    /// The warm-up begins now, and not when this was made: the load generator had to connect first.
+    /// Restarts the warm-up, for a load generator that had to connect after the recorder was created.
     pub fn begin(&mut self) {
         self.started = Instant::now();
     }
@@ -83,8 +83,7 @@ impl Recorder {
         self.answered + self.refused + self.unknown
     }
 
-    /// Tells that time has passed. Call it once per round of the load generator; it opens and closes the
-    /// measured interval.
+    /// Advances the time, which opens and closes the measured interval. Call it once per round of the load generator.
     pub fn at(&mut self, now: Instant) {
         match &self.state {
             State::WarmUp if now >= self.started + self.warm_up => {
@@ -111,7 +110,7 @@ impl Recorder {
         }
     }
 
-    /// Records an operation that ended.
+    /// Records a completed operation.
     pub fn ended(&mut self, issued: Instant, now: Instant, outcome: Outcome) {
         self.total += 1;
         let State::Measuring { since, .. } = &self.state else { return };

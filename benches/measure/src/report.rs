@@ -15,13 +15,13 @@ pub struct Measurement {
     pub clients: usize,
     /// Length of the measured interval.
     pub seconds: f64,
-    /// Operations that ended in it.
+    /// Operations that completed in that interval.
     pub operations: u64,
-    /// Of these, definitely refused.
+    /// The number of those that were definitely refused.
     pub refused: u64,
-    /// Of these, with unknown outcome.
+    /// The number of those with an unknown outcome.
     pub unknown: u64,
-    /// Answered operations per second. Figures per operation also count only these.
+    /// Successful operations per second. Figures per operation also count only these.
     pub throughput: f64,
     /// Latencies in microseconds.
     pub latency_us: Latency,
@@ -48,7 +48,7 @@ pub struct Latency {
     pub max: f64,
 }
 
-/// One node's figures, per operation where not said otherwise.
+/// One node's figures, per operation unless stated otherwise.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeFigures {
     /// The node.
@@ -171,8 +171,8 @@ impl Report {
         median(self.runs_of(target, clients).map(figure).collect())
     }
 
-    /// A figure of `target` over that of `base`, as median of the ratios within each round, with the least and
-    /// the greatest.
+    /// The ratio of a figure of `target` to that of `base`, computed within each round. Returns the median, minimum and
+    /// maximum.
     pub fn ratio(
         &self,
         target: &str,
@@ -314,7 +314,7 @@ impl Report {
     }
 }
 
-/// The median; of an even number the lower of the two in the middle.
+/// The median, or the lower of the two middle values if their number is even.
 pub fn median(mut all: Vec<f64>) -> Option<f64> {
     all.sort_by(f64::total_cmp);
     all.get(all.len().checked_sub(1)? / 2).copied()

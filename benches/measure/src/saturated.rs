@@ -1,19 +1,18 @@
-//! Forms of a protocol at saturation: with every node held to the same share of a CPU, and with one node at a time on a
-//! core of its own.
+//! Measures the original and scaled forms of a protocol at saturation, in two ways.
 //!
-//! **In the crowd.** Each node process has the same share of a CPU, as if each had a slow machine of its own. Clients are
-//! added until throughput stops to grow. On one machine this is unfair to the form with more nodes: they share caches, so
-//! that the same work costs each of them more.
+//! **Together** (`crowd_us`). Each node process is throttled to the same share of a CPU, as if it had its own slow
+//! machine. Clients are added until throughput stops growing. This is unfair to the form with more nodes: they share
+//! caches, so the same work costs each of them more.
 //!
-//! **Alone.** So a node of each role is also measured by itself. It has a core that nothing else runs on; all others, and
-//! the clients, run on the remaining cores. It keeps its share of a CPU, or gets half or a quarter of that, so that it is
-//! the bottleneck: in a closed loop nearly all operations then wait for it, as they would for the busiest of many machines.
-//! The other instances of its role are held alike: else a majority would leave it behind, and it would skip work. Nothing is
-//! replayed or left out: it is the real node in the real deployment, with its sockets.
+//! **Alone** (`alone_us`). One node of each role gets a dedicated core, and the other nodes and the clients run on the
+//! remaining cores. The node keeps its CPU share, or gets a half or a quarter of it, so that it is the bottleneck. In a
+//! closed loop nearly all operations then wait for it, as they would for the busiest of many machines. The other
+//! instances of its role are throttled equally; otherwise a majority would leave it behind, and it would skip work.
+//! Nothing is replayed or omitted: it is the real node in the real deployment, with its sockets.
 //!
-//! Each way adds something to what a node would cost on a machine of its own: the crowd its cold caches, a very small share the
-//! small batches with which timers do not fire yet. So the lesser cost counts, in all forms. A deployment with a machine for
-//! each node takes as many operations as its dearest node can.
+//! Both ways overestimate a node's cost on its own machine: the first through cold caches, and the second through the
+//! small batches that a very small share needs to keep timers from firing. So the lower cost counts, for every form.
+//! With a machine for each node, the most expensive node limits the throughput.
 
 use super::Target;
 use super::cores::Cores;
@@ -25,15 +24,15 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::{Error, Result};
 
-/// More clients than this are not tried.
+/// The largest number of clients that is tried.
 const MOST_CLIENTS: usize = 1 << 16;
-/// What more clients must bring, at least.
+/// The minimum throughput gain for which the clients are doubled.
 const GROWTH: f64 = 1.05;
-/// If they bring this, it is no noise.
+/// A throughput gain of this size is not noise.
 const PLAIN: f64 = 1.25;
-/// The least share that a node is given of its own core: with less, protocols' timers would fire while it waits.
+/// The smallest CPU share of a node that is measured alone. With less, the protocol's timers would fire while it waits.
 const LEAST: f64 = 0.01;
-/// A node is the bottleneck if it uses so much of its share.
+/// A node is the bottleneck if it uses this fraction of its CPU share.
 const BOTTLENECK: f64 = 0.85;
 
 /// A role's share of the work.
@@ -43,22 +42,22 @@ pub struct RoleCost {
     pub role: String,
     /// How many nodes it has.
     pub nodes: usize,
-    /// The node that costs most.
+    /// The name of the role's most expensive node.
     pub dearest: String,
     /// Its process.
     pub pid: u32,
     /// Its CPU time, microseconds per operation of the whole deployment, while all run at once.
     pub crowd_us: f64,
-    /// The same on a core of its own; `None` if this machine has only one.
+    /// The same on a dedicated core, or `None` if this machine has only one core.
     pub alone_us: Option<f64>,
-    /// How much of its share it used then: a bottleneck uses all.
+    /// The fraction of its CPU share that the node used when measured alone. A bottleneck uses all of it.
     pub alone_load: Option<f64>,
-    /// Timers that fired, per operation, at most. Where it is not nearly none, operations waited so long that they were
-    /// repeated, or a leader was elected anew: the figures are of that, too.
+    /// The highest number of timer firings per operation. Unless it is near zero, the figures include retries or leader
+    /// elections.
     pub timers: f64,
 }
 
-/// One form of the protocol.
+/// The figures of one form of the protocol: the original, or a scaled protocol.
 #[derive(Clone, Debug, Serialize)]
 pub struct Form {
     /// The target.
@@ -67,15 +66,15 @@ pub struct Form {
     pub nodes: usize,
     /// The number of clients beyond which throughput did not grow.
     pub clients: usize,
-    /// By round: operations per second with every node held to its share.
+    /// Operations per second in each round, with every node throttled.
     pub throughput: Vec<f64>,
     /// Operations that failed or have an unknown outcome.
     pub failed: u64,
-    /// What each role costs.
+    /// The cost of each role.
     pub roles: Vec<RoleCost>,
 }
 
-/// All forms; the first is the base.
+/// The figures of all forms. The first is the original.
 #[derive(Clone, Debug, Serialize)]
 pub struct Saturated {
     /// The share of a CPU that each node had.
@@ -84,12 +83,11 @@ pub struct Saturated {
     pub forms: Vec<Form>,
 }
 
-/// The fewest clients that bring the most throughput, as far as halving and doubling their number tells. More than twice
-/// as many are never tried: in a closed loop they would only wait, and what waits too long is repeated by timers, which
-/// would then be what is measured.
+/// Finds the fewest clients that reach peak throughput, by doubling and halving their number from `first`. Never tries
+/// more than twice that number: extra clients would only wait, and the run would then measure retries.
 ///
-/// One measurement may be off by more than a step brings, in either direction. So where growth is not plain, both numbers are measured
-/// in turns until there are three of each, and medians decide.
+/// The noise in one measurement can exceed a step's gain, in either direction. So unless the gain is clear, both
+/// numbers are measured alternately, three times each, and the medians decide.
 pub fn saturation<E>(
     first: usize,
     mut throughput: impl FnMut(usize) -> std::result::Result<f64, E>,
@@ -114,14 +112,14 @@ pub fn saturation<E>(
     while best * 2 <= MOST_CLIENTS && grows(best)? {
         best *= 2;
     }
-    // The first number may already be too great.
+    // `first` may already be too large.
     while best <= first && best > 1 && !grows(best / 2)? {
         best /= 2;
     }
     Ok(best)
 }
 
-/// Measures all forms. `begin` is told what starts.
+/// Measures all forms. `begin` is called with the name of each run.
 pub fn saturated(
     targets: &mut [&mut dyn Target],
     slice: Slice,
@@ -136,7 +134,7 @@ pub fn saturated(
 
     hold(&pids, Some(slice))?;
     let first = plan.clients.iter().copied().max().unwrap_or(1024);
-    // What a search tells need not be exact.
+    // The search needs less precision, so its runs are shorter.
     let brief = Plan { duration: plan.duration / 2, ..plan.clone() };
     let mut clients = Vec::new();
     for target in targets.iter_mut() {
@@ -144,7 +142,7 @@ pub fn saturated(
             begin(&format!("{}, each node {slice}, {clients} clients", target.name()));
             measure(*target, clients, &brief).map(|run| steady(&run))
         };
-        // Its first run does not count: memory is new to it, and a leader may not be elected yet.
+        // Discard the first run: memory is not yet allocated, and a leader may not be elected yet.
         throughput(first)?;
         clients.push(saturation(first, throughput)?);
     }
@@ -169,7 +167,7 @@ pub fn saturated(
     let roles =
         forms.iter().enumerate().flat_map(|(form, f)| (0..f.roles.len()).map(move |role| (form, role)));
     let roles: Vec<(usize, usize)> = roles.collect();
-    // What makes each of them the bottleneck.
+    // Find the CPU share and the number of clients that make each node the bottleneck.
     let mut settings = Vec::new();
     for &(form, role) in &roles {
         let RoleCost { dearest, pid, .. } = &forms[form].roles[role];
@@ -191,7 +189,7 @@ pub fn saturated(
                 settings.push((slice, clients));
                 break;
             }
-            // With half as many clients they wait no longer than before.
+            // Halve the clients too, so that latency stays the same.
             (share, clients) = (share / 2.0, (clients / 2).max(1));
         }
         hold(&held, None)?;
@@ -225,19 +223,19 @@ fn are_peers(a: &str, b: &str) -> bool {
     [0, 2].iter().all(|&at| a.split('.').nth(at) == b.split('.').nth(at))
 }
 
-/// A run's throughput, or none if most clients had fewer than two answers. Before the clients have gathered at the slowest partition, the
-/// others answer more than their share, and more clients would always seem to bring more.
+/// A run's throughput, or 0 if clients averaged fewer than two responses. Until the clients have queued up at the
+/// slowest partition, the others respond more than their share, and more clients would always seem to help.
 fn steady(run: &Measurement) -> f64 {
     if run.operations >= 2 * run.clients as u64 { run.throughput } else { 0.0 }
 }
 
-/// Timers that fired for an operation.
+/// Timer firings per operation.
 fn timers(node: &NodeFigures) -> f64 {
     node.counters.get("timers_fired").copied().unwrap_or(0.0)
 }
 
-/// So many things in turn, round by round; who comes first changes, lest one always follows an idle machine. Gives the
-/// runs of each.
+/// Runs `n` measurements in turn, round by round, and returns the runs of each. The order rotates, so that none always
+/// follows an idle machine.
 fn rounds(
     n: usize,
     plan: &Plan,
@@ -254,7 +252,7 @@ fn rounds(
 }
 
 impl Form {
-    /// What runs with all nodes held tell.
+    /// Summarises the runs with all nodes throttled.
     fn of(runs: &[Measurement]) -> Form {
         let first = runs.first().expect("at least one round");
         let mut roles: Vec<RoleCost> = Vec::new();
@@ -297,7 +295,7 @@ impl Form {
         }
     }
 
-    /// The role whose node costs most on a machine of its own, and what that is.
+    /// The bottleneck role with a machine for each node, and its cost.
     fn busiest(&self) -> Option<(&str, f64)> {
         let cost = |r: &RoleCost| Some(r.alone_us?.min(r.crowd_us));
         let costs: Option<Vec<(&str, f64)>> = self.roles.iter().map(|r| Some((&*r.role, cost(r)?))).collect();
@@ -306,18 +304,20 @@ impl Form {
 }
 
 impl Saturated {
-    /// How much more a form takes than the base, as it ran with every node held to its share: the median of the rounds.
+    /// The measured throughput of `form` relative to the original's, with every node throttled: the median of the
+    /// rounds.
     pub fn raw(&self, form: &Form) -> f64 {
         let pairs = form.throughput.iter().zip(&self.forms[0].throughput);
         median(pairs.map(|(scaled, base)| scaled / base.max(1e-9)).collect()).unwrap_or(0.0)
     }
 
-    /// How much more it takes with a machine for each node, by what the dearest node costs.
+    /// The throughput of `form` relative to the original's with a machine for each node, from the costs of their
+    /// bottlenecks.
     pub fn corrected(&self, form: &Form) -> Option<f64> {
         Some(self.forms[0].busiest()?.1 / form.busiest()?.1.max(1e-9))
     }
 
-    /// All figures.
+    /// All figures, as text.
     pub fn text(&self) -> String {
         let mut out = format!("every node limited to {}% of a CPU, at saturation\n", self.slice * 100.0);
         let wide = self.forms.iter().map(|f| f.target.len()).max().unwrap_or(0).max(8);
@@ -375,7 +375,7 @@ mod tests {
     use super::*;
     use std::convert::Infallible;
 
-    /// The clients found on a load curve, and how many measurements it took.
+    /// The number of clients found for a load curve, and the number of measurements needed.
     fn found(curve: impl Fn(usize) -> f64) -> (usize, usize) {
         let mut steps = 0;
         let clients = saturation(16, |clients| {
@@ -386,19 +386,19 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_as_many_as_bring_throughput() {
+    fn saturation_finds_the_fewest_clients_at_peak_throughput() {
         let flat = |most: f64| move |clients: usize| (clients as f64).min(most);
         assert_eq!(found(flat(1000.0)), (1024, 12));
         assert_eq!(found(flat(16.0)), (16, 7));
         assert_eq!(found(flat(4.0)), (4, 13), "the first number was too great");
-        // Past the peak it falls, and nobody goes far there.
+        // Throughput falls past the peak, and the search stops soon after it.
         let mut most = 0;
         let peak = saturation(16, |clients| {
             most = most.max(clients);
             Ok::<_, Infallible>(if clients <= 256 { clients as f64 } else { 1e4 / clients as f64 })
         });
         assert_eq!((peak, most), (Ok(256), 512));
-        // One measurement that was disturbed does not end it, be it too low or too high.
+        // One noisy measurement does not end the search, whether it is too low or too high.
         for off in [0.0, 3.0] {
             let mut disturbed = false;
             let found = saturation(16, |clients| {
@@ -408,7 +408,7 @@ mod tests {
             });
             assert_eq!(found, Ok(512), "{off}");
         }
-        // It never stops to grow, but clients do.
+        // The number of clients is capped even if throughput keeps growing.
         assert_eq!(saturation(16, |clients| Ok::<_, Infallible>(clients as f64)), Ok(MOST_CLIENTS));
     }
 
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_by_round_and_by_the_dearest_node_alone() {
+    fn ratios_are_by_round_and_by_the_bottleneck_alone() {
         let base = form("p", &[10.0, 20.0], &[("c", 4.0, Some(3.0)), ("q", 1.0, Some(0.5))]);
         let scaled = form("s", &[30.0, 60.0], &[("c", 1.0, Some(0.25)), ("q", 1.25, Some(0.5))]);
         let all = Saturated { slice: 0.05, forms: vec![base.clone(), scaled] };

@@ -1,8 +1,8 @@
-//! Processes held to a share of a CPU, by control groups.
+//! Throttles processes to a share of a CPU, with control groups.
 //!
-//! A machine for each node is what scaled forms are for; a share of a CPU for each node stands for it as long as all
-//! shares fit this machine. Version 1 of control groups and version 2 are known; which one has the CPU controller is
-//! read from `/proc`. A helper process removes the groups when this one ends, however it ends.
+//! Scaled protocols are meant for a machine per node. A CPU share per node stands in for that, as long as all shares
+//! fit on this machine. Both cgroup v1 and v2 are supported, and `/proc` says which has the CPU controller. A child
+//! process removes the groups when this process exits, even after a crash.
 
 use std::fmt;
 use std::fs;
@@ -11,12 +11,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// What a process runs before it must wait for its next turn: the least that the kernel takes.
+/// The CPU quota per period: the smallest that the kernel accepts.
 const TURN_US: u64 = 1000;
-/// The longest time between two turns.
+/// The longest period.
 const MOST_US: u64 = 1_000_000;
 
-/// A share of a CPU, as one turn of a millisecond in so many microseconds.
+/// A share of a CPU: a quota of one millisecond per period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Slice {
     every_us: u64,
@@ -42,16 +42,16 @@ impl fmt::Display for Slice {
     }
 }
 
-/// Why processes cannot be held.
+/// Why processes cannot be throttled.
 #[derive(Debug)]
 pub enum SliceError {
     /// No control groups with the CPU controller are mounted.
     NoController,
-    /// The kernel refuses.
+    /// The kernel denied an operation.
     Denied {
-        /// What was written or made.
+        /// The path that was written or created.
         path: PathBuf,
-        /// Its reason.
+        /// The error.
         error: Error,
     },
 }
@@ -74,19 +74,19 @@ impl fmt::Display for SliceError {
 }
 impl std::error::Error for SliceError {}
 
-/// Where the CPU controller's groups are.
+/// The location of the CPU controller's groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Mounted {
-    /// Whether they are of version 2.
+    /// Whether the controller uses cgroup v2.
     two: bool,
-    /// The group of this process, and of those that it starts.
+    /// The group of this process and its children.
     own: PathBuf,
-    /// Where new groups are made. In version 2 a group with processes may have no limited children, so that it is the
+    /// The parent of new groups. In cgroup v2, a group with processes cannot have limited children, so this is the
     /// parent of this process's own group, unless that is the root.
     parent: PathBuf,
 }
 
-/// Reads where the groups are; `root` is `/`, but for tests.
+/// Locates the groups. `root` is `/`, except in tests.
 fn mounted(root: &Path) -> Option<Mounted> {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let (mounts, groups) = (read("proc/self/mountinfo")?, read("proc/self/cgroup")?);
@@ -122,17 +122,18 @@ fn mounted(root: &Path) -> Option<Mounted> {
     Some(Mounted { two: true, own: at.join(group), parent })
 }
 
-/// Groups of processes, each held to a share of a CPU. They are removed when this goes, or when the process ends.
+/// Control groups that each throttle one process. They are removed when this value is dropped, or when this process
+/// exits.
 pub struct Slices {
     mounted: Mounted,
-    /// What all groups are in.
+    /// The parent of all the groups.
     top: PathBuf,
     groups: Vec<(u32, PathBuf)>,
     remover: Option<Child>,
 }
 
 impl Slices {
-    /// Makes the group that the others are in.
+    /// Creates the parent group.
     pub fn new() -> Result<Slices, SliceError> {
         let mut slices = Slices::within(Path::new("/"))?;
         slices.remover = Some(remover(&slices.top)?);
@@ -152,7 +153,7 @@ impl Slices {
         Ok(Slices { mounted, top, groups: Vec::new(), remover: None })
     }
 
-    /// Holds a process to a share, or no longer.
+    /// Throttles a process to `slice`, or lifts the limit if that is `None`.
     pub fn hold(&mut self, pid: u32, slice: Option<Slice>) -> Result<(), SliceError> {
         let group = match self.groups.iter().find(|(known, _)| *known == pid) {
             Some((_, group)) => group.clone(),
@@ -181,18 +182,18 @@ impl Slices {
 
 impl Drop for Slices {
     fn drop(&mut self) {
-        // Only empty groups can be removed. A process that has ended is in none.
+        // Only empty groups can be removed. A process that has exited is in no group.
         for (pid, _) in &self.groups {
             let _ = write(&self.mounted.own.join("cgroup.procs"), &pid.to_string());
         }
         let Some(mut remover) = self.remover.take() else { return };
-        // The end of its input is its sign.
+        // Closing its input tells the remover to start.
         drop(remover.stdin.take());
         let _ = remover.wait();
     }
 }
 
-/// Lets the groups within a group be limited.
+/// Enables the CPU controller for a group's children.
 fn control_cpus(group: &Path) -> Result<(), SliceError> {
     let path = group.join("cgroup.subtree_control");
     let on = fs::read_to_string(&path).unwrap_or_default();
@@ -203,8 +204,8 @@ fn write(path: &Path, text: &str) -> Result<(), SliceError> {
     fs::write(path, text).map_err(|error| SliceError::Denied { path: path.to_owned(), error })
 }
 
-/// Waits for the end of its input, and for that of the groups' processes, and removes the groups. In a process group
-/// of its own, lest an interrupt from the terminal end it, too.
+/// Starts a process that removes the groups once its input closes and their processes have exited. It has its own
+/// process group, so that Ctrl-C does not kill it.
 fn remover(top: &Path) -> Result<Child, SliceError> {
     let script = r#"cat > /dev/null; n=0
         until rmdir "$1"/*/ "$1" 2> /dev/null || [ ! -e "$1" ] || [ $n = 300 ]; do n=$((n + 1)); sleep 0.1; done"#;

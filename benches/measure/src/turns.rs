@@ -24,13 +24,13 @@ const TRAILING_ROUNDS: u64 = 2;
 /// Rounds without input, which show what a turn itself costs.
 const IDLE_ROUNDS: u64 = 5;
 
-/// What a number of operations took.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Run {
     pub answered: u64,
     pub refused: u64,
     pub unanswered: u64,
-    /// Of those answered, the responses that are just `false`.
+    /// The number of successful responses that are just `false`.
     pub negative: u64,
     /// Until the last response.
     pub elapsed: Duration,

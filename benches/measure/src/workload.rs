@@ -1,7 +1,7 @@
-//! Requests to load a protocol with, made from its description alone.
+//! Generates requests for load tests, from a protocol's description alone.
 //!
-//! Arguments are drawn by their schemas and encoded before the run, so that the load generator spends its time
-//! on sending. Addresses are drawn among the instances that exist.
+//! Arguments are generated from their schemas and encoded before the run, so that the load generator spends its time on
+//! sending. Generated addresses name existing instances.
 
 use crate::random::Random;
 use anabranch_core::data::Schema;
@@ -13,19 +13,19 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least number of prepared requests.
+/// The minimum number of prepared requests.
 const POOL: usize = 4096;
 /// More requests are prepared only while they take less memory than this.
 const POOL_BYTES: usize = 128 << 20;
 
-/// What arguments look like.
+/// The default sizes and ranges of generated arguments.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// Length of `Bytes` and of strings that are not keys.
     pub payload: usize,
-    /// How many different integers and strings are drawn.
+    /// The number of distinct integers and strings that are generated.
     pub keys: u64,
-    /// Where random numbers start.
+    /// The seed of the random number generator.
     pub seed: u64,
 }
 
@@ -40,22 +40,22 @@ impl Default for Shape {
 pub struct Share {
     /// The request.
     pub request: String,
-    /// How often it comes, compared to the others.
+    /// The request's relative frequency.
     pub weight: u32,
     /// Fixed arguments by name, in the notation of `anabranch call`.
     pub fixed: Vec<(String, String)>,
 }
 
-/// Why a workload cannot be made.
+/// Why a workload cannot be built.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WorkloadError {
     /// The protocol takes no requests.
     NoRequests,
-    /// It has no such request; the others are named.
+    /// The protocol has no such request. Lists the requests that it has.
     NoSuchRequest(String, Vec<&'static str>),
     /// The request has no such argument.
     NoSuchArgument(String, String),
-    /// A fixed argument cannot be read.
+    /// A fixed argument cannot be parsed.
     Malformed(String),
     /// All weights are zero.
     NoWeight,
@@ -83,18 +83,18 @@ pub struct Prepared {
     pub tag: u16,
     /// Encoded arguments.
     pub args: Vec<u8>,
-    /// What the argument that chooses the instance routes by, for requests that have one.
+    /// The route of the argument that selects the instance, for requests that have one.
     pub route: Option<u64>,
 }
 
-/// Prepared requests, drawn from in turn.
+/// A pool of prepared requests, which are used in rotation.
 #[derive(Clone, Debug)]
 pub struct Workload {
     pool: Arc<[Prepared]>,
 }
 
 impl Workload {
-    /// Prepares requests. An empty mix stands for the protocol's first request.
+    /// Prepares requests. An empty `mix` means the protocol's first request.
     pub fn new(
         protocol: &dyn Protocol,
         layout: &Layout,
@@ -154,7 +154,7 @@ impl Workload {
         Ok(Workload { pool: pool.into() })
     }
 
-    /// The n-th request; they repeat.
+    /// The n-th request. The sequence wraps around.
     #[inline]
     pub fn nth(&self, n: u64) -> &Prepared {
         &self.pool[(n % self.pool.len() as u64) as usize]
@@ -185,7 +185,7 @@ pub(crate) struct Distribution {
     pub numbers: Numbers,
     /// The length of a text; `None` for a short key such as `k17`.
     pub text: Option<usize>,
-    /// The length of a byte string; likewise.
+    /// The length of a byte string; `None` for a short key.
     pub bytes: Option<usize>,
     /// Whether a text or byte string of a given length is a padded key. Otherwise it is random throughout.
     pub keyed: bool,
@@ -195,7 +195,7 @@ pub(crate) struct Distribution {
 pub(crate) enum Numbers {
     /// Below this bound.
     Uniform(u64),
-    /// The sums of the weights of 0, 1, 2 and so on.
+    /// The cumulative weights of 0, 1, 2 and so on.
     Weighted(Arc<[f64]>),
 }
 
@@ -349,7 +349,7 @@ fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut
     Prepared { tag: info.tag, args, route }
 }
 
-/// A random value of a shape.
+/// Generates a random value of `schema`.
 pub fn draw(schema: &Schema, layout: &Layout, shape: &Shape, random: &mut Random) -> Value {
     generate(schema, layout, &Distribution::of(shape), random)
 }
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_can_be_encoded_and_is_within_bounds() {
+    fn generated_values_encode_and_are_within_bounds() {
         let int = |signed, bits| Schema::Int { signed, bits };
         let fields = vec![("a".to_owned(), int(false, 8)), ("b".to_owned(), Schema::Addr(1))];
         let schema = Schema::Tuple(vec![

@@ -480,7 +480,7 @@ impl World {
             let known = number.filter(|n| self.pending.iter().any(|m| m.number == *n));
             known.ok_or_else(|| {
                 let names: Vec<&str> = self.protocol.messages().iter().map(|m| m.name).collect();
-                format!("`{word}` is no message under way, nor the name of one: {}", names.join(", "))
+                format!("`{word}` is neither a message in flight nor a message name: {}", names.join(", "))
             })
         };
         words.iter().map(number).collect()

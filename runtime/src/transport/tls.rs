@@ -358,7 +358,7 @@ fn explain(error: &rustls::Error) -> String {
 fn describe(fault: &CertificateError) -> String {
     match fault {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired: run `anabranch certify` again, and restart whoever holds it".to_string()
+            "has expired: run `anabranch certify` again, and restart its holder".to_string()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: compare the clocks".to_string()

@@ -76,7 +76,7 @@ fn throughput(server: &Server, (pipeline, command, requests): Load, length: f64)
     rate(&args, command)
 }
 
-/// Runs `redis-benchmark --csv`, and gives the rate of a command.
+/// Runs `redis-benchmark --csv`, and returns the rate of `command`.
 pub(super) fn rate(args: &str, command: &str) -> Result<f64> {
     let csv = output(Command::new("redis-benchmark").args(args.split(' ')))?;
     let prefix = format!("\"{command}\",\"");

@@ -1,5 +1,5 @@
-//! Clients that put one value of 256 bytes after the other, into 100,000 keys at random. Prints puts a second, and the median and the 99th
-//! percentile of their latency in milliseconds. `cargo bench -- etcd` runs it.
+//! Closed-loop clients that put 256-byte values into 100,000 random keys. Prints puts per second, and the p50 and p99
+//! latencies in milliseconds. `cargo bench -- etcd` runs it.
 //!
 //! `etcd-puts CLIENTS CONNECTIONS SECONDS ENDPOINT…`; an endpoint is `http://…` for etcd, or `redis://…`.
 
@@ -10,7 +10,7 @@ const KEYS: u64 = 100_000;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Of either library, as it comes. Clients that share one do not wait for each other.
+/// A connection of either client library, with its default settings. Clients that share one do not wait for each other.
 #[derive(Clone)]
 enum Connection {
     Etcd(Box<etcd_client::KvClient>),
