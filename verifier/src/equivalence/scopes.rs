@@ -217,9 +217,9 @@ pub fn fault_profiles(
     }
     [calms, roughs].map(|all| {
         let mut once: Vec<FaultProfile> = Vec::new();
-        for weather in all {
-            if !once.contains(&weather) {
-                once.push(weather);
+        for profile in all {
+            if !once.contains(&profile) {
+                once.push(profile);
             }
         }
         once

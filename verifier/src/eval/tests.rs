@@ -13,7 +13,7 @@ const AROUND: &str = r#"
         }
     }
     pub struct Lease { pub job: u64, pub token: u64 }
-    /// Gives the positions of a line to those who wait.
+    /// Assigns a range of positions to waiting requests.
     pub fn allot<R: Clone>(wants: &[(R, u64)], mut from: u64, to: u64) -> Vec<(R, u64)> {
         let mut given = Vec::new();
         for (req, n) in wants {

@@ -68,7 +68,7 @@ pub fn rows(
 ) -> BTreeSet<Row> {
     let mut rows = BTreeSet::new();
     for (member, times) in &group.members {
-        assert!(*times > 0, "a group was given back more than it had: {member:?}");
+        assert!(*times > 0, "a contribution was retracted too often: {member:?}");
         let result = |f: usize| -> Value {
             let own = spec.functions[f].function;
             match own {

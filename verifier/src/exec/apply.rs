@@ -1,4 +1,4 @@
-//! Changing state relations and releasing views, exactly as `plan`'s overview says.
+//! Changes state relations and releases views, exactly as the documentation of `plan` specifies.
 
 use super::Exec;
 use super::aggregate::{Numbering, rows};
@@ -64,7 +64,7 @@ impl Exec {
                     state.dirty.insert(row);
                 }
                 Class::View { kind: ViewKind::Recursive(n), .. } => {
-                    assert!(self.plan.recursive[*n].insert_only && weight == 1, "only ever added to");
+                    assert!(self.plan.recursive[*n].insert_only && weight == 1, "only insert-only units take deltas");
                     self.candidates.entry(view).or_default().insert(row);
                 }
                 other => panic!("a delta into {other:?}"),
@@ -83,7 +83,7 @@ impl Exec {
         }
     }
 
-    /// Releases a unit: what was accumulated becomes visible.
+    /// Releases a unit: makes its accumulated changes visible.
     pub fn release(&mut self, unit: Unit) {
         let changes = match unit {
             Unit::View(view) => self.view_changes(view),
@@ -181,7 +181,7 @@ impl Exec {
         }
     }
 
-    /// Recomputes a recursive unit; gives the difference.
+    /// Recomputes a recursive unit, and returns the rows to insert and to remove.
     fn recompute(&mut self, n: usize) -> Vec<(RelIx, Row, bool)> {
         let plan = self.plan.clone();
         let unit = &plan.recursive[n];
@@ -241,7 +241,7 @@ impl Exec {
         Ok(())
     }
 
-    /// Checks what the plan says about a view's storage.
+    /// Asserts that a view's rows agree with the storage that the plan chose for it.
     fn assert_storage(&self, view: RelIx) {
         let relation = self.plan.relation(view);
         let Class::View { storage, .. } = &relation.class else { return };
@@ -262,10 +262,10 @@ impl Exec {
                 groups.map(|(_, rows)| row(rows)).collect()
             }
         };
-        assert_eq!(*visible, expected, "`{}` is not what it is said to be stored as", relation.name);
+        assert_eq!(*visible, expected, "`{}` does not agree with its planned storage", relation.name);
     }
 
-    /// Checks that a relation said to be probed never is not.
+    /// Asserts that the plan allows this relation to be probed.
     pub fn assert_probed(&self, rel: RelIx) {
         let relation = self.plan.relation(rel);
         let nothing = matches!(relation.class, Class::View { storage: ViewStorage::Nothing, .. });
@@ -285,14 +285,14 @@ pub fn merge(relation: &Relation, a: &Row, b: &Row) -> Row {
         .collect()
 }
 
-/// A view between releases.
+/// The state of a view between releases.
 #[derive(Clone, Debug, Default)]
 pub struct ViewState {
-    /// Derivations by row (of aggregates: groups by row).
+    /// The number of derivations of each row. For an aggregate, the number of groups that produce the row.
     pub counts: BTreeMap<Row, i64>,
     /// Rows whose count changed since the last release.
     pub dirty: BTreeSet<Row>,
-    /// Aggregates: groups by their variables.
+    /// For an aggregate, the groups, by the values of their variables.
     pub groups: BTreeMap<Vec<Value>, super::aggregate::Group>,
     /// Groups that changed since the last release.
     pub dirty_groups: BTreeSet<Vec<Value>>,

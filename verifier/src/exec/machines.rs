@@ -1,4 +1,4 @@
-//! Machines: fed in slot order.
+//! Runs the executor's state machines, which apply commands in slot order.
 
 use super::Exec;
 use crate::engine::Row;
@@ -11,12 +11,12 @@ use anabranch_lang::ir::MachineId;
 pub use crate::machines::MachineState;
 
 impl Exec {
-    /// The step of a machine.
+    /// Applies this tick's commands and snapshots to a state machine, and updates its `done` and `next`.
     pub fn run_machine(&mut self, id: MachineId) -> Result<(), Broken> {
         let declared = &self.protocol.machines[id.index()];
         let rel = |source| self.plan.of[&source];
         let (done, next) = (rel(declared.done), rel(declared.next));
-        let state = self.machines.get_mut(&id).expect("made at the beginning");
+        let state = self.machines.get_mut(&id).expect("created when the incarnation began");
         let was = state.next;
         let outputs = state.run(declared, |input| &self.stores[rel(input).index()].rows)?;
         let now = state.next;
@@ -31,7 +31,7 @@ impl Exec {
         Ok(())
     }
 
-    /// Answers what was asked about the state in this tick.
+    /// Answers this tick's `ask` and `save` rows from the state machine's current state.
     pub fn answer_machine(&mut self, id: MachineId) -> Result<(), Broken> {
         let declared = &self.protocol.machines[id.index()];
         let rel = |source| self.rel(source).expect("parts of machines are in the plan");

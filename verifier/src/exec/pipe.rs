@@ -1,4 +1,4 @@
-//! Running a pipeline: a nested loop over the state as it is, whose emissions are collected.
+//! Runs a pipeline as a nested loop over the current state, and collects what it emits.
 
 use super::Exec;
 use super::store::project;
@@ -16,7 +16,7 @@ use anabranch_lang::print::rule_text;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// One emission: its expressions evaluated.
+/// One emission of a pipeline, with its expressions evaluated.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Emitted {
     /// [`Emit::Row`].
@@ -37,14 +37,14 @@ pub enum Emitted {
     Redirect(ir::RelId, Value, Value),
 }
 
-/// One combination of an aggregated rule.
+/// One match of an aggregated rule's body.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Contribution {
     /// Values of the group's variables.
     pub group: Vec<Value>,
-    /// By aggregate: its arguments.
+    /// The arguments of each aggregate.
     pub args: Vec<Vec<Value>>,
-    /// What `index()` numbers.
+    /// The binding that `index()` assigns a number to.
     pub binding: Vec<Value>,
 }
 
@@ -53,7 +53,7 @@ type Slots = Vec<Option<Value>>;
 
 struct Run<'e> {
     exec: &'e Exec,
-    /// Tails go here.
+    /// The emissions, each with the index of its tail.
     out: Vec<(usize, Emitted)>,
     start: Option<(RelIx, &'e Row)>,
 }
@@ -102,7 +102,7 @@ impl Exec {
         run.out.into_iter().map(|(_, e)| e).collect()
     }
 
-    /// Matches the columns of a row; binds slots.
+    /// Matches the columns of a row, and binds slots.
     fn columns(&self, p: &Pipeline, cols: &[Col], row: &[Value], slots: &mut Slots) -> bool {
         cols.iter().zip(row).all(|(col, value)| self.column(p, col, value, slots))
     }
@@ -133,7 +133,7 @@ impl Exec {
         }
     }
 
-    /// The value of an expression, if it has one.
+    /// Evaluates an expression. Returns `None` on an arithmetic error.
     pub fn value(&self, p: &Pipeline, e: &PExpr, slots: &Slots) -> Option<Value> {
         self.evaluate(e, &|s| match &slots[s.index()] {
             Some(value) => value.clone(),
@@ -141,7 +141,7 @@ impl Exec {
         })
     }
 
-    /// The value of an expression over given slots, if it has one.
+    /// Evaluates an expression over the given slots. Returns `None` on an arithmetic error.
     pub fn evaluate(&self, e: &PExpr, slot: &dyn Fn(Slot) -> Value) -> Option<Value> {
         let tuple = |slots: &[Slot]| match slots {
             [one] => slot(*one),
@@ -202,8 +202,8 @@ impl Exec {
         value
     }
 
-    /// Does the work of rules with an event, which breaks the tick if the executor insists and something has no value. Views also meet mixes
-    /// of rows that no tick shows, so they do not count.
+    /// Runs `work` for rules with a driving event. If `insists` is set, an arithmetic error in it fails the tick. Views
+    /// are exempt, because their maintenance also sees combinations of rows that exist in no tick.
     pub(super) fn insisting<T>(&self, work: impl FnOnce() -> T) -> Result<T, Broken> {
         self.no_value.take();
         let done = work();
@@ -277,7 +277,7 @@ impl<'e> Run<'e> {
         }
     }
 
-    /// All ways in which an access can go on; `None` if what it asks for has no value.
+    /// The slots for each row that an access matches. Returns `None` if its key has an arithmetic error.
     fn matches(&self, p: &Pipeline, access: &Access, slots: &Slots) -> Option<Vec<Slots>> {
         let exec = self.exec;
         let store = &exec.stores[access.rel.index()];
@@ -320,7 +320,7 @@ impl<'e> Run<'e> {
         Some(found)
     }
 
-    /// What a head says; `None` if some of it has no value.
+    /// Evaluates a head. Returns `None` on an arithmetic error.
     fn emitted(&self, p: &Pipeline, emit: &Emit, slots: &Slots) -> Option<Emitted> {
         let one = |e: &PExpr| self.exec.value(p, e, slots);
         let all = |es: &[PExpr]| es.iter().map(one).collect::<Option<Row>>();
@@ -351,7 +351,7 @@ impl<'e> Run<'e> {
     }
 }
 
-/// The values that an index has under a pattern of a deletion.
+/// Projects a deletion's pattern onto the columns of an index.
 pub fn delete_key(columns: &[usize], given: &[Option<Value>]) -> Vec<Value> {
     let row: Row = given.iter().map(|v| v.clone().unwrap_or(Value::Unit)).collect();
     project(&row, columns)

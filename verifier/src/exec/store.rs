@@ -1,4 +1,4 @@
-//! Rows of one relation, with the indexes and net changes that its plan asks for.
+//! Stores the rows of one relation, with the indexes and net changes that the plan requires.
 
 use crate::engine::Row;
 use anabranch_core::value::Value;
@@ -13,26 +13,26 @@ type Groups = BTreeMap<Vec<Value>, BTreeSet<Row>>;
 pub struct Store {
     /// Visible rows; for events, the rows of the tick as a set.
     pub rows: BTreeSet<Row>,
-    /// Events: the list that rules start from, with repetitions if the plan allows them.
+    /// For an event, the list that rules start from. It has duplicates if the plan allows them.
     pub list: Vec<Row>,
     indexes: Vec<(Index, Groups)>,
     track: Track,
-    /// True now and not carried over.
+    /// Rows that hold now and were not carried over.
     pub news: BTreeSet<Row>,
-    /// Carried over and not true now.
+    /// Rows that were carried over and no longer hold.
     pub lost: BTreeSet<Row>,
-    /// Net change since *before*.
+    /// Net insertions since *before*.
     pub added: BTreeSet<Row>,
-    /// Net change since *before*.
+    /// Net removals since *before*.
     pub removed: BTreeSet<Row>,
-    /// Net change since the last tick's end, for timers.
+    /// Net insertions since the end of the last tick, for timers.
     pub started: BTreeSet<Row>,
-    /// Net change since the last tick's end, for timers.
+    /// Net removals since the end of the last tick, for timers.
     pub stopped: BTreeSet<Row>,
 }
 
 impl Store {
-    /// An empty one.
+    /// Creates an empty store for `relation`.
     pub fn new(relation: &Relation) -> Store {
         let indexes = relation.indexes.iter().map(|i| (i.clone(), BTreeMap::new())).collect();
         Store { indexes, track: relation.track, ..Store::default() }
@@ -59,7 +59,7 @@ impl Store {
         }
     }
 
-    /// Notes a change of what is visible.
+    /// Records an insertion or a removal in the tracked net changes.
     pub fn note(&mut self, row: &Row, inserted: bool) {
         let net = |on: bool, plus: &mut BTreeSet<Row>, minus: &mut BTreeSet<Row>| {
             let (with, against) = if inserted { (plus, minus) } else { (minus, plus) };
@@ -72,12 +72,12 @@ impl Store {
         net(self.track.timer, &mut self.started, &mut self.stopped);
     }
 
-    /// The rows with some values in the columns of an index.
+    /// The rows that have `key` in the columns of an index.
     pub fn probe(&self, index: usize, key: &[Value]) -> impl Iterator<Item = &Row> {
         self.indexes[index].1.get(key).into_iter().flatten()
     }
 
-    /// How many rows have some values in the columns of an index.
+    /// The number of rows that have `key` in the columns of an index.
     pub fn group_size(&self, index: usize, key: &[Value]) -> usize {
         self.indexes[index].1.get(key).map_or(0, BTreeSet::len)
     }
@@ -100,7 +100,7 @@ impl Store {
     }
 }
 
-/// Some columns of a row.
+/// Projects a row onto `columns`.
 pub fn project(row: &Row, columns: &[usize]) -> Vec<Value> {
     columns.iter().map(|c| row[*c].clone()).collect()
 }

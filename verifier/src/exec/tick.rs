@@ -1,4 +1,4 @@
-//! The order of a tick.
+//! Runs the phases of a tick in order.
 
 use super::Exec;
 use super::aggregate::{Group, number, rows};
@@ -44,8 +44,8 @@ impl Exec {
             let Some(rel) = self.rel(*source) else { continue };
             for row in arrived {
                 self.append(rel, row.clone(), "what arrived")?;
-                // The same fact may arrive twice, unless senders show otherwise. If the plan says that nobody notices, nobody
-                // must.
+                // A message may arrive twice, unless the plan proves otherwise from its senders. Append a duplicate, to
+                // test the plan's claim that it has no effect.
                 let relation = plan.relation(rel);
                 if matches!(relation.class, Class::Input(InputKind::Message)) && !relation.single {
                     self.append(rel, row.clone(), "what arrived")?;
@@ -226,7 +226,7 @@ impl Exec {
         Ok(())
     }
 
-    /// Rows that leave in phase A: deleted ones that are not also scheduled, and replaced ones.
+    /// The rows that phase A removes: replaced rows, and deleted rows that are not also scheduled.
     fn deletions(&self, wishes: &Wishes) -> BTreeSet<(RelIx, Row)> {
         let mut out = BTreeSet::new();
         for (rel, index, given) in &wishes.delete {
@@ -278,7 +278,7 @@ impl Exec {
         Ok(())
     }
 
-    /// Inserts what a standing rule holds.
+    /// Inserts the pending rows of standing rule `n` into its table.
     fn stand(&mut self, n: usize) -> Result<(), Broken> {
         let s = &self.plan.standing[n];
         let (table, view) = (s.table, s.view);
@@ -304,7 +304,7 @@ impl Exec {
     }
 
     fn fixpoint_queue(&mut self, fix: &Fixpoint, wishes: &mut Wishes) -> Result<(), Broken> {
-        // What lower strata took away must be gone before anything is derived from it.
+        // Apply the removals from lower strata before anything is derived from the removed rows.
         for unit in &fix.units {
             self.release(*unit);
         }
@@ -349,7 +349,7 @@ impl Exec {
         }
     }
 
-    /// Gives up on a fixpoint that seems to have no end.
+    /// Fails if a relation exceeds the row limit, which suggests an infinite fixpoint.
     fn check_size<'a>(&self, rels: impl Iterator<Item = &'a RelIx>) -> Result<(), Broken> {
         for rel in rels {
             let relation = self.plan.relation(*rel);
@@ -361,7 +361,7 @@ impl Exec {
         Ok(())
     }
 
-    /// Keys of views that only the fixpoint must respect.
+    /// Checks the keys of views that must hold only at the fixpoint.
     fn check_keys(&self) -> Result<(), Broken> {
         for (relation, store) in self.plan.relations.iter().zip(&self.stores) {
             let Some(k) = relation.checked_key else { continue };

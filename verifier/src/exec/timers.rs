@@ -1,4 +1,4 @@
-//! Timers: rows that wait, kept by the net changes of their views.
+//! Maintains the pending timer rows from the net changes of the timers' views.
 
 use super::Exec;
 use crate::draw;
@@ -8,19 +8,19 @@ use anabranch_lang::plan::{Class, InputKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The rows of all timers that hold.
+/// The timer rows whose conditions hold.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(BTreeMap<(RelId, Row), Wait>);
 
 #[derive(Clone, Debug)]
 struct Wait {
-    /// `None`: fired once and for all.
+    /// `None` if a one-shot timer has already fired.
     due_ms: Option<u64>,
     delay_ms: u64,
 }
 
 impl Exec {
-    /// Of the rows that are to fire, those that hold and wait.
+    /// Filters `fired` to the rows that still hold and are pending.
     pub fn accept(&self, fired: &Facts) -> Facts {
         let mut accepted = Facts::new();
         for (timer, rows) in fired {
@@ -39,7 +39,8 @@ impl Exec {
         accepted
     }
 
-    /// At the end of a tick: rows begin and cease to wait by the net changes; rows that fired wait anew.
+    /// Starts and cancels timer rows by their views' net changes, and rearms periodic rows that fired. Called at the
+    /// end of a tick.
     pub fn settle(&mut self, accepted: &Facts) -> BTreeSet<Waiting> {
         let plan = self.plan.clone();
         for relation in &plan.relations {
@@ -61,7 +62,7 @@ impl Exec {
                     Delay::Param(name) => &env.params[name],
                     Delay::Column(column) => &row[protocol.relation(id).carried(column)],
                 };
-                // An uninterpreted value is no duration.
+                // An uninterpreted value is not a duration, so use 1 ms.
                 anabranch_core::code::delay(value).unwrap_or(1)
             };
             let args = self.args;

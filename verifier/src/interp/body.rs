@@ -1,9 +1,10 @@
-//! Bodies: all ways to satisfy one.
+//! Finds all bindings that satisfy a rule's body.
 //!
-//! A body is a conjunction. Its positive literals are tried from left to right by nested loops; negated atoms
-//! bind nothing and are looked at last, when every variable is bound, so that their place does not matter.
-//! The result is a list, not a set: an element for each *combination* of matched rows, because `count()`,
-//! `sum` and `collect` go by combinations. An item of a `for` counts as a row, `if` and `let` as nothing.
+//! A body is a conjunction. Its positive literals are matched from left to right by nested loops. A negated atom binds
+//! nothing, and is checked only once its variables are bound, so its position does not matter.
+//!
+//! The result is a list, not a set. It has one element for each *combination* of matched rows, because `count()`, `sum`
+//! and `collect` aggregate over combinations. An item of a `for` counts as a row; `if` and `let` do not.
 
 use super::Program;
 use super::walk::{self, exprs_of, head_exprs};
@@ -21,23 +22,23 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The versions of state that are fixed during a tick.
 #[derive(Clone, Copy)]
 pub struct Versions<'a> {
-    /// What `old` reads.
+    /// The version that `old` reads.
     pub before: &'a Facts,
-    /// With `kept`: what `new` compares with.
+    /// The state at the last tick's fixpoint. A row in both `last` and `kept` is not `new`.
     pub last: &'a Facts,
-    /// With `last`: what `new` compares with.
+    /// That state after the last tick's deletions.
     pub kept: &'a Facts,
 }
 
 /// All versions of state at some point of a tick.
 #[derive(Clone, Copy)]
 pub struct World<'a> {
-    /// True so far in this tick, events and instances included.
+    /// The rows derived so far in this tick, including events and instances.
     pub now: &'a Facts,
     pub before: &'a Facts,
     pub last: &'a Facts,
     pub kept: &'a Facts,
-    /// How often events were given, where that matters.
+    /// The derivation counts of events, where needed.
     pub ways: &'a Ways,
 }
 
@@ -53,11 +54,11 @@ pub struct Moment {
 #[derive(Clone, Debug)]
 pub struct Binding<'p> {
     vars: Vec<(&'p str, Value)>,
-    /// How often its rows were given.
+    /// The number of derivations: the product of the counts of the matched rows.
     pub ways: u32,
-    /// First column of the first positive event: the routing value of ids.
+    /// The first column of the first positive event, from which generated ids take their route.
     key: Option<Value>,
-    /// Whether that event was met.
+    /// Whether that event has been matched yet.
     driven: bool,
 }
 
@@ -70,7 +71,7 @@ impl<'p> Binding<'p> {
         self.vars.iter().find(|(n, _)| *n == name).map(|(_, v)| v)
     }
 
-    /// Binds a variable, or compares with what it is bound to.
+    /// Binds a variable or, if it is already bound, compares its value.
     fn unify(&mut self, name: &'p str, value: &Value) -> bool {
         match self.get(name) {
             Some(bound) => bound == value,
@@ -81,7 +82,8 @@ impl<'p> Binding<'p> {
         }
     }
 
-    /// What a draw in an aggregated head belongs to: the group, by the names of its variables. It has no driving event.
+    /// The binding for values generated in an aggregated head: the group's variables, sorted by name. It has no driving
+    /// event.
     pub fn of_group(&self, group: &BTreeSet<&str>) -> Binding<'p> {
         let mut vars: Vec<_> = self.vars.iter().filter(|(n, _)| group.contains(n)).cloned().collect();
         vars.sort_by_key(|(n, _)| *n);
@@ -112,8 +114,8 @@ pub fn rows_of(facts: &Facts, rel: RelId) -> &BTreeSet<Row> {
     facts.get(&rel).unwrap_or(NO_ROWS)
 }
 
-/// Whether a rule gives nothing and calculates nothing, since one of the atoms that it begins with has no rows. That holds of
-/// most rules in a tick.
+/// Whether a rule can be skipped: one of its leading atoms has no rows, so it derives and evaluates nothing. That is
+/// true of most rules in a tick.
 pub fn is_idle(rule: &Rule, now: &Facts) -> bool {
     let mut atoms = rule
         .body
@@ -125,8 +127,8 @@ pub fn is_idle(rule: &Rule, now: &Facts) -> bool {
 impl Program {
     /// All combinations that satisfy a rule's body.
     ///
-    /// If the prefix of an `on` block draws, it is an event of its own that all rules of the block see: its
-    /// bindings are a set then, and its expressions count as those of the block's first rule.
+    /// If the prefix of an `on` block generates a value, the prefix acts as one event that all rules of the block see.
+    /// Its bindings are then a set, and its expressions generate the same values as in the block's first rule.
     pub fn solve_rule<'p>(&'p self, rule: &'p Rule, world: &World<'_>, moment: Moment) -> Vec<Binding<'p>> {
         if is_idle(rule, world.now) {
             return Vec::new();
@@ -158,8 +160,8 @@ impl Program {
         self.solve_from(found, &rule.body[n..], world, moment)
     }
 
-    /// Whether what a rule of an `on` block calculates from the block's prefix has a value, as far as the rule has only
-    /// conditions before it: if not, the whole block does nothing for that match.
+    /// Whether a rule of an `on` block has no arithmetic error in the expressions that depend only on the block's
+    /// prefix, and are preceded only by conditions. If it has one, the whole block does nothing for that match.
     fn has_values(&self, rule: &Rule, n: usize, b: &Binding<'_>, world: &World<'_>, moment: Moment) -> bool {
         let told = |e: &Expr| {
             e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::calculates(&e.tokens.0)
@@ -218,12 +220,12 @@ impl Program {
         found
     }
 
-    /// The rows that a positive atom or a join may match, whatever is bound; none for other literals.
+    /// The candidate rows of a positive atom or a join, regardless of bindings. Other literals have none.
     fn choices<'w>(&self, literal: &Literal, world: &World<'w>, moment: Moment) -> Cow<'w, BTreeSet<Row>> {
         match literal {
             Literal::Atom(atom) if !atom.negated => self.version_rows(atom, world),
             Literal::NewJoin(body, _) => {
-                // The join is a view of its named variables; `new` is that of its rows.
+                // Treat the join as a view of its named variables, and apply `new` to the rows of that view.
                 let names = names_of(body);
                 let project = |now: &Facts| -> BTreeSet<Row> {
                     let world = World { now, ..*world };
@@ -244,7 +246,7 @@ impl Program {
         }
     }
 
-    /// The ways to go on from a binding through one literal; `rows` are its [`Program::choices`].
+    /// Appends all extensions of `binding` by one literal to `out`. `rows` are the literal's [`Program::choices`].
     fn extend<'p>(
         &'p self,
         literal: &'p Literal,
@@ -285,7 +287,7 @@ impl Program {
                     }
                 }
             }
-            // What has no value satisfies nothing.
+            // An expression with an arithmetic error matches nothing.
             Literal::If(e) => match self.eval(e, binding, &[], world, moment) {
                 Some(Value::Bool(true)) => out.push(binding.clone()),
                 Some(Value::Bool(false)) | None => {}
@@ -313,7 +315,7 @@ impl Program {
             Version::Old => Cow::Borrowed(rows_of(world.before, atom.rel)),
             Version::New => {
                 let [now, last, kept] = [world.now, world.last, world.kept].map(|f| rows_of(f, atom.rel));
-                // A row that is carried over is so in any projection.
+                // A row that is carried over is also carried over in every projection.
                 let rows = now.iter().filter(|row| !(last.contains(*row) && kept.contains(*row)));
                 if !atom.args.iter().any(|p| matches!(p, Pattern::Wild(_))) {
                     return Cow::Owned(rows.cloned().collect());
@@ -336,7 +338,7 @@ impl Program {
     }
 
     fn match_atom<'p>(&'p self, atom: &'p Atom, row: &Row, binding: &Binding<'p>) -> Option<Binding<'p>> {
-        // Most rows differ from what is bound already: they need no copy of it.
+        // Most rows conflict with the bound variables. Reject those before cloning the binding.
         let differs = |(pattern, value): (&Pattern, &Value)| match pattern {
             Pattern::Var(var) => binding.get(&var.name).is_some_and(|bound| bound != value),
             _ => false,
@@ -381,7 +383,8 @@ impl Program {
         }
     }
 
-    /// The value of an expression, if it has one. `results` are those of the aggregates of a head: see [`super::head`].
+    /// Evaluates an expression, or returns `None` on an arithmetic error. `results` holds the values of a head's
+    /// aggregates: see [`super::head`].
     pub fn eval(
         &self,
         e: &Expr,
@@ -403,9 +406,9 @@ impl Program {
                 }
                 Hole::Aggregate(_) => {
                     let own = results.iter().find(|(leaf, hole, _)| (*leaf, *hole) == (e.leaf, i));
-                    own.expect("aggregates stand in heads").2.clone()
+                    own.expect("aggregates occur only in heads").2.clone()
                 }
-                // One value per binding of the variables that stand before the expression.
+                // One value for each binding of the variables that precede the expression.
                 Hole::Unique => {
                     let minter =
                         Minter::new(self.ids, self.node, moment.incarnation, moment.tick, moment.args.seed);
@@ -429,7 +432,7 @@ impl Program {
         self.leaves.eval(e.leaf.0, &values, &self.env)
     }
 
-    /// The number under which an expression draws.
+    /// The leaf id from which an expression's generated values are derived.
     fn drawing(&self, leaf: LeafId) -> LeafId {
         if self.generating.is_some() { LeafId(0) } else { self.same_draw.get(&leaf).copied().unwrap_or(leaf) }
     }
@@ -442,7 +445,7 @@ impl Program {
         }
     }
 
-    /// `r[key]`: always of *now*.
+    /// Evaluates `r[key]`, which always reads *now*.
     fn look_up(&self, rel: RelId, key: &[Value], now: &Facts) -> Value {
         let row = rows_of(now, rel).iter().find(|row| row.starts_with(key));
         Value::Option(row.map(|row| {
@@ -454,8 +457,8 @@ impl Program {
     }
 }
 
-/// What ids inherit from the event that draws them: its first column. Where `new` projects columns out, the
-/// first column counts only if a variable stands there.
+/// The value from which generated ids take their route: the first column of the driving event. If `new` projects
+/// columns out, the first column counts only if a variable matches it.
 fn routing_value(atom: &Atom, row: &Row) -> Option<Value> {
     let projects = atom.version == Version::New && atom.args.iter().any(|p| matches!(p, Pattern::Wild(_)));
     match atom.args.first() {
@@ -465,15 +468,15 @@ fn routing_value(atom: &Atom, row: &Row) -> Option<Value> {
     }
 }
 
-/// Whether a body draws `unique()` or `random()`.
+/// Whether a body calls `unique()` or `random()`.
 fn draws(body: &[Literal]) -> bool {
     let mut all = Vec::new();
     exprs_of(body, &mut all);
     all.iter().any(|e| e.holes.iter().any(|h| matches!(h, Hole::Unique | Hole::Random)))
 }
 
-/// By expression in an `on` block's prefix: the same one in the block's first rule. Every rule has its own
-/// copy of the prefix, with numbers of its own.
+/// Maps each expression in an `on` block's prefix to the same expression in the block's first rule. Every rule has its
+/// own copy of the prefix, with its own leaf ids.
 pub fn same_draws(protocol: &Protocol) -> BTreeMap<LeafId, LeafId> {
     let mut first: BTreeMap<GroupId, Vec<&Expr>> = BTreeMap::new();
     let mut same = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! *Now*, and views over given tables.
+//! Computes a tick's fixpoint (*now*), and the views over given tables.
 
 use super::Program;
 use super::body::{Moment, Versions, World, is_idle};
@@ -14,13 +14,13 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rule that put each row under a key, for messages; `None` for inputs.
+/// The rule that inserted each keyed row, for error messages. `None` for inputs.
 type Origins = Vec<(RelId, Row, Option<Place>)>;
 
 impl Program {
-    /// Evaluates a stratum's `<=` rules until nothing changes: all of them, then again and again those that read what has
-    /// grown. What they read strictly is in lower strata, hence final. `give` puts in what a rule gives, and says whether
-    /// that was anything new.
+    /// Evaluates a stratum's `<=` rules until nothing changes: first all of them, then repeatedly those that read a
+    /// relation that has grown. Relations that they read strictly are in lower strata, and so are final. `give` inserts
+    /// a rule's rows, and returns whether any was new.
     fn until_nothing_changes<'p>(
         &'p self,
         stratum: &Stratum,
@@ -46,7 +46,7 @@ impl Program {
         }
     }
 
-    /// The rows that a `<=` rule gives.
+    /// The rows that a `<=` rule derives.
     fn derived(&self, rule: &Rule, args: &[Expr], world: &World<'_>, moment: Moment) -> Vec<Row> {
         if is_idle(rule, world.now) {
             return Vec::new();
@@ -55,7 +55,7 @@ impl Program {
         rows(self.head_rows(rule, &exprs, world, moment)).map(|(row, _)| row).collect()
     }
 
-    /// The fixpoint of before's tables, the tick's events and the `<=` rules.
+    /// The fixpoint of *before*'s tables, the tick's events and the `<=` rules.
     pub fn fixpoint(
         &self,
         events: &Facts,
@@ -86,7 +86,7 @@ impl Program {
         Ok(now)
     }
 
-    /// Inserts, and breaks on a second value for a key.
+    /// Inserts a row, and returns whether that changed anything. Fails on a second value for a key.
     fn put(
         &self,
         now: &mut Facts,
@@ -126,8 +126,8 @@ impl Program {
         }
     }
 
-    /// A whole state from its tables: views evaluated over them, machines' `next`, and instances. Keys of views are
-    /// not enforced here: where rows stand between two ticks, nobody looks at them.
+    /// Completes tables to a whole state, with the views over them, the state machines' `next`, and the instances. Keys
+    /// of views are not enforced here, because they need not hold between two ticks.
     pub fn state(&self, tables: Facts, machines: &BTreeMap<MachineId, MachineState>) -> Facts {
         let mut state = self.instances();
         state.extend(tables);
@@ -149,7 +149,7 @@ impl Program {
                 }
                 Ok(changed)
             });
-            evaluated.expect("views break nothing here");
+            evaluated.expect("evaluating views cannot fail");
         }
         state
     }

@@ -1,4 +1,4 @@
-//! Heads: the rows that a rule gives, aggregates included.
+//! Evaluates heads: computes the rows that a rule derives, including aggregates.
 
 use super::Program;
 use super::body::{Binding, Moment, World};
@@ -10,8 +10,8 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rows of a rule, each with the number of ways to give it: values of the head's expressions, `None` for `_` in a
-/// deletion.
+/// The rows that a rule derives, each with its number of derivations. A row holds the values of the head's expressions,
+/// with `None` for `_` in a deletion.
 pub type HeadRows = BTreeMap<Vec<Option<Value>>, u32>;
 
 /// Rows of a head that has no `_`.
@@ -21,7 +21,8 @@ pub fn rows(rows: HeadRows) -> impl Iterator<Item = (Row, u32)> {
 }
 
 impl Program {
-    /// All rows of a rule's head. `exprs` are the head's expressions in any order that the caller knows.
+    /// All rows of a rule's head. `exprs` are the head's expressions, in the order in which the caller wants the
+    /// columns.
     pub fn head_rows(
         &self,
         rule: &Rule,
@@ -38,7 +39,7 @@ impl Program {
         for e in exprs.iter().flatten() {
             outside(e, &mut group_by, &mut aggregates);
         }
-        // `None`: some of it has no value, and the binding gives nothing.
+        // `None` means an arithmetic error, so the binding derives nothing.
         let row = |b: &Binding<'_>, results: &[(LeafId, usize, Value)]| -> Option<Vec<Option<Value>>> {
             let one = |e: &Option<&Expr>| match e {
                 None => Some(None),
@@ -60,7 +61,7 @@ impl Program {
         let given = |a: &Aggregate, b: &Binding<'_>| -> Option<Vec<Value>> {
             a.args.iter().map(|e| self.eval(e, b, &[], world, moment)).collect()
         };
-        let arguments = |a: &Aggregate, b: &Binding<'_>| given(a, b).expect("bindings without were left out");
+        let arguments = |a: &Aggregate, b: &Binding<'_>| given(a, b).expect("bindings with arithmetic errors were removed");
         let found: Vec<Binding<'_>> =
             found.into_iter().filter(|b| aggregates.iter().all(|(_, _, a)| given(a, b).is_some())).collect();
         // Combinations that agree on all variables outside of aggregates form a group. Without any combination
@@ -73,11 +74,12 @@ impl Program {
         let mut rows = HeadRows::new();
         for members in groups.values() {
             let mut own = BTreeSet::new();
-            // `index` differs within a group, so every member gives a row; if there is none, they are equal.
+            // `index` differs within a group, so each member derives a row. Without `index`, all members derive the
+            // same row.
             for b in members {
                 let result = |(leaf, hole, a): &(LeafId, usize, &Aggregate)| {
                     let value = match a.function {
-                        // These number all of the tick's bindings, whatever the other columns say.
+                        // These number all bindings of the tick, across groups.
                         AggregateFn::Index => {
                             let order = |t: &Vec<Value>| (draw::hash(t, moment.args.seed), t.clone());
                             Value::Int(place(self.identity(b), found.iter().map(|b| self.identity(b)), order))
@@ -108,7 +110,7 @@ impl Program {
     }
 }
 
-/// How many different ones of `all` come before `one` in the order of `key`.
+/// The number of distinct items of `all` that precede `one` in the order of `key`.
 fn place<K: Ord>(
     one: Vec<Value>,
     all: impl Iterator<Item = Vec<Value>>,
@@ -118,7 +120,7 @@ fn place<K: Ord>(
     all.collect::<BTreeSet<_>>().iter().filter(|other| key(other) < own).count() as i128
 }
 
-/// Collects an expression's variables outside of aggregates, and its aggregates with their places.
+/// Collects an expression's variables outside of aggregates, and its aggregates with their leaf and hole numbers.
 fn outside<'e>(
     e: &'e Expr,
     vars: &mut BTreeSet<&'e str>,

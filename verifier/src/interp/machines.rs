@@ -1,4 +1,5 @@
-//! Machines: commands are applied in slot order, once each, within the tick that completes the order.
+//! Runs the interpreter's state machines. Each command is applied once, in slot order, in the first tick in which all
+//! earlier slots are filled.
 
 use super::Program;
 use super::body::rows_of;
@@ -10,12 +11,12 @@ use anabranch_lang::ir::*;
 use std::collections::BTreeMap;
 
 impl Program {
-    /// Machines that have seen nothing.
+    /// The role's state machines, in their initial state.
     pub fn fresh_machines(&self) -> BTreeMap<MachineId, MachineState> {
         crate::machines::fresh(&self.protocol, self.role, &*self.leaves)
     }
 
-    /// A machine after a tick, with its `done` rows.
+    /// A state machine after a tick, with its `done` rows.
     fn run(
         &self,
         declared: &Machine,
@@ -27,7 +28,7 @@ impl Program {
         Ok((state, done))
     }
 
-    /// Puts the machines' outputs into *now*. Called when everything that they are fed with is final.
+    /// Adds the state machines' outputs to *now*. Called once all their inputs are final.
     pub fn give_outputs(
         &self,
         outputs: &[RelId],
@@ -62,7 +63,7 @@ impl Program {
         Ok(())
     }
 
-    /// The machines after a tick.
+    /// The state machines after a tick.
     pub fn advance_machines(
         &self,
         machines: &BTreeMap<MachineId, MachineState>,

@@ -1,29 +1,31 @@
-//! The reference interpreter: what a tick means, in the plainest words that run.
+//! The reference interpreter: the simplest executable definition of a tick.
 //!
-//! It recomputes everything every tick, by nested loops over sets of rows. No index, no delta, no derivation
-//! count, no join order: nothing here remembers more than the language itself speaks of. It shares no
-//! code with plans (its stratification is its own too), because twins can share a bug.
+//! It recomputes everything in every tick, by nested loops over sets of rows. It has no indexes, deltas, maintained
+//! derivation counts or join ordering, and keeps only the state that the language defines. It shares no code with
+//! plans, not even stratification, because shared code could hide a bug from the comparison.
 //!
-//! # The versions of state
-//! `docs/language.md` defines three, and one more that `new` needs. Between two ticks a node keeps
-//! - *before* ([`Interp::before`]): all state relations as the last tick left them after `<-` and `<+`;
-//! - *last* (`last`): the state at the last tick's fixpoint, and *kept* (`kept`): that state once the deletions
-//!   were made (deleted and replaced rows taken out of the tables, views evaluated again), but no `<+` yet.
-//!   A row is *carried over* if it is in both. `new r` is what is true now and not carried over. It
-//!   takes both: a view's row that a deletion makes true is in *kept* only, and new in the next tick; a row
-//!   that a deletion makes false is in *last* only, and new if it comes back.
+//! # Versions of the state
+//! `docs/language.md` defines three versions, and `new` needs one more. Between two ticks a node keeps:
+//! - *before* ([`Interp::before`]): all state relations after the last tick's `<-` and `<+`;
+//! - *last*: the state at the last tick's fixpoint;
+//! - *kept*: that state after the deletions but before any `<+`. Deleted and replaced rows are removed from the tables,
+//!   and views are evaluated again.
 //!
-//! Then, in a tick ([`Engine::tick`]):
+//! A row is *carried over* if it is in both *last* and *kept*. `new r` is the rows that hold now and were not carried
+//! over. Both versions are needed. A view row that a deletion makes true is only in *kept*, and is new in the next
+//! tick. A row that a deletion makes false is only in *last*, and is new if it comes back.
+//!
+//! # A tick ([`Engine::tick`])
 //! 1. *now* is the least fixpoint of *before*'s tables, the tick's events and the `<=` rules, stratum by stratum
 //!    ([`fixpoint`]).
-//! 2. In *now*, it is counted in how many ways events are given ([`ways`]), and all `<+`, `<-` and `<~` rules are evaluated, once ([`schedule`]). They see what is true now, and
-//!    nothing that they do is seen by any rule of the tick.
-//! 3. Deletions give *kept*, then the `<+` rows give *after*, which is the next *before*. `<+` beats `<-`:
-//!    a row that is both deleted and scheduled is untouched.
-//! 4. Timer rows begin and cease to wait by *after* ([`timers`]).
+//! 2. The derivations of events in *now* are counted ([`ways`]). All `<+`, `<-` and `<~` rules are evaluated once
+//!    ([`schedule`]). They read *now*, and no rule of this tick sees their effects.
+//! 3. The deletions produce *kept*. The `<+` rows then produce *after*, which is the next *before*. `<+` takes
+//!    precedence over `<-`: a row that is both deleted and scheduled is unchanged.
+//! 4. Timer rows are started and cancelled according to *after* ([`timers`]).
 //!
-//! Omitted: `forget` rules may see their events late; this one lets them see them at once, or never ([`Interp::lazy`]).
-//! Which partitions take a message is for the caller ([`crate::routing`]).
+//! The language lets `forget` rules see their events late. Here they see them immediately, or never ([`Interp::lazy`]).
+//! The caller decides which partitions receive a message ([`crate::routing`]).
 
 mod body;
 mod fixpoint;
@@ -62,7 +64,8 @@ pub struct Interp {
     last: Arc<Facts>,
     /// That state after its deletions, before its `<+`.
     kept: Arc<Facts>,
-    /// Rows of events that the last tick scheduled by `<+`, and how often, where that matters.
+    /// The event rows that the last tick scheduled with `<+`. `scheduled_ways` has their derivation counts, where
+    /// needed.
     scheduled: Facts,
     scheduled_ways: Ways,
     machines: BTreeMap<MachineId, MachineState>,
@@ -72,21 +75,21 @@ pub struct Interp {
     /// Number of the next tick in this incarnation, from 0.
     tick: u64,
     counts: Option<BTreeMap<RuleId, u64>>,
-    /// Rules that are waited for until they give something, and those that did so in the last tick.
+    /// The rules that are watched until they first fire. `fired` holds those that did in the last tick.
     watched: BTreeSet<RuleId>,
     fired: Vec<RuleId>,
-    /// If they are noted: of the last tick's rows, and of those that it scheduled.
+    /// If enabled: the origins of the last tick's rows, and of the rows that it scheduled.
     origins: Option<[Origins; 2]>,
 }
 
-/// Rows, each with a rule that gave or deleted it; `None` for `_` in a deletion.
+/// Rows, each with a rule that derived or deleted it. A `None` column stands for `_` in a deletion.
 pub type Origins = BTreeSet<(RuleId, Vec<Option<Value>>)>;
 
-/// Durable machines at some moment.
+/// A copy of a node's durable state machines.
 #[derive(Clone, Default)]
 pub struct Machines(BTreeMap<MachineId, MachineState>);
 
-/// What does not change from tick to tick.
+/// The part of an interpreter that does not change between ticks.
 pub(crate) struct Program {
     pub protocol: Arc<Protocol>,
     pub role: RoleId,
@@ -98,18 +101,19 @@ pub(crate) struct Program {
     pub strata: Vec<strata::Stratum>,
     /// See [`body::same_draws`].
     pub same_draw: BTreeMap<LeafId, LeafId>,
-    /// Events whose ways matter: see [`ways`].
+    /// The events whose derivations are counted: see [`ways`].
     pub counted: BTreeSet<RelId>,
-    /// More rows than this in a relation break a tick off.
+    /// A tick fails if a relation has more rows than this.
     pub bound: usize,
-    /// Whether `forget` rules let events pass by: see [`anabranch_core::node::Node::lazy`].
+    /// Whether `forget` rules skip some events: see [`anabranch_core::node::Node::lazy`].
     pub lazy: bool,
     /// See [`Interp::generate_from`].
     pub generating: Option<BTreeSet<String>>,
 }
 
 impl Interp {
-    /// A fresh node. `setup.params` must hold all parameters without default; `defaults` the others.
+    /// Creates a node with empty state. `setup.params` must hold all parameters without a default, and `defaults` the
+    /// others.
     ///
     /// # Panics
     /// If the role's rules are not stratified, which the checks of the language exclude.
@@ -163,26 +167,26 @@ impl Interp {
         interp
     }
 
-    /// Whether `forget` rules let some of their events pass by: see [`anabranch_core::node::Node::lazy`]. To be said
-    /// before the first copy is made.
+    /// Sets whether `forget` rules skip some of their events: see [`anabranch_core::node::Node::lazy`]. Call it before
+    /// the first copy is made.
     pub fn lazy(&mut self, on: bool) {
         Arc::get_mut(&mut self.program).expect("no copy has been made").lazy = on;
     }
 
     /// Lets `unique()`, `random()` and `index()` depend only on the tick and on the variables of these names. Two versions of
-    /// a rule then generate the same values, wherever the expression stands. Call it before the first copy is made.
+    /// a rule then generate the same values, wherever the expression occurs. Call it before the first copy is made.
     pub(crate) fn generate_from(&mut self, variables: BTreeSet<String>) {
         Arc::get_mut(&mut self.program).expect("no copy has been made").generating = Some(variables);
     }
 
-    /// The durable machines as they are now, for [`Interp::restart`].
+    /// A copy of the current durable state machines, for [`Interp::restart`].
     pub fn machines(&self) -> Machines {
         let durable = |id: &MachineId| self.program.protocol.machines[id.index()].durable;
         Machines(self.machines.iter().filter(|(id, _)| durable(id)).map(|(id, m)| (*id, m.clone())).collect())
     }
 
-    /// Starts an incarnation from durable tables that were recovered elsewhere, and from durable machines as they were
-    /// when these tables were; others start afresh.
+    /// Starts an incarnation from durable tables that were recovered elsewhere, and from the durable state machines as
+    /// of the same tick. Other state machines start empty.
     pub fn restart(&mut self, incarnation: u64, durable: Facts, machines: Machines) {
         self.machines = self.program.fresh_machines();
         self.machines.extend(machines.0);
@@ -190,45 +194,45 @@ impl Interp {
         self.begin(durable);
     }
 
-    /// Says of an incarnation whose first tick is still to come that the node lost its state before.
+    /// Marks the node as a replacement that has lost its state. Call it before the incarnation's first tick.
     pub fn replaced(&mut self) {
         self.replaced = true;
     }
 
-    /// Starts or stops counting the rows that each rule gives.
+    /// Starts or stops counting the rows that each rule derives.
     pub fn count(&mut self, on: bool) {
         self.counts = on.then(BTreeMap::new);
     }
 
-    /// How many rows each rule gave at the last tick's fixpoint; empty if nobody counts.
+    /// The number of rows that each rule derived at the last tick's fixpoint. Empty unless counting is on.
     pub fn counts(&self) -> &BTreeMap<RuleId, u64> {
         static NONE: BTreeMap<RuleId, u64> = BTreeMap::new();
         self.counts.as_ref().unwrap_or(&NONE)
     }
 
-    /// Notes from now on which rule gives which row.
+    /// Starts recording which rule derives which row.
     pub fn note_origins(&mut self) {
         self.origins = Some(Default::default());
     }
 
-    /// What gave the rows of the last tick: `<=` in it, and `<+` and `<-` in the one before.
+    /// The origins of the last tick's rows: its own `<=` rules, and the `<+` and `<-` rules of the tick before.
     pub fn origins(&self) -> &Origins {
         static NONE: Origins = Origins::new();
         self.origins.as_ref().map_or(&NONE, |[now, _]| now)
     }
 
-    /// Waits for rules to give something.
+    /// Watches `rules` until each has fired: see [`Interp::fired`].
     pub fn watch(&mut self, rules: BTreeSet<RuleId>) {
         self.watched = rules;
     }
 
-    /// The watched rules that gave something in the last tick, for the first time.
+    /// The watched rules that fired for the first time in the last tick.
     pub fn fired(&self) -> &[RuleId] {
         &self.fired
     }
 
-    /// Starts an incarnation from durable tables. What is there counts as carried over, and so do the first
-    /// values of variables: nothing is new, and all of it is old.
+    /// Starts an incarnation from durable tables. Their rows and the initial values of variables count as carried over,
+    /// so `new` sees none of them and `old` sees all.
     fn begin(&mut self, durable: Facts) {
         let program = &self.program;
         let mut tables = durable;
@@ -253,7 +257,7 @@ impl Engine for Interp {
         let program = &self.program;
         let moment = body::Moment { args: input.args, incarnation: self.incarnation, tick: self.tick };
 
-        // The tick's events: what arrived, what fired, what the last tick scheduled, and the start.
+        // The tick's events: messages and requests, fired timers, events that the last tick scheduled, and `start`.
         let mut events = input.arrived.clone();
         for (rel, rows) in self.waits.accept(&input.fired) {
             events.entry(rel).or_default().extend(rows);
@@ -269,7 +273,7 @@ impl Engine for Interp {
             }
         }
 
-        // Now.
+        // Compute *now*.
         let (before, last, kept) = (&self.before, &self.last, &self.kept);
         let versions = body::Versions { before, last, kept };
         let now = program.fixpoint(&events, &versions, &self.machines, moment)?;
@@ -277,15 +281,15 @@ impl Engine for Interp {
         let ways = program.ways(&self.scheduled_ways, &world, moment);
         let world = body::World { ways: &ways, ..world };
 
-        // What the tick wants: evaluated in now, carried out below.
+        // Evaluate the `<+`, `<-` and `<~` rules in *now*. Their effects are applied below.
         let wish = program.wishes(&world, moment, |_| true)?;
 
-        // Deletions give `kept`, insertions then give `after`. Both are tables with views evaluated again.
+        // Deletions produce `kept`, and insertions then produce `after`. Views are evaluated again for both.
         let machines = program.advance_machines(&self.machines, &now);
         let less = program.without(program.tables_of(&now), &wish);
         let more = (!wish.inserted.is_empty()).then(|| program.with(less.clone(), &wish));
         let changed = !program.same_tables(more.as_ref().unwrap_or(&less), &now);
-        // A state is a function of its tables and machines, and most ticks change neither.
+        // A state is a function of its tables and state machines, and most ticks change neither.
         let stay = machines.iter().all(|(id, machine)| machine.next == self.machines[id].next);
         let state = |tables: Facts| match stay && program.same_tables(&tables, before) {
             true => before.clone(),
@@ -342,7 +346,7 @@ impl Engine for Interp {
     }
 
     fn bound(&mut self, rows: usize) -> bool {
-        // Copies share the program; they are made later.
+        // Copies share the program, so this works only before the first copy is made.
         Arc::get_mut(&mut self.program).map(|program| program.bound = rows).is_some()
     }
 
@@ -369,19 +373,19 @@ impl Program {
         all.filter(|(_, r)| r.role == Some(self.role)).map(|(i, r)| (RelId(i as u32), r))
     }
 
-    /// Named relations of the role with their rows: what observers compare.
+    /// The rows of the role's own named relations, which is what comparisons look at.
     fn facts(&self, rows: &Facts) -> Facts {
         let own = |id: &RelId| self.protocol.relation(*id).role == Some(self.role);
         tidy(rows.iter().filter(|(id, _)| own(id)).map(|(id, rows)| (*id, rows.clone())).collect())
     }
 
-    /// Tables and variables alone.
+    /// Keeps only tables and variables.
     fn tables_of(&self, rows: &Facts) -> Facts {
         let table = |id: &RelId| self.protocol.relation(*id).is_table();
         rows.iter().filter(|(id, _)| table(id)).map(|(id, rows)| (*id, rows.clone())).collect()
     }
 
-    /// State relations alone.
+    /// Keeps only state relations.
     fn state_of(&self, mut rows: Facts) -> Facts {
         rows.retain(|id, _| !self.protocol.relation(*id).is_event());
         rows
@@ -408,7 +412,7 @@ impl Program {
         facts
     }
 
-    /// The first value of a variable.
+    /// The initial value of a variable.
     fn first_value(&self, relation: &Relation, first: Option<&Expr>) -> Row {
         match first {
             None => crate::eval::closed::bottom(relation, &self.protocol),

@@ -1,4 +1,4 @@
-//! What a tick wants done after it: `<+`, `<-`, `<~`.
+//! Evaluates the rules that take effect after the tick: `<+`, `<-` and `<~`.
 
 use super::Program;
 use super::body::{Moment, World, is_idle, rows_of};
@@ -14,7 +14,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a tick's rules want.
+/// The insertions, deletions, messages and responses that a tick's rules request.
 #[derive(Default, Debug)]
 pub struct Wish {
     /// Rows of *now* that `<-` rules match.
@@ -23,15 +23,15 @@ pub struct Wish {
     pub inserted: Facts,
     /// `<+` rows of events: events of the next tick.
     pub events: Facts,
-    /// In how many ways they are given, where that matters.
+    /// The derivation counts of `events`, where needed.
     pub ways: Ways,
-    /// With the number of ways.
+    /// The messages, each with its number of derivations.
     pub sent: BTreeMap<Sent, u32>,
     pub answered: BTreeSet<Answered>,
 }
 
 impl Program {
-    /// Evaluates rules whose heads are not `<=`, in *now*: those of `which`.
+    /// Evaluates in *now* the rules that `which` selects, except for `<=` rules.
     pub fn wishes(
         &self,
         world: &World<'_>,
@@ -114,7 +114,7 @@ impl Program {
         Ok(wish)
     }
 
-    /// How many rows each of some rules gives in a world.
+    /// The number of rows that each rule selected by `which` derives.
     pub fn row_counts(
         &self,
         world: &World<'_>,
@@ -138,11 +138,11 @@ impl Program {
         counts.collect()
     }
 
-    /// The tables less what is deleted and what is replaced.
+    /// Removes deleted and replaced rows from the tables.
     ///
-    /// A row that is both matched by a `<-` and scheduled by a `<+` is not touched at all, so it is not new in
-    /// the next tick and causes none. A `<+` row of a keyed table replaces the row under its key. In a
-    /// lattice it merges, so nothing is taken out for it.
+    /// A row that is both matched by a `<-` and scheduled by a `<+` is left unchanged, so it is not new in the next
+    /// tick and causes no deferred tick. A `<+` row of a keyed table replaces the row with its key. In a lattice the
+    /// rows are merged instead, so nothing is removed.
     pub fn without(&self, mut tables: Facts, wish: &Wish) -> Facts {
         for (rel, rows) in &mut tables {
             let relation = self.protocol.relation(*rel);
@@ -156,7 +156,7 @@ impl Program {
         tables
     }
 
-    /// The tables with what is scheduled.
+    /// Inserts the scheduled rows into the tables.
     pub fn with(&self, mut tables: Facts, wish: &Wish) -> Facts {
         for (rel, rows) in &wish.inserted {
             for row in rows {

@@ -1,24 +1,27 @@
-//! Stratification: an order of relations in which everything that is read strictly is final when it is read.
+//! Stratification: orders relations so that a relation is final before any rule reads it strictly.
 //!
-//! Strict are negation, aggregates, look-ups, the exact value of a lattice column, and what a machine
-//! answers. Not strict are plain atoms, `new` (true now, less a constant), `old` (a constant: no edge at all), and a
-//! lattice column that is only compared upwards, since once that holds it holds for the rest of the tick.
+//! Strict reads are negation, aggregates, lookups, the exact value of a lattice column, and the outputs of a state
+//! machine. These reads are not strict:
+//! - plain atoms;
+//! - `new`, which is *now* minus a constant set;
+//! - `old`, which is constant and adds no edge;
+//! - a lattice column that is only compared monotonically, since such a condition stays true for the rest of the tick.
 //!
-//! Stratum numbers are the least that satisfy all edges, found by raising them until they do.
+//! Each relation gets the least stratum number that satisfies all edges. The numbers are raised until they do.
 
 use anabranch_lang::ir::*;
 use std::collections::BTreeMap;
 
-/// What is evaluated together.
+/// The rules and state machine outputs that are evaluated together.
 #[derive(Clone, Default, Debug)]
 pub struct Stratum {
     /// `<=` rules.
     pub rules: Vec<RuleId>,
-    /// Relations that machines fill.
+    /// The output relations of state machines.
     pub outputs: Vec<RelId>,
 }
 
-/// The `<=` rules of a role by stratum of their heads; an error says which relation reads itself strictly.
+/// Groups the `<=` rules of a role by the stratum of their heads. An error names a relation that reads itself strictly.
 pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, String> {
     let mut edges = Vec::new();
     for (_, rule) in protocol.rules_of(role) {
@@ -71,7 +74,7 @@ pub fn strata(protocol: &Protocol, role: RoleId) -> Result<Vec<Stratum>, String>
     Ok(strata)
 }
 
-/// Whether a rule draws `unique()` or `random()`.
+/// Whether a rule calls `unique()` or `random()`.
 fn draws(rule: &Rule) -> bool {
     fn in_expr(e: &Expr) -> bool {
         e.holes.iter().any(|hole| match hole {
@@ -103,11 +106,11 @@ fn has_aggregate(e: &Expr) -> bool {
     })
 }
 
-/// What a rule reads, and how.
+/// Collects the relations that a rule reads, each with whether the read is strict.
 struct Reads<'a> {
     protocol: &'a Protocol,
     rule: &'a Rule,
-    /// The head is aggregated.
+    /// Whether the head is aggregated, which makes all reads strict.
     strict: bool,
     edges: Vec<(RelId, bool)>,
 }
@@ -142,12 +145,12 @@ impl Reads<'_> {
         }
     }
 
-    /// Whether an atom does more with a lattice column than to ignore it or compare it upwards.
+    /// Whether an atom uses a lattice column other than by ignoring it or comparing it monotonically.
     fn reads_exactly(&self, atom: &Atom) -> bool {
         let columns = &self.protocol.relation(atom.rel).columns;
         atom.args.iter().zip(columns).any(|(pattern, column)| match (column.lattice, pattern) {
             (None, _) | (_, Pattern::Wild(_)) => false,
-            // What is drawn belongs to the values of all variables, this one included.
+            // A generated value depends on all variables, including this one.
             (Some(_), Pattern::Var(_)) if draws(self.rule) => true,
             (Some(lattice), Pattern::Var(var)) => !only_upwards(self.rule, &var.name, lattice),
             (Some(_), Pattern::Value(_) | Pattern::Nested(_)) => true,
@@ -173,7 +176,7 @@ fn only_upwards(rule: &Rule, var: &str, lattice: Lattice) -> bool {
                     *exact |= mentions(e, var);
                 }
                 Literal::If(e) => {
-                    // What stands inside of a look-up is read exactly; its result is final.
+                    // A variable inside a lookup's key is read exactly. The lookup's result is final.
                     let inside = in_holes(e, var);
                     let upward = || syn::parse2(e.tokens.0.clone()).is_ok_and(|e| upward(&e, var, lattice));
                     *exact |= inside || mentions(e, var) && !upward();

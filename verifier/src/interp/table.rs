@@ -1,16 +1,16 @@
-//! Putting rows into relations: keys and lattices.
+//! Inserts rows into relations, enforcing keys and merging lattices.
 
 use super::Program;
 use crate::engine::{Facts, Row};
 use anabranch_lang::ir::*;
 
-/// A row that stands in the way: another value under the same key.
+/// The existing row that has the same key as an inserted row, but another value.
 #[derive(Debug)]
 pub struct Conflict(pub Row);
 
 impl Program {
-    /// Inserts a row into a relation, as `<=` does, and says whether that changed anything. Lattice columns
-    /// merge with the row of the same other columns; otherwise a key may have one value only.
+    /// Inserts a row into a relation, as `<=` does, and returns whether that changed anything. Lattice columns are
+    /// merged with the row that agrees in the other columns. Otherwise a key may have only one value.
     pub fn insert(&self, facts: &mut Facts, rel: RelId, row: Row) -> Result<bool, Conflict> {
         let relation = self.protocol.relation(rel);
         let rows = facts.entry(rel).or_default();
@@ -37,7 +37,7 @@ impl Program {
     }
 }
 
-/// Whether a relation has lattice columns: all columns outside the key then are.
+/// Whether a relation has lattice columns. If so, all its non-key columns are lattice columns.
 pub fn is_lattice(relation: &Relation) -> bool {
     relation.columns.iter().any(|c| c.lattice.is_some())
 }

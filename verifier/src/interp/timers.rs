@@ -1,4 +1,4 @@
-//! Timers: which rows wait, and since when.
+//! Tracks which timer rows are pending, and when they are due.
 
 use super::Program;
 use super::body::{Moment, World};
@@ -9,21 +9,21 @@ use anabranch_core::node::TickArgs;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rows of all timers that hold.
+/// The timer rows whose conditions hold.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(BTreeMap<(RelId, Row), Wait>);
 
 #[derive(Clone, Debug)]
 struct Wait {
-    /// When it is due; `None` if it has fired once and for all.
+    /// The due time, or `None` if a one-shot timer has already fired.
     due_ms: Option<u64>,
-    /// The delay that it waits, without jitter.
+    /// The current delay, without jitter.
     delay_ms: u64,
 }
 
 impl Waits {
-    /// Of the rows that are to fire, those that wait. They hold as the tick begins, since it was at the end of
-    /// the last one that this was looked at.
+    /// Filters `fired` to the pending rows. Their conditions hold at the start of this tick, because they were checked
+    /// at the end of the last one.
     pub fn accept(&self, fired: &Facts) -> Facts {
         let waits =
             |rel: &RelId, row: &&Row| self.0.get(&(*rel, (*row).clone())).is_some_and(|w| w.due_ms.is_some());
@@ -33,8 +33,8 @@ impl Waits {
             .collect()
     }
 
-    /// At the end of a tick: rows that no longer hold are dropped, new ones begin to wait, repeated ones that
-    /// fired in this tick wait anew with twice the delay. Returns who waits.
+    /// Updates the timers at the end of a tick, and returns the pending rows. Rows that no longer hold are dropped, new
+    /// rows are started, and periodic rows that fired are rearmed with twice the delay, up to their maximum.
     pub fn settle(
         &mut self,
         program: &Program,
@@ -57,7 +57,7 @@ impl Waits {
                         Delay::Param(name) => &program.env.params[name],
                         Delay::Column(column) => &row[relation.carried(column)],
                     };
-                    // An uninterpreted value is no duration.
+                    // An uninterpreted value is not a duration, so use 1 ms.
                     anabranch_core::code::delay(value).unwrap_or(1)
                 };
                 let jitter = jitter.as_ref().map_or(0, ms);
@@ -96,7 +96,8 @@ impl Waits {
 }
 
 impl Program {
-    /// The rows of a timer that hold in a state: its `while` projected on its columns, or the one row.
+    /// The rows of a timer that hold in a state: its `while` projected onto its columns, or a single row if it has no
+    /// `while`.
     fn timer_rows(&self, relation: &Relation, timer: &Timer, state: &Facts) -> BTreeSet<Row> {
         let none = Facts::new();
         let world = World { now: state, before: &none, last: &none, kept: &none, ways: &Ways::new() };

@@ -1,7 +1,8 @@
-//! In how many ways a tick gives its messages: how often each may arrive.
+//! Counts the derivations (*ways*) of a tick's messages, which bound how many copies of each may arrive.
 //!
-//! A way is a rule with a combination of rows that satisfy it. A row of a derived event counts as often as it was itself
-//! given, in this tick or by `<+` in the last one; every other row counts once, and so does each group of an aggregate.
+//! A derivation is a rule with a combination of rows that satisfies it. A row of a derived event counts as often as it
+//! was itself derived, in this tick or by `<+` in the last one. Every other row counts once, and so does each group of
+//! an aggregate.
 
 use super::body::{Moment, World};
 use super::head::rows;
@@ -14,15 +15,15 @@ use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// By event: how often each row is given. Rows of relations that are not here count once.
+/// The number of derivations of each row, by event. Rows of relations that are absent count once.
 pub type Ways = BTreeMap<RelId, BTreeMap<Row, u32>>;
 
-/// Adds ways up to [`MANY`].
+/// Adds to a derivation count, saturating at [`MANY`].
 pub fn add(to: &mut u32, more: u32) {
     *to = to.saturating_add(more).min(MANY);
 }
 
-/// The events of a role that plain messages come from: those whose ways matter.
+/// The events of a role whose derivations must be counted, because messages that are not `once` derive from them.
 pub fn counted(protocol: &Protocol, role: RoleId) -> BTreeSet<RelId> {
     let mut found = BTreeSet::new();
     loop {
@@ -49,7 +50,7 @@ pub fn counted(protocol: &Protocol, role: RoleId) -> BTreeSet<RelId> {
 }
 
 impl Program {
-    /// Whether a rule has a part in how often messages are given.
+    /// Whether a rule affects the derivation counts of messages.
     fn matters(&self, rule: &Rule) -> bool {
         match &rule.head {
             Head::Send { rel, .. } => !self.protocol.relation(*rel).delivery.is_once(),
@@ -58,7 +59,8 @@ impl Program {
         }
     }
 
-    /// How often each event is given in a tick whose fixpoint is known; `scheduled`: by the last tick.
+    /// Counts the derivations of each event in a tick whose fixpoint is known. `scheduled` holds the counts from the
+    /// last tick's `<+`.
     pub fn ways(&self, scheduled: &Ways, world: &World<'_>, moment: Moment) -> Ways {
         let nothing = || self.counted.iter().map(|rel| (*rel, BTreeMap::new())).collect::<Ways>();
         let mut ways = nothing();
@@ -87,14 +89,14 @@ impl Program {
     }
 }
 
-/// Tells in how many ways a node gives its messages from what it derived, without deriving it again.
+/// Counts the derivations of a node's messages from the facts that the node derived, without deriving them again.
 ///
-/// What a macro-step's later ticks carried over is known but for views that a deletion made false and an insertion true
-/// again in one tick: these are not seen to be new, so that a way may be missed.
+/// It may undercount in the later ticks of a macro-step. If a deletion makes a view row false and an insertion makes it
+/// true again in the same tick, the row is not recognized as new.
 #[derive(Clone)]
 pub struct Onlooker {
     program: Arc<Program>,
-    /// State of which earlier versions are read.
+    /// The state relations that are read through `old` or `new`.
     reads: BTreeSet<RelId>,
     /// The state at the fixpoint of the macro-step's last tick.
     last: Option<Facts>,
@@ -102,10 +104,10 @@ pub struct Onlooker {
 }
 
 impl Onlooker {
-    /// Looks on a node like this one. `repeated`: the messages that may be given in several ways
-    /// ([`Keys::repeated`](anabranch_lang::keys::Keys::repeated)).
+    /// Creates an observer for nodes of the same program as `like`. `repeated` holds the messages that may have several
+    /// derivations ([`Keys::repeated`](anabranch_lang::keys::Keys::repeated)).
     ///
-    /// `None` if it never gives a message in several ways.
+    /// Returns `None` if the node never sends such a message.
     pub fn new(like: &Interp, repeated: &BTreeSet<RelId>) -> Option<Onlooker> {
         let program = like.program.clone();
         let sends = |rule: &Rule| {
@@ -130,18 +132,18 @@ impl Onlooker {
         Some(Onlooker { program, reads, last: None, scheduled: Ways::new() })
     }
 
-    /// The state relations that it has to be told of as they were before a tick.
+    /// The state relations whose rows before a tick must be passed to [`Onlooker::look`].
     pub fn reads(&self) -> &BTreeSet<RelId> {
         &self.reads
     }
 
-    /// A macro-step has ended.
+    /// Resets the observer at the end of a macro-step.
     pub fn rest(&mut self) {
         (self.last, self.scheduled) = (None, Ways::new());
     }
 
-    /// The messages of a tick with their ways. `before`: what [`Onlooker::reads`] names, as the last tick left it; `facts`:
-    /// this one's fixpoint.
+    /// The messages of a tick, with their derivation counts. `before` holds the relations of [`Onlooker::reads`] as the
+    /// last tick left them, and `facts` is this tick's fixpoint.
     pub fn look(
         &mut self,
         before: &Facts,

@@ -1,16 +1,16 @@
-//! Properties: what a protocol's `never`, `sometimes` and `eventually` say of the states of all nodes.
+//! Evaluates a protocol's `never`, `sometimes` and `eventually` properties over the states of all nodes.
 //!
-//! A property's body is a join over rows of any node; `at p` binds the address of the node that holds the row.
-//! The node of a part, or of a partition, answers to the address of the instance that it belongs to, so a
-//! property means the same before and after a rewrite. Positive atoms are joined in order, look up their rows by
-//! the columns that are bound so far, and negated ones are asked last, of all nodes that fit.
+//! A property's body is a join over the rows of any nodes, and `at p` binds the address of the node that holds the row.
+//! A part or a partition has the address of the instance that it belongs to, so a property means the same before and
+//! after a rewrite. Positive atoms are joined in order, and look up their rows by the columns bound so far. Negated
+//! atoms are checked last, on all matching nodes.
 //!
-//! In a sharded protocol a body is joined within each shard. A `never` or `sometimes` holds if it does in any shard. An `eventually`
-//! must hold in every shard that has received a request.
+//! In a sharded protocol, a body is joined within each shard. A `never` or `sometimes` holds if it does in any shard.
+//! An `eventually` must hold in every shard that has received a request.
 //!
-//! [`Properties::check`] looks at whole states; [`Monitor`] is told of changes and looks only at what
-//! a new row can complete. When an `eventually` must hold is for the caller to say: only he knows of faults
-//! and time. Omitted: look-ups in properties, which the language does not have.
+//! [`Properties::check`] examines whole states. [`Monitor`] is incremental: it receives changes, and examines only the
+//! matches that a new row can complete. The caller decides when an `eventually` must hold, since only the caller knows
+//! about faults and time. The language has no lookups in properties, so they are not supported.
 
 mod monitor;
 mod solve;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 /// The state of one node.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeState<'a> {
-    /// Which node.
+    /// The node.
     pub seat: Seat,
     /// Its state relations, at least those in [`Properties::reads`].
     pub rows: &'a Facts,
@@ -49,29 +49,29 @@ pub struct Held {
     pub row: Row,
 }
 
-/// A way to satisfy a property's body.
+/// A match of a property's body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Witness {
     /// Values of the variables, in order of first appearance.
     pub binding: Vec<(String, Value)>,
-    /// What the property reports: its arguments.
+    /// The values of the property's arguments.
     pub args: Vec<Value>,
     /// One row per positive atom.
     pub rows: Vec<Held>,
-    /// What the sums and counts of its conditions come to.
+    /// The values of the sums and counts in its conditions.
     pub totals: Vec<Value>,
 }
 
-/// A `never` that held.
+/// A violation: the body of a `never` property held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which property: its place in the protocol's list.
+    /// The property's index in the protocol's list.
     pub property: usize,
     /// The property's name.
     pub name: String,
-    /// How it held.
+    /// The match that violates the property.
     pub witness: Witness,
-    /// The whole story in the protocol's words.
+    /// A description of the violation, with the protocol's names.
     pub message: String,
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// All properties of a protocol, ready to be asked.
+/// All properties of a protocol, prepared for evaluation.
 pub struct Properties {
     protocol: Arc<Protocol>,
     leaves: Arc<dyn Leaves>,
@@ -89,9 +89,9 @@ pub struct Properties {
     reads: BTreeSet<RelId>,
     /// By property, whether it has sums or counts.
     sums: Vec<bool>,
-    /// Where the rules stand, if not where their spans say.
+    /// The source location of each rule, if it differs from the rule's span.
     places: Vec<String>,
-    /// The shapes of columns, where they are known: values do not have the names of their fields.
+    /// The column schemas, where known. They supply the field names that values lack.
     columns: BTreeMap<RelId, Vec<Schema>>,
 }
 
@@ -115,12 +115,12 @@ impl Properties {
         Properties { protocol, leaves, env, reads, sums, places: Vec::new(), columns: BTreeMap::new() }
     }
 
-    /// The same for rules that stand elsewhere than in the text that they were parsed from: places by rule.
+    /// Sets the source location of each rule, for rules that were parsed from a copy of their source.
     pub fn with_places(self, places: Vec<String>) -> Properties {
         Properties { places, ..self }
     }
 
-    /// The same with rows printed by these shapes.
+    /// Sets the schemas with which rows are printed.
     pub(crate) fn with_columns(self, columns: BTreeMap<RelId, Vec<Schema>>) -> Properties {
         Properties { columns, ..self }
     }
@@ -135,7 +135,7 @@ impl Properties {
         &self.reads
     }
 
-    /// Some of a node's rows of a relation that a property reads, for people.
+    /// Formats up to three of a node's rows, if the property reads their relation.
     pub(crate) fn some<'r>(
         &self,
         property: usize,
@@ -150,14 +150,14 @@ impl Properties {
         rows.take(3).map(|row| self.show_row(&Held { seat, rel, row: row.columns().to_vec() })).collect()
     }
 
-    /// The positive atoms of a property over state, each with a bit of its own.
+    /// A property's positive atoms over state relations, each with its own bit.
     fn asks<'p>(&'p self, property: &'p Invariant) -> impl Iterator<Item = (u64, &'p Atom)> {
         let asks = atoms(&property.body).into_iter().map(|(atom, _)| atom);
         let asks = asks.filter(|atom| !atom.negated && self.reads.contains(&atom.rel));
         asks.enumerate().map(|(i, atom)| (1u64.checked_shl(i as u32).unwrap_or(0), atom))
     }
 
-    /// Adds to `matched`, by property, the atoms that some row of these states fits.
+    /// For each property, adds to `matched` the bits of the atoms that match some row of `states`.
     pub(crate) fn note_matches(&self, states: &[NodeState<'_>], matched: &mut Vec<u64>) {
         matched.resize(self.len(), 0);
         for (property, matched) in self.protocol.invariants.iter().zip(matched) {
@@ -172,8 +172,8 @@ impl Properties {
         }
     }
 
-    /// The atoms of a property that no row ever fitted; `matched` is of [`Monitor::matched`]. One that forbids single
-    /// rows (`never late(t) <= late(t) at _`) has none: there is no such row as long as all is well.
+    /// The atoms of a property that never matched a row. `matched` comes from [`Monitor::matched`]. A property that
+    /// forbids single rows (`never late(t) <= late(t) at _`) reports none, because a correct run has no such row.
     pub fn unasked(&self, property: usize, matched: u64) -> Vec<String> {
         let invariant = &self.protocol.invariants[property];
         if let [Literal::Atom(_)] = &invariant.body[..] {
@@ -186,14 +186,14 @@ impl Properties {
         names
     }
 
-    /// Whether it is a `never` that was not put to the test, since no row fitted at all.
+    /// Whether the property is a vacuous `never`: none of its atoms ever matched a row.
     pub fn is_untested(&self, property: usize, matched: u64) -> bool {
         self.of(property).1 == PropertyKind::Never
             && matched == 0
             && !self.unasked(property, matched).is_empty()
     }
 
-    /// How a property is declared, if it is of a kind that passes more easily for rows that never were.
+    /// The property's keyword and name, if its kind passes more easily when relations stay empty.
     pub(crate) fn needs_rows(&self, property: usize) -> Option<String> {
         match self.of(property) {
             (name, PropertyKind::Never) => Some(format!("never {name}")),
@@ -207,12 +207,12 @@ impl Properties {
         self.sums[property]
     }
 
-    /// How many there are.
+    /// The number of properties.
     pub fn len(&self) -> usize {
         self.protocol.invariants.len()
     }
 
-    /// Whether there are none.
+    /// Whether the protocol has no properties.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -232,7 +232,7 @@ impl Properties {
         found.collect()
     }
 
-    /// How a property's body holds in a state, whatever its kind.
+    /// A witness for a property's body in a state, if the body holds, regardless of the property's kind.
     pub fn holds(&self, property: usize, states: &[NodeState<'_>]) -> Option<Witness> {
         self.solve(property, states, None)
     }
@@ -306,14 +306,14 @@ impl Properties {
         is_constant.then(|| self.leaves.eval(e.leaf.0, &[], &self.env))?
     }
 
-    /// Whether a condition of a rule is false by the params alone.
+    /// Whether the parameters alone make a condition of `rule` false.
     pub fn is_switched_off(&self, rule: &Rule) -> bool {
         let is_false =
             |e: &Expr| e.tokens.0.to_string() != "false" && self.constant(e) == Some(Value::Bool(false));
         rule.body.iter().any(|literal| matches!(literal, Literal::If(e) if is_false(e)))
     }
 
-    /// Where the rules stand that may have written a row.
+    /// The locations of the rules that may have written a row.
     fn writers(&self, held: &Held) -> impl Iterator<Item = String> {
         let fits = |(e, value): (&Expr, &Value)| self.constant(e).is_none_or(|constant| constant == *value);
         let writes = move |rule: &&Rule| match &rule.head {
@@ -326,7 +326,7 @@ impl Properties {
         writers.map(|(i, rule)| self.places.get(i).cloned().unwrap_or_else(|| format!("{:?}", rule.place)))
     }
 
-    /// A value with the names of roles.
+    /// Formats a value, with role names in addresses.
     fn show(&self, value: &Value) -> String {
         value.named(&self.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
@@ -339,7 +339,7 @@ impl Properties {
         }
     }
 
-    /// What `at p` binds for a node.
+    /// The address that `at p` binds for a node.
     fn location(&self, seat: Seat) -> Value {
         let family = self.protocol.family(RoleId(u32::from(seat.role)));
         Value::Addr(family.0 as u16, seat.instance)

@@ -1,4 +1,5 @@
-//! Properties along a run: told of changes, it looks only at what they can have completed.
+//! Checks properties incrementally during a run. It receives changes, and examines only the matches that they can
+//! complete.
 
 use super::solve::Driver;
 use super::{NodeState, Properties, Violation, Witness};
@@ -7,46 +8,46 @@ use anabranch_core::node::Seat;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What came to a relation of a node and what went.
+/// The rows inserted into and removed from one relation of a node.
 #[derive(Clone, Debug)]
 pub struct Change {
     /// The node's number.
     pub node: usize,
     /// One of [`Properties::reads`].
     pub rel: RelId,
-    /// Rows that were not there, in order.
+    /// The inserted rows, in sorted order.
     pub came: Vec<Row>,
-    /// Rows that are there no more.
+    /// The removed rows.
     pub went: Vec<Row>,
 }
 
-/// The rows that properties read, of all nodes, along one run.
+/// Tracks, during one run, the rows of all nodes that properties read.
 pub struct Monitor<'p> {
     properties: &'p Properties,
     seats: Vec<Seat>,
     rows: Vec<Facts>,
-    /// `sometimes` and `eventually` that held, with their first witness.
+    /// The `sometimes` and `eventually` properties that have held, with their first witness.
     held: BTreeMap<usize, Witness>,
-    /// Whether faults have stopped: before that, no `eventually` counts.
+    /// Whether faults have stopped. Until then, no `eventually` is evaluated.
     calm: bool,
     /// See [`Monitor::holding`].
     holding: BTreeSet<usize>,
     /// See [`Monitor::holds_of_nothing`].
     of_nothing: BTreeSet<usize>,
-    /// By property, which of its positive atoms have matched some row, as bits.
+    /// For each property, a bit set of the positive atoms that have matched some row.
     matched: Vec<u64>,
-    /// Those that have not, by relation: property, bit and atom.
+    /// The atoms that have not matched yet, by relation: property, bit and atom.
     open: BTreeMap<RelId, Vec<(usize, u64, &'p Atom)>>,
-    /// Nodes of whose rows it has not been told yet.
+    /// The nodes whose rows have not been reported yet.
     untold: BTreeSet<usize>,
     /// The shards that have received a request.
     used_shards: BTreeSet<u32>,
-    /// By `eventually` and shard: how it has held there, as [`Monitor::holding`] counts that.
+    /// For each `eventually` and shard, a witness if it holds there in the sense of [`Monitor::holding`].
     by_shard: BTreeMap<(usize, u32), Witness>,
 }
 
 impl<'p> Monitor<'p> {
-    /// A monitor of nodes that hold nothing yet.
+    /// Creates a monitor for nodes that have no rows yet.
     pub fn new(properties: &'p Properties, seats: Vec<Seat>) -> Monitor<'p> {
         let rows = vec![Facts::new(); seats.len()];
         let mut open: BTreeMap<RelId, Vec<_>> = BTreeMap::new();
@@ -78,7 +79,7 @@ impl<'p> Monitor<'p> {
         monitor
     }
 
-    /// Says which rows nodes have before any input: the first values of variables.
+    /// Supplies the rows that nodes have before any input: the initial values of variables.
     pub fn begins_with(&mut self, rows: impl Fn(Seat) -> Facts) {
         let properties = self.properties;
         let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
@@ -89,12 +90,13 @@ impl<'p> Monitor<'p> {
         }
     }
 
-    /// Whether it is a plain `eventually` that holds without any rows but those, as "nothing is left to do" does before the work has begun.
+    /// Whether the property is an `eventually` without `always` that already holds in the initial state, as "no work is
+    /// left" does.
     pub fn holds_of_nothing(&self, property: usize) -> bool {
         self.of_nothing.contains(&property)
     }
 
-    /// Whether a property would take a node that has not begun for an empty one.
+    /// Whether evaluating a property now would mistake a node that has not reported yet for an empty one.
     fn lacks_nodes(&self, property: usize) -> bool {
         let mut body = self.properties.protocol().invariants[property].body.iter();
         !self.untold.is_empty()
@@ -102,7 +104,8 @@ impl<'p> Monitor<'p> {
                 || body.any(|l| matches!(l, Literal::Atom(atom) if atom.negated)))
     }
 
-    /// Faults have stopped: from here on `eventually` counts, beginning with what is now.
+    /// Records that faults have stopped. `eventually` properties are evaluated from now on, starting with the current
+    /// state.
     pub fn calm(&mut self) {
         self.calm = true;
         let eventually = |i: &usize| matches!(self.properties.of(*i).1, PropertyKind::Eventually { .. });
@@ -123,12 +126,13 @@ impl<'p> Monitor<'p> {
         self.held.extend(held);
     }
 
-    /// A node has received a request.
+    /// Records that a node has received a request.
     pub(crate) fn requested(&mut self, node: usize) {
         self.used_shards.insert(self.seats[node].partition);
     }
 
-    /// How an `eventually` of a sharded protocol holds, if it does in every shard that is used: now, or else at any time so far.
+    /// A witness for an `eventually` of a sharded protocol, if it holds in every used shard. With `now` it must hold in
+    /// the current state; otherwise at any time so far.
     fn in_all_shards(
         &self,
         property: usize,
@@ -153,17 +157,19 @@ impl<'p> Monitor<'p> {
             .cloned()
     }
 
-    /// `eventually` that hold as far as is known: those with `always`, or that hold of nothing, now; others at some time since faults have stopped.
+    /// The `eventually` properties known to hold. One that has `always`, or that
+    /// [holds initially](Monitor::holds_of_nothing), must hold now. Any other must have held at some time since faults
+    /// stopped.
     pub fn holding(&self) -> &BTreeSet<usize> {
         &self.holding
     }
 
-    /// By property, which of its positive atoms have matched some row ([`Properties::unasked`]).
+    /// For each property, a bit set of the positive atoms that have matched some row ([`Properties::unasked`]).
     pub fn matched(&self) -> &[u64] {
         &self.matched
     }
 
-    /// `sometimes` and `eventually` that have held in some state so far.
+    /// The `sometimes` and `eventually` properties that have held in some state so far.
     pub fn held(&self) -> &BTreeMap<usize, Witness> {
         &self.held
     }
@@ -173,12 +179,12 @@ impl<'p> Monitor<'p> {
         self.properties.holds(property, &self.states())
     }
 
-    /// Some of what a property's counts and sums go through, for people.
+    /// Describes some of the rows that a property's counts and sums range over.
     pub fn counted(&self, property: usize) -> Option<String> {
         self.properties.counted(property, &self.states(), &[])
     }
 
-    /// The condition that keeps a property's body from holding now, if it is one, for people.
+    /// Describes the `if` condition that keeps a property's body from holding now, if the cause is a condition.
     pub fn obstacle(&self, property: usize) -> Option<String> {
         self.properties.obstacle(property, &self.states())
     }
@@ -187,17 +193,17 @@ impl<'p> Monitor<'p> {
         self.seats.iter().zip(&self.rows).map(|(seat, rows)| NodeState { seat: *seat, rows }).collect()
     }
 
-    /// A node's state after a macro-step: at least its relations in [`Properties::reads`], others are ignored.
-    /// Returns each `never` that a new or missing row makes hold, with one witness.
+    /// Reports a node's state after a macro-step. `rows` must include its relations in [`Properties::reads`]; others
+    /// are ignored. Returns each `never` that an inserted or removed row violates, with one witness.
     ///
-    /// All other nodes are taken to be as they were last told of: if some of them have run since, tell of all of
-    /// them in one call of [`Monitor::states_are`].
+    /// All other nodes are assumed to be as last reported. If some of them have run meanwhile, report all of them in
+    /// one call of [`Monitor::states_are`].
     pub fn tick(&mut self, node: usize, rows: &Facts) -> Vec<Violation> {
         self.states_are([(node, rows)])
     }
 
-    /// The states of some nodes, all of one moment. They are taken over together before any property is asked:
-    /// a new state beside another node's old one is a state that never was.
+    /// Reports the states of several nodes at one moment. All are updated before any property is checked, because one
+    /// node's new state together with another's old state may never have existed.
     pub fn states_are<'f>(&mut self, nodes: impl IntoIterator<Item = (usize, &'f Facts)>) -> Vec<Violation> {
         let none = BTreeSet::new();
         let mut changes = Vec::new();
@@ -218,11 +224,11 @@ impl<'p> Monitor<'p> {
         self.rows[node].get(&rel).map_or(0, BTreeSet::len)
     }
 
-    /// The same as [`Monitor::states_are`] for who knows what has changed.
+    /// Like [`Monitor::states_are`], for a caller that knows the changes.
     pub fn changed(&mut self, changes: impl IntoIterator<Item = Change>) -> Vec<Violation> {
         let mut added: Vec<(usize, RelId, Vec<Row>)> = Vec::new();
         let mut removed = BTreeSet::new();
-        // What holds from the start is completed by no change.
+        // No change triggers a body that holds from the start, so check everything once all nodes have reported.
         let mut first = false;
         for Change { node, rel, came, went } in changes {
             first |= self.untold.remove(&node) && self.untold.is_empty();
@@ -286,7 +292,8 @@ impl<'p> Monitor<'p> {
             if self.lacks_nodes(i) {
                 continue;
             }
-            // A row that went can complete a body only through a negated atom; any row through a sum or a count.
+            // A removed row can complete a body only through a negated atom. Any change can do so through a sum or a
+            // count.
             let whole = first
                 || always
                 || atoms().any(|(_, a)| a.negated && removed.contains(&a.rel))

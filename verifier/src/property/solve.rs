@@ -6,7 +6,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::BTreeSet;
 
-/// Where a search begins: a positive atom (its position in the body) with a row that it must take.
+/// The starting point of a search: a positive atom, by its position in the body, and a row that it must match.
 #[derive(Clone, Copy)]
 pub struct Driver<'a> {
     pub atom: usize,
@@ -18,7 +18,7 @@ pub struct Driver<'a> {
 struct Found<'p> {
     vars: Vec<(&'p str, Value)>,
     rows: Vec<Held>,
-    /// Which instance of a role, or item of a `for`, was taken at each: these count like rows.
+    /// The index of each role instance or `for` item that was chosen. Aggregates count these like rows.
     picks: Vec<usize>,
     totals: Vec<Value>,
 }
@@ -43,7 +43,7 @@ fn of_shard<'a>(states: &[NodeState<'a>], shard: u32) -> Vec<NodeState<'a>> {
 }
 
 impl Properties {
-    /// The first way to satisfy a body, or the first that uses the driver. All its rows are in one shard.
+    /// The first witness for a body, or the first that uses the driver. All its rows are in one shard.
     pub(super) fn solve(
         &self,
         property: usize,
@@ -63,7 +63,7 @@ impl Properties {
         self.env.layout.roles.first().filter(|_| self.protocol.is_sharded()).map_or(1, |role| role.partitions)
     }
 
-    /// How a property's body holds in one shard of a sharded protocol.
+    /// A witness for a property's body in one shard of a sharded protocol.
     pub(super) fn holds_in(&self, shard: u32, property: usize, states: &[NodeState<'_>]) -> Option<Witness> {
         self.solve_among(property, &of_shard(states, shard), None)
     }
@@ -93,7 +93,8 @@ impl Properties {
         Some(Witness { binding, args, rows: found.rows, totals: found.totals })
     }
 
-    /// The rows of some of the matches that a property's counts and sums go through, for people: with these values of its variables, or with any.
+    /// Describes some of the matches that a property's counts and sums range over. `given` may fix the values of
+    /// variables.
     pub(super) fn counted(
         &self,
         property: usize,
@@ -127,7 +128,8 @@ impl Properties {
         (!all.is_empty()).then(|| some.join(", ") + if all.len() > MOST { " …" } else { "" })
     }
 
-    /// The first condition of a property that no match of what stands before it gets past, with one such match, for people.
+    /// Describes the first condition of a property that rejects all matches of the literals before it, with one such
+    /// match.
     pub(super) fn obstacle(&self, property: usize, states: &[NodeState<'_>]) -> Option<String> {
         let body = &self.protocol.invariants[property].body;
         let first = |literals: usize| {
@@ -151,7 +153,8 @@ impl Properties {
         (!values.is_empty()).then(|| format!("`{condition}` fails for {}", values.join(", ")))
     }
 
-    /// Depth first through the literals from `next` on. Each solution is told, until one is enough; whether one was.
+    /// Searches depth first through the literals from `next` on. Passes each solution to `enough` until it returns
+    /// true, and returns whether it did.
     fn search<'p>(
         &'p self,
         body: &'p [Literal],
@@ -173,7 +176,7 @@ impl Properties {
         match literal {
             _ if done == Some(next) => go_on(found),
             Literal::Atom(atom) if atom.negated => {
-                // It guards the expressions behind it, unless it has to wait for a variable of theirs.
+                // A negated atom guards the expressions after it, unless it must wait for one of their variables.
                 let is_bound = |pattern: &Pattern| match pattern {
                     Pattern::Var(var) => found.get(&var.name).is_some(),
                     Pattern::Nested(nested) => nested.vars.iter().all(|var| found.get(&var.name).is_some()),
@@ -229,8 +232,8 @@ impl Properties {
         (0..count).map(|i| vec![Value::Addr(whole, i)]).collect()
     }
 
-    /// `sum(n <= ..)` and `count(..)`: over the rows of all nodes, each combination of rows once, however many partitions
-    /// of an instance have a copy.
+    /// Evaluates `sum(n <= ..)` or `count(..)` over the rows of all nodes. Each combination of rows counts once, even
+    /// if several partitions of an instance have a copy.
     fn aggregate(&self, a: &Aggregate, states: &[NodeState<'_>], found: &Found<'_>) -> Value {
         type Located = (Value, RelId, Row);
         let mut seen: BTreeSet<(Vec<Located>, Vec<usize>, Option<Value>)> = BTreeSet::new();
@@ -269,8 +272,7 @@ impl Properties {
             })
     }
 
-    /// Rows of a node that an atom may match: rows are sorted, so columns that are bound from the first on
-    /// narrow them down.
+    /// The rows of a node that an atom may match. Rows are sorted, so a bound prefix of the columns narrows the range.
     fn candidates<'a>(
         &self,
         atom: &Atom,
@@ -289,12 +291,12 @@ impl Properties {
         rows.range(prefix.clone()..).take_while(move |row| row.starts_with(&prefix))
     }
 
-    /// Whether an atom matches a row, whatever else its property asks.
+    /// Whether an atom matches a row, ignoring the rest of its property.
     pub(super) fn fits(&self, atom: &Atom, seat: anabranch_core::node::Seat, row: &Row) -> bool {
         self.take(atom, seat, row, &mut Found::default())
     }
 
-    /// Binds what an atom says of a row and its place.
+    /// Matches an atom against a row and the address of its node, and binds the atom's variables.
     fn take<'p>(
         &'p self,
         atom: &'p Atom,

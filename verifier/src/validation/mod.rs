@@ -24,14 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// The least number of trials.
+/// The minimum number of trials.
 const TRIALS: usize = 200;
 /// Trials continue up to this number while a changed rule has fired in fewer than [`FIRINGS`] of them.
 const MAX_TRIALS: usize = 2000;
 const FIRINGS: usize = 40;
 /// Ticks in one trial. Only the first has `start`.
 const TICKS: u64 = 3;
-/// How many [readings](crate::eval::symbol) of uninterpreted functions are used.
+/// How many [interpretations](crate::eval::symbol) of uninterpreted functions are used.
 const READINGS: u64 = 3;
 
 /// The result of [`validate`].
@@ -40,7 +40,7 @@ const READINGS: u64 = 3;
 pub enum Validation {
     /// This number of ticks agreed, and every rule that the step changes fired.
     Same(usize),
-    /// A state and inputs for which the two versions differ, in words.
+    /// Describes a state and inputs for which the two versions differ.
     Different(String),
     /// No difference was found, but part of the step was not examined, for this reason.
     Incomplete(String),
@@ -131,7 +131,7 @@ impl Version {
         format!("{}({})", self.protocol.relation(rel).name, values.join(", "))
     }
 
-    /// Everything that a tick did, a line for each fact. Relations that the `other` version lacks are left out.
+    /// Describes a tick's effects, one line for each fact. Relations that the `other` version lacks are left out.
     fn effects(&self, other: &Version, outcome: &Outcome, node: &Interp) -> BTreeSet<String> {
         let mut lines = BTreeSet::from_iter(outcome.deferred.then(|| "needs a deferred tick".to_string()));
         for (verb, facts) in [("derives", &outcome.facts), ("stores", &node.resting())] {
@@ -272,7 +272,8 @@ impl Validator<'_> {
         trial
     }
 
-    /// The expressions for which the evaluator has made up a value since the last call, because they panic or cannot be run.
+    /// The expressions for which the evaluator has invented a value since the last call, because they panic or cannot
+    /// be run.
     fn guesses(&self) -> BTreeSet<String> {
         let taken = [&self.items.panics, &self.items.guessed]
             .map(|seen| seen.lock().map(|mut seen| std::mem::take(&mut *seen)).unwrap_or_default());
@@ -287,6 +288,6 @@ struct Trial {
     /// The changed rules that fired in them.
     fired: Vec<RuleId>,
     difference: Option<String>,
-    /// The versions had values made up for different expressions, which may explain the difference.
+    /// Whether values were invented for different expressions in the two versions, which may explain the difference.
     guessed: bool,
 }

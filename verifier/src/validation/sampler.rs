@@ -18,7 +18,7 @@ use anabranch_lang::ir::{Protocol, RelId, RelationKind, RoleId, Rule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The most rows that a table or an input gets.
+/// The maximum number of rows of a table or an input.
 const ROWS: usize = 4;
 
 pub(super) struct Sampler<'a> {

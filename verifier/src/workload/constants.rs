@@ -11,10 +11,11 @@ use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How far ahead the deadlines lie that clients name.
+/// The offsets from the start of a run, in milliseconds, of the deadlines that clients send.
 pub(super) const AHEAD_MS: [u64; 3] = [200, 700, 2000];
 
-/// Literals of a program's rules, timers, first values and parameters. Properties do not count: they only look.
+/// The literals in a program's rules, timers, initial values and parameters. Properties are excluded: they only
+/// observe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Constants {
     /// Integers, also negative ones.
@@ -25,29 +26,30 @@ pub struct Constants {
     pub durations: BTreeSet<Duration>,
     /// Byte strings.
     pub bytes: BTreeSet<Bytes>,
-    /// By type, what the rules make of it or take apart, with the number of fields: `Command::Put(k, v)`.
+    /// For each enum, the variants that rules construct or match, with their number of fields: `Command::Put(k, v)`.
     pub variants: BTreeMap<String, BTreeMap<String, usize>>,
     /// Whether rules read the clock, and so may compare an argument with it.
     pub clock: bool,
-    /// Names of what bounds a range in a `for`. Such an argument says how many rows there will be.
+    /// The names of variables and columns that bound a range in a `for`. Such an argument determines a number of rows.
     pub lengths: BTreeSet<String>,
     /// Params that are numbers, or durations in milliseconds.
     params: BTreeMap<String, i128>,
-    /// What names are multiplied by: 1000 in `ttl * 1000` and in `Duration::from_secs(ttl)`.
+    /// The factors by which names are multiplied: 1000 in `ttl * 1000` and in `Duration::from_secs(ttl)`.
     factors: BTreeSet<(String, i128)>,
 }
 
 impl Constants {
-    /// What a program mentions.
+    /// Collects the constants of a program.
     pub fn of(protocol: &Protocol) -> Constants {
         Constants::default().and(protocol)
     }
 
-    /// With what another one does.
+    /// Adds the constants of another program.
     pub fn and(self, protocol: &Protocol) -> Constants {
         let mut out = self;
         for rule in &protocol.rules {
-            // No rule compares with the words of a refusal or an alarm, and as a name they would read like an error.
+            // Skip the text of refusals and alarms. No rule compares with it, and as an argument it would look like an
+            // error.
             let head = rule.head.relation().map(|rel| protocol.relation(rel).name.as_str());
             let tells = matches!(rule.head, Head::Refuse { .. }) || matches!(head, Some("alarm" | "warning"));
             for expr in if tells { query::body_exprs(&rule.body) } else { query::exprs(rule) } {
@@ -95,7 +97,8 @@ impl Constants {
         out
     }
 
-    /// Where a rule looks into a text: those that have its literals as parts, and those that are as long as its numbers.
+    /// If a rule inspects a string, adds strings that contain the rule's literals, and strings whose lengths are its
+    /// numbers.
     fn texts(&mut self, protocol: &Protocol, rule: &Rule) {
         const LONGEST: i128 = 1024;
         let atoms = query::atoms(&rule.body);
@@ -129,7 +132,8 @@ impl Constants {
         }
     }
 
-    /// The times in milliseconds that rules may compare with, the longest last; none if they do not read the clock.
+    /// The time spans in milliseconds that rules may compare with, in ascending order. Empty if rules do not read the
+    /// clock.
     pub fn spans(&self) -> Vec<u64> {
         const YEAR: u64 = 366 * 86_400_000;
         let durations = self.durations.iter().map(|d| d.as_millis().try_into().unwrap_or(0));
@@ -139,7 +143,7 @@ impl Constants {
         all.collect::<BTreeSet<u64>>().into_iter().collect()
     }
 
-    /// No pause, and one that outlasts all [spans](Constants::spans) if there are any.
+    /// The pauses to try: zero, and one that outlasts all [spans](Constants::spans) if there are any.
     pub fn pauses(&self) -> Vec<u64> {
         [0].into_iter().chain(self.spans().pop().map(|span| span + 1)).collect()
     }
@@ -195,21 +199,21 @@ impl Constants {
         Nested(self).body(body);
     }
 
-    /// Notes what the names in a product are multiplied by.
+    /// Records the factor by which the names in a product are multiplied.
     fn scale(&mut self, term: &[TokenTree], unit: u64) {
         let (names, by) = product(term);
         let by = by.unwrap_or(1).saturating_mul(unit.into());
         self.factors.extend(names.into_iter().filter(|_| by > 1).map(|name| (name, by)));
     }
 
-    /// Adds what some Rust mentions.
+    /// Adds the constants in a stream of Rust tokens.
     pub(crate) fn tokens(&mut self, tokens: TokenStream) {
         let all: Vec<TokenTree> = tokens.into_iter().collect();
         let is = |i: usize, c: char| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == c);
         let ends_term =
             |token: &TokenTree| matches!(token, TokenTree::Punct(p) if !"*.".contains(p.as_char()));
         all.split(ends_term).for_each(|term| self.scale(term, 1));
-        // Of `60 * 60 * 1000` it is the product that matters.
+        // In `60 * 60 * 1000`, the product is the constant that matters.
         let mut product = None;
         for (i, token) in all.iter().enumerate() {
             let factor = product.take();
@@ -220,7 +224,7 @@ impl Constants {
                     self.tokens(group.stream().into_iter().skip(1).collect());
                 }
                 TokenTree::Group(group) => self.tokens(group.stream()),
-                // The `0` of `pair.0` is no number.
+                // The `0` of `pair.0` is a field, not a number.
                 TokenTree::Literal(_) if is_member(&all, i) => {}
                 TokenTree::Literal(literal) => match syn::Lit::new(literal.clone()) {
                     syn::Lit::Int(n) => {
@@ -255,7 +259,7 @@ impl Constants {
                     if let (Some(unit), Some(TokenTree::Group(argument))) = (unit_ms(&name), all.get(i + 1)) {
                         self.scale(&Vec::from_iter(argument.stream()), unit);
                     }
-                    // Neither a function of a module nor a constant.
+                    // Skip functions of modules, and constants.
                     if !upper(&ty) || !upper(&name) || !name.contains(|c: char| c.is_ascii_lowercase()) {
                         continue;
                     }
@@ -289,7 +293,7 @@ fn product(term: &[TokenTree]) -> (Vec<String>, Option<i128>) {
     (names, literals.into_iter().reduce(i128::saturating_mul))
 }
 
-/// The value of `Duration::from_secs(5 * 60)` and its like.
+/// The value of an expression such as `Duration::from_secs(5 * 60)`.
 fn duration(function: &str, argument: Option<&TokenTree>) -> Option<Duration> {
     let unit = unit_ms(function)?;
     let TokenTree::Group(argument) = argument? else { return None };
@@ -298,7 +302,7 @@ fn duration(function: &str, argument: Option<&TokenTree>) -> Option<Duration> {
     Some(Duration::from_millis(u64::try_from(inside.ints.pop_last()?).ok()?.checked_mul(unit)?))
 }
 
-/// The value of `u64::MAX` and its like.
+/// The value of a constant such as `u64::MAX`.
 fn limit(ty: &str, name: &str) -> Option<i128> {
     let bits: u32 =
         ty.strip_prefix(['u', 'i'])?.replace("size", "64").parse().ok().filter(|n| (8..=64).contains(n))?;
@@ -309,7 +313,7 @@ fn limit(ty: &str, name: &str) -> Option<i128> {
     }
 }
 
-/// How many items stand between commas.
+/// The number of comma-separated items.
 fn fields(tokens: TokenStream) -> usize {
     let comma = |t: &TokenTree| matches!(t, TokenTree::Punct(p) if p.as_char() == ',');
     let all: Vec<TokenTree> = tokens.into_iter().collect();

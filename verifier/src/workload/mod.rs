@@ -1,9 +1,12 @@
-//! What clients ask for: one generator of requests for `verify`, for comparisons and for measurements.
+//! Generates client requests for `verify`, for equivalence checks and for measurements.
 //!
-//! A workload is worth what it reaches. Values come from what the program itself mentions ([`constants`]), with their
-//! neighbours, since a condition such as `if y > 5` changes there; from a small pool, so that keys meet; from the time of the run, if rules read the clock; and spread over
-//! all nodes by the hash that routes them ([`pool`]). What earlier answers gave is asked about ([`requests`]). Programs that
-//! are known as text only have shapes too ([`shape`]).
+//! Arguments are chosen to reach as much of the program as possible. They come from:
+//! - the program's own [`constants`] and their neighbours, since a condition such as `if y > 5` changes there;
+//! - a small [`pool`], so that keys collide, which the routing hash spreads over all nodes;
+//! - times within the run, if rules read the clock;
+//! - earlier responses ([`requests`]).
+//!
+//! [`shape`] derives the schemas of arguments for programs that are available only as source text.
 
 pub mod constants;
 pub mod pool;

@@ -1,4 +1,4 @@
-//! Values of any shape, from a small pool.
+//! Generates values of any schema from a small pool.
 
 use super::Constants;
 use crate::random::Dice;
@@ -9,13 +9,13 @@ use anabranch_core::value::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// No more values than so many are looked for, that each node has one of its own.
+/// The maximum number of values that are collected in order to give each node a key.
 const MOST: usize = 24;
 
-/// No list is longer.
+/// The maximum length of a generated list.
 const LONGEST: i128 = 12;
 
-/// What nodes' clocks say when a run begins, in whichever world.
+/// The nodes' clock at the start of a run, both in simulation and in model checking.
 pub const BEGIN_MS: u64 = 1_000_000;
 
 /// Integers, strings and byte strings worth trying, for a layout.
@@ -24,15 +24,15 @@ pub struct Pool {
     ints: Vec<i128>,
     strs: Vec<Arc<str>>,
     bytes: Vec<Bytes>,
-    /// Whether most byte strings are those of `strs`, so that they meet as keys.
+    /// Whether most byte strings are taken from `strs`, so that they collide as keys.
     shares_bytes: bool,
     durations: Vec<Duration>,
     layout: Arc<Layout>,
 }
 
 impl Pool {
-    /// All that is worth trying: constants with their neighbours, and small values of which each instance and each
-    /// partition is the place of one.
+    /// Creates the full pool: the constants with their neighbours, and small values that include a key for each
+    /// instance and each partition.
     pub fn new(constants: &Constants, layout: Arc<Layout>) -> Pool {
         let near = |n: &i128| [-1, 0, 1, 2].map(|step| n.saturating_add(step));
         let mut ints = spread(&layout, 3, |i| i as i128, |n| Value::Int(*n));
@@ -43,7 +43,7 @@ impl Pool {
         let mut strs = spread(&layout, 4, |i| Arc::from(name(i)), |s| Value::Str(Arc::clone(s)));
         strs.extend(constants.strs.iter().map(|s| Arc::from(s.as_str())));
         let bytes = constants.bytes.iter().cloned().collect();
-        // None, less than a millisecond, and what the program's timers know.
+        // Zero, less than a millisecond, and the durations of the program's timers.
         let mut durations: Vec<Duration> = [0, 500, 1_000, 250_000].map(Duration::from_micros).into();
         durations.extend(
             constants.durations.iter().flat_map(|d| [*d, d.saturating_add(Duration::from_millis(1))]),
@@ -51,7 +51,7 @@ impl Pool {
         Pool { ints: once(ints), strs: once(strs), bytes, shares_bytes: false, durations, layout }
     }
 
-    /// Some of it: what the requests of one run share, so that they meet.
+    /// A random subset of the pool. The requests of one run share it, so that their arguments collide.
     pub fn some(&self, dice: &mut Dice) -> Pool {
         let (ints, strs) = (dice.within(3, 8), dice.within(2, 5));
         Pool {
@@ -64,14 +64,14 @@ impl Pool {
         }
     }
 
-    /// Still less: a few texts, and the least numbers.
+    /// An even smaller subset: a few strings, and the smallest non-negative numbers.
     pub fn narrow(&self, dice: &mut Dice) -> Pool {
         let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(dice.within(2, 4)).collect();
         Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), shares_bytes: true, ..self.clone() }
     }
 
-    /// A value. Byte strings that are not shared differ by the number of the request, so that they can be told apart; one in ten begins with
-    /// `no`, for applications that refuse such.
+    /// Generates a value. Byte strings that are not shared contain `number`, the request's number, so that they are
+    /// distinguishable. One in ten begins with `no`, for applications that refuse such values.
     pub fn draw(&self, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
         match schema {
             Schema::Unit => Value::Unit,
@@ -81,7 +81,7 @@ impl Pool {
             Schema::Int { signed, bits } => {
                 let fit: Vec<i128> = self.ints.iter().copied().filter(|n| fits(*n, *signed, *bits)).collect();
                 let n = if fit.is_empty() { 1 } else { *dice.pick(&fit) };
-                // No constant speaks of a guard that was forgotten.
+                // Sometimes negate the number: no constant hints at a missing check of the sign.
                 Value::Int(if *signed && n > 0 && dice.percent(15) { -n } else { n })
             }
             Schema::Duration => Value::Duration(*dice.pick(&self.durations)),
@@ -90,7 +90,7 @@ impl Pool {
                 0 => Bytes::from(format!("no-{number}")),
                 1..=3 if !self.bytes.is_empty() => {
                     let mut known = dice.pick(&self.bytes).to_vec();
-                    // As a whole, and as the beginning of something.
+                    // Use the constant both as it is and as a prefix.
                     if dice.percent(50) {
                         known.extend(number.to_string().bytes());
                     }
@@ -123,7 +123,7 @@ impl Pool {
         }
     }
 
-    /// Different values of a shape, at most so many, for searches that try all: by the same seed always the same.
+    /// At most `most` distinct values of a schema, for exhaustive searches. The result is deterministic.
     pub fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {
         let mut dice = Dice::new(most as u64);
         let mut out: Vec<Value> = Vec::new();
@@ -141,7 +141,7 @@ impl Pool {
     }
 }
 
-/// An id that a client has made up. Neighbours differ in all bits of their routes, and so lie apart.
+/// An id invented by a client. Consecutive numbers get very different routes, so that they go to different nodes.
 pub(crate) fn made_up_id(number: usize) -> Value {
     Value::Id(Id {
         route: [0, u32::MAX, 0x5555_5555, 0xaaaa_aaaa][number % 4],
@@ -150,7 +150,7 @@ pub(crate) fn made_up_id(number: usize) -> Value {
     })
 }
 
-/// Whether an integer type has a number.
+/// Whether `n` is in the range of an integer type.
 pub(super) fn fits(n: i128, signed: bool, bits: u8) -> bool {
     crate::eval::ty::Width { signed, bits }.holds(n)
 }
@@ -161,7 +161,7 @@ fn name(i: usize) -> String {
     if i < 26 { letter.to_string() } else { format!("{letter}{}", i / 26) }
 }
 
-/// The first values of a row, at least so many, and those beyond them that go to places where none went so far.
+/// The first `least` values of the sequence `make`, plus later values that are routed to a node that has no value yet.
 fn spread<X>(
     layout: &Layout,
     least: usize,
@@ -192,7 +192,7 @@ fn once<X: Ord>(mut all: Vec<X>) -> Vec<X> {
     all
 }
 
-/// So many of them, drawn without repeats.
+/// Picks up to `n` items at random, without replacement.
 fn few<X: Clone>(all: &[X], n: usize, dice: &mut Dice) -> Vec<X> {
     let mut rest: Vec<&X> = all.iter().collect();
     let take = n.min(rest.len());

@@ -1,8 +1,9 @@
-//! Which request comes next, and what it takes from earlier answers.
+//! Chooses the next request, and the arguments that it takes from earlier responses.
 //!
-//! Many requests need what another one gave: `ack(job, token)` the job and the token that `lease` returned. So an argument
-//! may stand for a part of an earlier answer ([`After`]). Which part is decided when a workload is drawn, by name and
-//! shape; which value that is, when the request is sent. A run that is made smaller, or replayed, stays a run.
+//! Many requests need another's result: `ack(job, token)` needs the job and the token that `lease` returned. So an
+//! argument may refer to a part of an earlier response ([`After`]). The part is chosen by name and schema when the
+//! workload is generated, and its value is filled in when the request is sent. A run therefore stays valid when it is
+//! shrunk or replayed.
 
 use super::pool::fits;
 use super::{Constants, Pool, shape};
@@ -14,27 +15,27 @@ use anabranch_lang::ir::{self, RelationKind};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A request as workloads see it.
+/// The description of a kind of request, for generating workloads.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// Its name.
     pub name: String,
     /// Its arguments, without the `Req`.
     pub args: Vec<(String, Schema)>,
-    /// The values inside of its arguments and its answer.
+    /// The values within its arguments and its response that later requests can reuse.
     pub parts: Vec<Part>,
 }
 
-/// A value inside of a request's arguments or answer.
+/// A value within a request's arguments or response.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// The last name on the way to it.
+    /// The last name on the path to the value.
     pub name: String,
-    /// The way to it: `jobs.token`, or for an argument `lease(queue)`.
+    /// The path as text: `jobs.token`, or `lease(queue)` for an argument.
     pub text: String,
-    /// Its shape.
+    /// The value's schema.
     pub schema: Schema,
-    /// Whether it was asked, not answered.
+    /// Whether the value is an argument, rather than a part of the response.
     pub asked: bool,
     way: Vec<Step>,
 }
@@ -43,37 +44,37 @@ pub struct Part {
 enum Step {
     /// A column, an item of a tuple, a field.
     Item(usize),
-    /// What is in an `Option`.
+    /// The content of an `Option`.
     Inside,
-    /// One of a list.
+    /// An element of a list.
     Element,
     /// A field of a variant.
     Variant(u32, usize),
 }
 
-/// What a request takes from an earlier answer.
+/// The arguments that a request takes from an earlier response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct After {
-    /// The request that was answered, by its place among all.
+    /// The kind of the earlier request, as an index among all requests.
     pub request: usize,
-    /// Which of its answers: the latest is 0.
+    /// Which response to that kind of request is used. The latest is 0.
     pub back: u32,
-    /// Which item, where a list is in the answer.
+    /// Which item is used, if the response contains a list.
     pub item: u32,
-    /// By argument, which part ([`Request::parts`]) takes its place.
+    /// Pairs of an argument's index and the index of the part ([`Request::parts`]) that replaces it.
     pub takes: Vec<(usize, usize)>,
-    /// What other arguments take from other answers: a transfer needs two accounts.
+    /// The arguments that come from other responses. For example, a transfer needs two accounts.
     pub also: Vec<After>,
 }
 
-/// A request that a client is to make.
+/// A generated request, ready for a client to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Asked {
-    /// Which, by its place among all.
+    /// The kind of request, as an index among all requests.
     pub request: usize,
-    /// Its arguments, as they are if there is no such answer.
+    /// The arguments. Those named in `after` are fallbacks, for the case that there is no such response.
     pub args: Vec<Value>,
-    /// What it takes from an earlier answer.
+    /// The arguments to take from an earlier response.
     pub after: Option<After>,
 }
 
@@ -99,12 +100,12 @@ impl Request {
         protocol.requests().iter().map(|r| Request::new(r.name, owned(&r.args), owned(&r.reply))).collect()
     }
 
-    /// The requests of a program that is known as text.
+    /// The requests of a program that is available only as source text.
     pub fn of_source(protocol: &ir::Protocol, constants: &Constants) -> Vec<Request> {
         Request::of_columns(protocol, &|column| shape::column(column, protocol, constants))
     }
 
-    /// The same, if more is known of its columns.
+    /// Like [`Request::of_source`], with a function that supplies the schema of each column.
     pub fn of_columns(protocol: &ir::Protocol, schema: &dyn Fn(&ir::Column) -> Schema) -> Vec<Request> {
         let columns = |all: &[ir::Column]| -> Vec<(String, Schema)> {
             all.iter().map(|c| (c.name.clone(), schema(c))).collect()
@@ -137,7 +138,7 @@ fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mu
                 inside(field, format!("{text}.{field}"), item, Step::Item(i));
             }
         }
-        // One of several: `jobs` holds a `job`.
+        // The item of a list gets the singular name: `jobs` holds a `job`.
         Schema::Option(item) => inside(name, format!("{text}?"), item, Step::Inside),
         Schema::List(item) => {
             let one = name.strip_suffix('s').unwrap_or(name);
@@ -154,7 +155,7 @@ fn all_parts(name: &str, text: String, schema: &Schema, way: Vec<Step>, out: &mu
     }
 }
 
-/// Visits all that a way leads to.
+/// Visits all values that the path `way` leads to.
 fn follow(value: &mut Value, way: &[Step], visit: &mut dyn FnMut(&mut Value)) {
     let Some((step, rest)) = way.split_first() else { return visit(value) };
     match (step, value) {
@@ -171,7 +172,7 @@ fn follow(value: &mut Value, way: &[Step], visit: &mut dyn FnMut(&mut Value)) {
 }
 
 impl Part {
-    /// Its value in a request with its answer; of a list, the item with a number (counted round).
+    /// This part's value in a request and its response. In a list, `item` is the index, modulo the length.
     fn value(&self, args: &[Value], reply: &[Value], item: u32) -> Option<Value> {
         let (first, rest) = self.way.split_first()?;
         let Step::Item(column) = first else { return None };
@@ -190,7 +191,8 @@ impl Part {
         Some(at.clone())
     }
 
-    /// The way to it as numbers: a column, then items and fields; what is in an option at 0, and of a list this item.
+    /// The path as indexes: a column, then items and fields. The index is 0 for an option's content, and `item` for a
+    /// list.
     pub fn path(&self, item: u32) -> Vec<u32> {
         let number = |step: &Step| match step {
             Step::Item(i) | Step::Variant(_, i) => *i as u32,
@@ -200,7 +202,8 @@ impl Part {
         self.way.iter().map(number).collect()
     }
 
-    /// The ways to its places in an argument: that as a whole, or at any depth each id, and what has its name and shape.
+    /// The paths within an argument at which this part fits: the whole argument, or else every nested value of the same
+    /// schema that is an id or has the same name.
     fn ways_into(&self, name: &str, schema: &Schema) -> Vec<Vec<Step>> {
         if self.schema == *schema {
             return vec![Vec::new()];
@@ -213,12 +216,13 @@ impl Part {
         inside.into_iter().map(|part| part.way).collect()
     }
 
-    /// Whether an argument can take it.
+    /// Whether this part fits anywhere in an argument.
     pub fn goes_into(&self, name: &str, schema: &Schema) -> bool {
         !self.ways_into(name, schema).is_empty()
     }
 
-    /// Visits its places in the value of an argument, each with its number. `None` and an empty list have none.
+    /// Visits each position in an argument's value at which this part fits, with its index. `None` and an empty list
+    /// have no positions.
     pub fn places(
         &self,
         (name, schema): &(String, Schema),
@@ -234,7 +238,7 @@ impl Part {
         }
     }
 
-    /// Whether it is a tuple or a struct with an id in it.
+    /// Whether this part is a tuple or a struct that contains an id.
     fn has_ids(&self) -> bool {
         match &self.schema {
             Schema::Tuple(items) => items.contains(&Schema::Id),
@@ -243,13 +247,13 @@ impl Part {
         }
     }
 
-    /// Whether it is an id, or has the argument's name.
+    /// Whether this part fits the argument, and is an id or has the argument's name.
     pub fn is_meant_for(&self, name: &str, schema: &Schema) -> bool {
         self.fits(name, schema) >= 3
     }
 
-    /// How well it fits an argument: nobody makes up an id; else by name, by a type that says what it is, by its shape
-    /// alone, or not.
+    /// Rates how well this part fits an argument: 4 for ids, which a client cannot invent; 3 for the same name; 2 for
+    /// the same struct type; 1 for the same schema only; 0 if it does not fit.
     fn fits(&self, name: &str, schema: &Schema) -> usize {
         if matches!(self.schema, Schema::Bool | Schema::Unit) || !self.goes_into(name, schema) {
             return 0;
@@ -266,9 +270,10 @@ impl Part {
 }
 
 impl After {
-    /// Puts the parts of an earlier answer in their places. `answers` are those to [`After::request`], the latest first, each with
-    /// the arguments of its request. Whether there was one that has the parts.
-    /// Further places in one argument get further items and earlier answers.
+    /// Copies parts of an earlier response into `args`. Returns whether some response had all the parts.
+    ///
+    /// `answers` holds the responses to [`After::request`], latest first, each with the arguments of its request. If an
+    /// argument has several positions for a part, they get successive list items and earlier responses.
     pub fn fill(
         &self,
         requests: &[Request],
@@ -292,42 +297,44 @@ impl After {
         !found.is_empty()
     }
 
-    /// Which of so many answers, the latest first, goes to the place with a number. With an even item all get the same one.
+    /// Which of the `answers` responses, latest first, fills position `place`. If `item` is even, all positions use the
+    /// same.
     pub fn which(&self, answers: usize, place: u32) -> usize {
         ((self.back as usize).min(answers - 1) + (place * (self.item % 2)) as usize) % answers
     }
 
-    /// This, and what is taken from other answers.
+    /// Iterates over this value and those in `also`.
     pub fn all(&self) -> impl Iterator<Item = &After> {
         std::iter::once(self).chain(&self.also)
     }
 
-    /// Leaves an argument as it is.
+    /// Excludes the argument at index `place` from being replaced.
     pub fn spare(&mut self, place: usize) {
         self.takes.retain(|(arg, _)| *arg != place);
         self.also.iter_mut().for_each(|other| other.spare(place));
     }
 }
 
-/// Draws requests.
+/// Generates random requests.
 #[derive(Clone, Debug)]
 pub struct Requests {
-    /// All that there are.
+    /// All kinds of request.
     pub all: Arc<[Request]>,
     pool: Pool,
     constants: Arc<Constants>,
-    /// By request, how often it comes.
+    /// The relative frequency of each kind of request.
     weights: Vec<usize>,
-    /// By request, whose answers it can use, with how well all its arguments fit together, and the best of them.
+    /// For each request, the requests whose responses it can use, each with the sum and the maximum of its arguments'
+    /// ratings.
     sources: Arc<[Vec<(usize, usize, usize)>]>,
-    /// Whether answers are used also where only their shape fits: a revision for `base`, say.
+    /// Whether responses are usually reused even if only their schema fits, such as a revision for an argument `base`.
     pub eager: bool,
-    /// See [`Requests::about_few`]: the seed of their values.
+    /// The seed of the few values, if [`Requests::about_few`] was called.
     subjects: Option<u64>,
 }
 
 impl Requests {
-    /// All requests with all values.
+    /// Creates a generator for all requests, with the full pool of values.
     pub fn new(all: Vec<Request>, constants: &Constants, layout: Arc<Layout>) -> Requests {
         let best = |args: &[(String, Schema)], from: &Request| {
             let fit = |(name, schema): &(String, Schema)| {
@@ -345,11 +352,11 @@ impl Requests {
         Requests { all: all.into(), pool, constants, weights, sources, eager: false, subjects: None }
     }
 
-    /// Those of one run: some values only, so that requests meet, and another mix of requests.
+    /// A generator for one run: it has a subset of the values, so that requests conflict, and a random mix of requests.
     pub fn some(&self, dice: &mut Dice) -> Requests {
         let mut weights: Vec<usize> =
             self.all.iter().map(|_| [0, 1, 1, 1, 2, 2, 4, 8][dice.below(8)]).collect();
-        // Whoever takes part finds what it needs.
+        // If a request is enabled, also enable the requests whose responses it needs.
         for (request, sources) in self.sources.iter().enumerate() {
             if weights[request] > 0 {
                 sources
@@ -364,8 +371,8 @@ impl Requests {
         Requests { pool: self.pool.some(dice), weights, ..self.clone() }
     }
 
-    /// The same about few things at a time: all arguments of one name have one to three values, which change slowly. So requests agree
-    /// in several arguments at once, as the steps in the life of one order or lease do.
+    /// Restricts all arguments of one name to between one and three values, which change slowly. Requests then agree in
+    /// several arguments at once, as the successive steps of one order or lease do.
     pub fn about_few(self, dice: &mut Dice) -> Requests {
         Requests { subjects: Some(dice.word()), ..self }
     }
@@ -382,12 +389,12 @@ impl Requests {
         }
     }
 
-    /// The same with so few values that any two arguments are often equal, and without the program's constants.
+    /// A generator without the program's constants, and with so few values that any two arguments are often equal.
     pub fn narrow(&self, dice: &mut Dice) -> Requests {
         Requests { pool: self.pool.narrow(dice), constants: Arc::default(), ..self.clone() }
     }
 
-    /// A number or a text that the program mentions, of a shape.
+    /// A random number or string of the given schema that the program mentions.
     pub fn constant(&self, schema: &Schema, dice: &mut Dice) -> Option<Value> {
         let all = self.constants_of(schema);
         (!all.is_empty()).then(|| dice.pick(&all).clone())
@@ -410,7 +417,8 @@ impl Requests {
         }
     }
 
-    /// How long a client pauses between requests, in milliseconds: not at all, or so that a time of the program is over after one or two.
+    /// A random pause between requests, in milliseconds: zero, or such that one of the program's time spans ends after
+    /// one or two pauses.
     pub fn pause(&self, dice: &mut Dice) -> u64 {
         let spans = self.constants.spans();
         if spans.is_empty() || dice.percent(35) {
@@ -420,7 +428,7 @@ impl Requests {
         *dice.pick(&Requests::pauses_for(span))
     }
 
-    /// All of those but 0.
+    /// All non-zero values that [`Requests::pause`] can return.
     pub fn all_pauses(&self) -> impl Iterator<Item = u64> {
         self.constants.spans().into_iter().flat_map(Requests::pauses_for)
     }
@@ -434,14 +442,14 @@ impl Requests {
         self.constants.pauses()
     }
 
-    /// The requests whose answers fit a request best: by the names of its arguments, or by types that say what they are.
+    /// The requests whose responses best fit the arguments of `request`, by name or by a distinctive type.
     pub fn sources(&self, request: usize) -> Vec<usize> {
         let all = &self.sources[request];
         let best = all.iter().map(|(_, _, most)| *most).max().unwrap_or(0).max(2);
         all.iter().filter(|(_, _, most)| *most == best).map(|(from, ..)| *from).collect()
     }
 
-    /// The request with a number.
+    /// Generates a request of a random kind. `number` is its position in the run.
     ///
     /// # Panics
     /// If there are no requests.
@@ -457,7 +465,7 @@ impl Requests {
         self.one(chosen.expect("the number drawn is below the sum"), dice, number)
     }
 
-    /// The request with a number, if it is known which.
+    /// Generates a request of the kind `request`. `number` is its position in the run.
     pub fn one(&self, request: usize, dice: &mut Dice, number: u32) -> Asked {
         let mut args: Vec<Value> =
             self.all[request].args.iter().map(|(name, s)| self.argument(name, s, dice, number)).collect();
@@ -465,7 +473,8 @@ impl Requests {
         Asked { request, args, after: self.after(request, dice) }
     }
 
-    /// Keeps ranges short: a limit such as `if seats <= 10_000` is a constant too, and no run would end with so many rows.
+    /// Reduces arguments that bound a range. A limit such as `if seats <= 10_000` is a constant too, and a run with
+    /// that many rows would not finish.
     pub fn shorten(&self, request: usize, args: &mut [Value]) {
         for (arg, (name, _)) in args.iter_mut().zip(&self.all[request].args) {
             if let Value::Int(n @ 101..) = arg
@@ -492,10 +501,11 @@ impl Requests {
         for (arg, (name, schema)) in self.all[request].args.iter().enumerate() {
             let fits = || parts.iter().map(|p| p.fits(name, schema));
             let fit = fits().max().unwrap_or(0);
-            // Mostly all that belongs together; now and then something else beside it, as a mistaken client has it.
+            // Usually take all related arguments. Sometimes leave one unrelated, as a buggy client would.
             if dice.percent([0, if best > 1 || self.eager { 80 } else { 40 }, 95, 95, 95][fit]) {
                 let same = fits().enumerate().filter(|(_, f)| *f == fit).map(|(i, _)| i);
-                // What was answered says more than what was asked. Several ids go each to its own argument.
+                // Prefer parts of the response to earlier arguments. If there are several ids, each goes to its own
+                // argument.
                 let best = same.min_by_key(|i| {
                     let part = &parts[*i];
                     let other = part.name != *name;
@@ -519,7 +529,7 @@ impl Requests {
         Some(after)
     }
 
-    /// Mostly gives an argument another answer if this one has nothing of its own for it.
+    /// If this response has no part specifically for an argument, usually fills the argument from another response.
     fn also(&self, request: usize, arg: usize, after: &mut After, dice: &mut Dice) {
         let (args, parts) = (&self.all[request].args, &self.all[after.request].parts);
         let (name, schema) = &args[arg];
@@ -606,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_no_length_to_try() {
+    fn a_large_limit_is_not_used_as_a_range_length() {
         let text = "protocol p; role s; request open(show: u64, seats: u64) -> () at s; at s { table free(show: u64, seat: u64);
             free(k, i) <= open(_, k, n), if n <= 10_000, for i in 0..n; reply open(r) <~ open(r, ..); }";
         let program = anabranch_lang::parse_str(text).protocol.expect("a protocol");
@@ -619,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn two_ids_of_an_answer_stay_together() {
+    fn two_ids_of_a_response_stay_together() {
         let id = |serial| Value::Id(anabranch_core::id::Id { route: 0, node: 7, serial });
         let named = |names: [&str; 2]| names.map(|name| (name.to_string(), Schema::Id)).to_vec();
         let pair = |name: &str| vec![(name.to_string(), Schema::Tuple(vec![Schema::Id; 2]))];
@@ -642,9 +652,10 @@ mod tests {
         }
     }
 
-    /// `ack` needs the token that `lease` gave, for the job of the same lease, in the queue that it was asked of.
+    /// `ack` needs the token that `lease` returned, the job of the same lease, and the queue that the lease was
+    /// requested from.
     #[test]
-    fn a_request_takes_what_belongs_together_from_one_answer() {
+    fn related_arguments_come_from_one_response() {
         let parsed = anabranch_lang::parse_str(QUEUE);
         let program = parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics));
         let constants = Constants::of(&program);
@@ -662,7 +673,7 @@ mod tests {
                 continue;
             }
             drawn += 1;
-            // The token's type says whose it is, mostly.
+            // The token's type usually identifies `lease` as its source.
             if requests.all[after.request].name != "lease" {
                 continue;
             }

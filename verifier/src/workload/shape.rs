@@ -1,4 +1,4 @@
-//! Shapes of columns whose types are known from the program's text alone.
+//! Derives the schemas of columns from a program's source text alone.
 
 use super::Constants;
 use super::Request;
@@ -8,8 +8,8 @@ use crate::eval::ty::Ty;
 use anabranch_core::data::Schema;
 use anabranch_lang::ir::{Column, Protocol};
 
-/// The shape of a column. A type that is declared in Rust, outside of the program, becomes an enum of the variants that
-/// the program mentions, their fields being opaque; one that it never takes apart has two values that differ.
+/// The schema of a column. A type that is declared in Rust, outside the program, becomes an enum of the variants that
+/// the program mentions, with opaque fields. If the program mentions none, the type has two distinct values.
 pub fn column(column: &Column, protocol: &Protocol, constants: &Constants) -> Schema {
     match syn::parse2::<syn::Type>(column.ty.0.clone()) {
         Ok(ty) => of(&ty, protocol, constants),
@@ -66,14 +66,14 @@ fn of(ty: &syn::Type, protocol: &Protocol, constants: &Constants) -> Schema {
     }
 }
 
-/// Something of which only equality is known.
+/// An opaque type: it has two values, and supports only equality.
 fn opaque(name: &str) -> Schema {
     let variant = |i: u32| (format!("{name}#{i}"), Vec::new());
     Schema::Enum(name.to_string(), (0..2).map(variant).collect())
 }
 
 impl Items {
-    /// A protocol's requests, with what is known here of their types.
+    /// A protocol's requests, with schemas from the type declarations among these items.
     pub fn requests(&self, protocol: &Protocol) -> Vec<Request> {
         let shapes = self.shapes(protocol);
         Request::of_columns(protocol, &|column| schema(&Ty::parse(&column.ty, protocol), &shapes))

@@ -405,7 +405,7 @@ fn plain(e: &syn::Expr) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn instances_are_not_swapped_where_anything_tells_them_apart() {
+    fn distinguishable_instances_are_not_interchangeable() {
         let swaps = |more: &str| {
             let text = format!(
                 "protocol p; role w; role b; message hi(k: u64, from: w) to b;

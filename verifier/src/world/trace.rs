@@ -1,7 +1,7 @@
-//! Runs as traces, to be told and drawn.
+//! Converts runs of the model into traces, which can be printed and drawn.
 //!
-//! Time is a millisecond per move. A message that a crash put at risk and that nothing took afterwards is told
-//! as lost in that crash.
+//! Each move takes one millisecond. A message that a crash put at risk, and that was never received, is shown as lost
+//! in that crash.
 
 use super::state::{Flight, State};
 use super::{Move, World};
@@ -12,14 +12,14 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::{Head, RelId, RelationKind, RoleId};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A trace under way.
+/// A trace under construction.
 struct Writer {
     trace: Trace,
     time_us: u64,
     /// Numbers of messages in flight.
     numbers: BTreeMap<Flight, VecDeque<u64>>,
     next: u64,
-    /// Messages at risk: the step of the crash after which they are lost if nothing takes them.
+    /// The messages at risk, each with the step of the crash that loses it unless it is received later.
     risky: BTreeMap<u64, usize>,
     /// Incarnation and number of the next tick, by node.
     ticks: Vec<(u64, u64)>,
@@ -32,7 +32,7 @@ impl Writer {
 }
 
 impl World {
-    /// A run as a trace; `violation` is told at its end.
+    /// Converts a run into a trace, which ends with `violation` if there is one.
     pub fn trace(&mut self, moves: &[Move], violation: Option<&Violation>) -> Trace {
         let nodes = self.seats.iter().map(|seat| NodeName {
             role: self.system.protocol.role(RoleId(u32::from(seat.role))).name.clone(),
@@ -75,7 +75,7 @@ impl World {
                 facts,
             });
         }
-        // Insert from the back, so that earlier places stay right.
+        // Insert from the back, so that earlier indexes stay valid.
         let mut lost: Vec<(usize, u64)> = writer.risky.iter().map(|(m, step)| (*step, *m)).collect();
         lost.sort_unstable();
         for (place, message) in lost.into_iter().rev() {
@@ -114,7 +114,7 @@ impl World {
         writer.push(What::Invoke { client, op, request, args });
     }
 
-    /// Requests in flight that have no number yet were sent just now.
+    /// Records a send for each request in flight that has no number yet.
     fn tell_asked(&self, writer: &mut Writer, state: &State) {
         for flight in &state.net {
             let message = self.messages.get(flight.message);
@@ -142,7 +142,7 @@ impl World {
         number
     }
 
-    /// Tells one move; `None` if the run ends with it.
+    /// Records one move. Returns the next state, or `None` if the run ends with this move.
     fn tell(&mut self, writer: &mut Writer, state: &State, chosen: &Move) -> Option<State> {
         let moved = self.make(state, chosen)?;
         let mut told: Vec<(u32, u32, u32)> = Vec::new();
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// State relations alone.
+    /// Keeps only state relations.
     fn state_rows(&self, facts: &Facts) -> Facts {
         let state = |rel: &RelId| !self.system.protocol.relation(*rel).is_event();
         facts.iter().filter(|(rel, _)| state(rel)).map(|(rel, rows)| (*rel, rows.clone())).collect()

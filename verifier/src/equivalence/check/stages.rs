@@ -388,7 +388,7 @@ fn second_client(c: &mut Comparison<'_>) -> Vec<Scope> {
     scripts.iter().map(|clients| c.plain_scope(clients, 0, 0)).collect()
 }
 
-/// The pairs of concurrent requests that the short sequences have not reached.
+/// The pairs of concurrent requests that the short sequences did not cover.
 fn remaining_pairs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
     let Some(template) = unmet(c).into_iter().next() else { return Ok(false) };
     let clients = with_dice(c, |c, dice| c.script(template, dice));

@@ -5,7 +5,7 @@ use super::node;
 const M: &str = "message p(x: u64, y: u64) to node; message d(x: u64) to node;";
 
 #[test]
-fn count_sum_collect_go_by_combinations_and_count_of_by_values() {
+fn aggregates_use_combinations_but_count_of_a_column_uses_values() {
     let mut n = node(
         M,
         "table t(x: u64, y: u64); t(x, y) <= p(x, y); t(x, _) <- d(x);
@@ -21,13 +21,13 @@ fn count_sum_collect_go_by_combinations_and_count_of_by_values() {
         .is("loops", "(1, 6) (2, 3)");
     n.tick("d(1)");
     n.tick("").is("all", "(2, 1)").is("of", "(1)").is("total", "(5)").is("pairs", "(1)");
-    // Over nothing there is no row, grouped or not.
+    // An aggregate over no rows has no row, whether it is grouped or not.
     n.tick("d(2)");
     n.tick("").is("all", "").is("of", "").is("total", "").is("list", "");
 }
 
 #[test]
-fn ties_go_by_the_second_value() {
+fn ties_are_broken_by_the_second_value() {
     let mut n = node(
         "message q(b: u64, v: u64) to node;",
         "table t(b: u64, v: u64); t(b, v) <= q(b, v);
@@ -62,7 +62,7 @@ fn first_gap() {
 
 #[test]
 fn groups_are_by_variables_not_by_values() {
-    // Two groups give the same row twice; relations are sets.
+    // Two groups derive the same row, which appears once because relations are sets.
     let mut n = node(M, "event e(x / 2, count(y)) <= p(x, y);");
     n.tick("p(2, 0), p(3, 0)").is("e", "(1, 1)");
     n.tick("p(2, 0), p(3, 0), p(3, 1)").is("e", "(1, 1) (1, 2)");

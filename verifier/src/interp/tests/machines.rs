@@ -1,4 +1,4 @@
-//! Machines: slots in order, once each.
+//! State machines apply each slot once, in order.
 
 use super::node;
 
@@ -23,21 +23,21 @@ fn commands_run_in_order_once_each() {
 }
 
 #[test]
-fn questions_see_the_commands_of_their_tick_and_change_nothing() {
+fn queries_see_the_commands_of_their_tick_and_change_nothing() {
     let asks = "kv.ask(c) <= s(c); event told(c, out) <= kv.answer(c, out);";
     let mut n = node(M, &format!("{KV} {asks}"));
-    // 4, then 3·4 + 1 + 5 = 18. Asked with 2, it would be 3·18 + 0 + 2; the odd one gets no answer.
+    // The state is 4, then 3·4 + 1 + 5 = 18. The query 2 returns 3·18 + 0 + 2, and the odd query returns nothing.
     n.tick("m(0, 4), m(1, 5), s(2), s(3)").is("told", "(2, 56)").is("next", "(2)");
     n.tick("s(2)").is("told", "(2, 56)").is("next", "(2)");
     n.tick("m(2, 0)").is("done", "(2, 56)").is("told", "");
 }
 
 #[test]
-fn images_jump_forward() {
+fn loading_a_snapshot_skips_slots() {
     let mut n = node(M, KV);
     n.tick("m(0, 4)");
     n.tick("s(1), m(2, 1)").deferred(true);
-    // Loaded at 3: the command for slot 2 is too late now; slot 3 goes on from the image.
+    // The snapshot is loaded at slot 3, so the command for slot 2 is ignored, and slot 3 continues from the snapshot.
     n.tick("m(3, 0)").is("done", "(3, 15)").is("fresh", "(4)");
 }
 

@@ -1,8 +1,8 @@
-//! The eleven points of the language reference, each as a small program whose ticks are written down by hand.
+//! Tests the eleven points of the language reference, each with a small program and the expected results of its ticks.
 //!
-//! `node(outside, inside)` runs a role `node` of two instances (this is instance 0) beside a role `peer`.
-//! `tick("m(1), q(2)")` hands over messages or, for timers, fires rows; the result is asked for the facts of the
-//! fixpoint as text.
+//! `node(outside, inside)` runs instance 0 of a role `node`, which has two instances, beside a role `peer`.
+//! `tick("m(1), q(2)")` delivers messages, or fires timer rows. Its result has methods that compare the fixpoint's
+//! facts with a text.
 
 mod aggregates;
 mod machines;
@@ -33,10 +33,10 @@ struct Ticked {
 fn node(outside: &str, inside: &str) -> Node {
     let text = format!("protocol p; role node; role peer; {outside} at node {{ {inside} }}");
     let parsed = anabranch_lang::parse_str(&text);
-    let mistakes: Vec<_> =
+    let errors: Vec<_> =
         parsed.diagnostics.iter().filter(|d| d.severity == anabranch_lang::diag::Severity::Error).collect();
-    assert!(mistakes.is_empty(), "{mistakes:#?}");
-    let protocol = Arc::new(parsed.protocol.expect("no mistakes"));
+    assert!(errors.is_empty(), "{errors:#?}");
+    let protocol = Arc::new(parsed.protocol.expect("the program has no errors"));
     let closed = Closed::new(&protocol).unwrap_or_else(|e| panic!("{}", e[0]));
     let setup = Setup {
         ids: Ids::Hashed,
@@ -73,7 +73,7 @@ impl Node {
         Ticked { protocol: self.protocol.clone(), outcome }
     }
 
-    /// A tick, and deferred ones until there is none: the last one.
+    /// Runs a tick and all deferred ticks after it, and returns the last.
     fn settle(&mut self, facts: &str) -> Ticked {
         let mut ticked = self.tick(facts);
         while ticked.outcome.deferred {
@@ -91,7 +91,7 @@ impl Node {
         self.interp.crash();
     }
 
-    /// Between ticks.
+    /// The rows of a relation between ticks, as text.
     fn resting(&self, name: &str) -> String {
         text(&self.interp.resting(), self.rel(name))
     }
@@ -136,7 +136,7 @@ impl Ticked {
     }
 }
 
-/// `m(1, Some(2)), q(req(1), @0)` and the like.
+/// Parses facts such as `m(1, Some(2)), q(req(1), node(0))`.
 fn parse_facts(text: &str) -> Vec<(String, Vec<Value>)> {
     let all = syn::parse_str::<syn::ExprTuple>(&format!("({text},)"));
     let all = if text.is_empty() { vec![] } else { all.expect(text).elems.into_iter().collect() };

@@ -1,4 +1,4 @@
-//! Points 1 to 10.
+//! Points 1 to 10 of the language reference.
 
 use super::node;
 
@@ -24,7 +24,7 @@ fn point_2_deletion_beats_now_and_next_beats_deletion() {
     );
     n.tick("m(1)").is("q", "(1)").sends("out(1) @ 0");
     assert_eq!(n.resting("q"), "");
-    // A row that is deleted and scheduled is untouched: not new, and causes nothing.
+    // A row that is both deleted and scheduled is unchanged: it is not new, and causes no deferred tick.
     let mut n =
         node(M, "table t(x: u64); t(x) <= m(x); t(x) <- d(x); t(x) <+ d(x); event fresh(x) <= new t(x);");
     n.tick("m(1)").is("fresh", "(1)").deferred(false);
@@ -42,7 +42,7 @@ fn point_3_a_tick_that_changed_something_is_followed_at_once() {
     n.tick("").is("e", "(2)").deferred(true);
     n.tick("").is("e", "(1)").deferred(true);
     n.tick("").is("e", "(0)").is("seen", "(0) (1) (2)").deferred(false);
-    // Deleting what is not there changes nothing, nor does inserting what is.
+    // Deleting an absent row changes nothing, and neither does inserting a present one.
     let mut n = node(M, "table t(x: u64); t(x) <- d(x); t(x) <+ m(x);");
     n.tick("d(1)").deferred(false);
     n.tick("m(1)").deferred(true);
@@ -100,7 +100,7 @@ fn point_6_new_is_true_now_and_not_carried_over() {
     n.tick("d(1)").is("free", "").is("fresh", "").deferred(true);
     n.tick("").is("free", "(1)").is("fresh", "(1)").is("was", "(1)");
     n.tick("").is("free", "(1)").is("fresh", "");
-    // A row that a deletion takes and the next tick brings back is new again.
+    // A row that is deleted, and derived again in the next tick, is new again.
     let mut n = node(
         M,
         "table t(x: u64); t(x) <= m(x); t(x) <- d(x); event back(x: u64); back(x) <+ d(x); t(x) <= back(x); event fresh(x) <= new t(x);",
@@ -108,7 +108,7 @@ fn point_6_new_is_true_now_and_not_carried_over() {
     n.tick("m(1)").is("fresh", "(1)");
     n.tick("d(1)").is("fresh", "");
     n.tick("").is("t", "(1)").is("fresh", "(1)");
-    // The first values of variables are carried over.
+    // The initial values of variables are carried over.
     let mut n = node(M, "var v(x: u64) = 3; event fresh(x) <= new v(x); v(x) <+ m(x);");
     n.tick("").is("v", "(3)").is("fresh", "");
     n.tick("m(4)").is("v", "(3)").is("fresh", "");
@@ -124,7 +124,7 @@ fn point_6_a_replaced_row_takes_its_views_with_it() {
     );
     n.tick("m(1)").is("fresh", "(1)");
     n.tick("d(5)").is("fresh", "");
-    // The variable's old row was gone before its new one came, hence so was the view's row.
+    // The variable's old row was removed before its new one was inserted, so the view's row was removed too.
     n.tick("").is("both", "(1)").is("fresh", "(1)");
 }
 
@@ -149,7 +149,7 @@ fn point_7_new_of_a_join_fires_whichever_half_comes_last() {
 
 #[test]
 fn point_7_projection_of_a_view_whose_rows_change_places() {
-    // v(1, 1) goes by the deletion that brings v(1, 2): the projection holds all the time.
+    // The deletion that removes v(1, 1) also adds v(1, 2), so the projection holds throughout.
     let mut n = node(
         M,
         "table t(x: u64); t(x) <= m(x); t(x) <- d(x);
@@ -209,7 +209,7 @@ fn point_10_keys() {
     n.tick("m(1)").is("t", "(1, 1)").deferred(true);
     n.tick("").is("t", "(1, 9)").deferred(false);
     assert!(n.breaks("m(1), d(1)").contains("two `<+` rows for a key of `t`"));
-    // What broke left no trace.
+    // The failed tick had no effect.
     n.tick("").is("t", "(1, 9)");
     // A deletion that matches the old row leaves the new one.
     let mut n = node(
@@ -233,7 +233,7 @@ fn lattices_merge() {
     n.tick("m(1)").deferred(false);
     n.tick("m(2)").deferred(true);
     n.tick("p(1, 5)").is("best", "(1, 5) (2, 2)").is("fresh", "(1, 5) (2, 2)").is("key", "(2)");
-    // The merged row replaces the other one without its key ever being gone.
+    // The merged row replaces the old one, and the key is never absent in between.
     n.tick("p(1, 9)").is("best", "(1, 9) (2, 2)").is("key", "");
     n.tick("").is("best", "(2, 2)");
 }
@@ -263,7 +263,7 @@ fn look_ups_patterns_loops_and_addresses() {
 }
 
 #[test]
-fn on_blocks_draw_once() {
+fn an_on_block_generates_one_id_for_all_its_rules() {
     let mut n = node(
         M,
         "event a(i: Id, x: u64); event b(i: Id, x: u64);
@@ -274,7 +274,7 @@ fn on_blocks_draw_once() {
 }
 
 #[test]
-fn a_node_that_lost_its_state_hears_of_it_in_its_first_tick() {
+fn replaced_holds_only_in_the_first_tick() {
     let mut n = node("", "event told(n: u64); told(n) <= start(n), replaced();");
     n.interp.replaced();
     n.tick("").is("told", "(1)");

@@ -1,4 +1,4 @@
-//! Timers have rows.
+//! Starting, firing and cancelling timer rows.
 
 use super::{Node, node};
 
@@ -9,7 +9,7 @@ fn waiting(n: &mut Node, facts: &str) -> String {
 }
 
 #[test]
-fn rows_wait_fire_and_cease() {
+fn rows_start_fire_and_are_cancelled() {
     let mut n = node(
         "message m(x: u64) to node; message d(x: u64) to node;",
         "table t(x: u64); t(x) <= m(x); t(x) <- d(x); timer late(x: u64) after 100ms while t(x); event fired(x) <= late(x);",
@@ -19,13 +19,13 @@ fn rows_wait_fire_and_cease() {
     assert_eq!(waiting(&mut n, "m(2)"), "[1]@1100 [2]@1150");
     n.now_ms = 1100;
     n.tick("late(1), late(3)").is("fired", "(1)");
-    // Once per row, as long as it holds.
+    // A row fires only once while it holds.
     assert_eq!(waiting(&mut n, ""), "[2]@1150");
     n.tick("late(1)").is("fired", "");
-    // A row that ceased starts anew.
+    // A row that was cancelled starts again with the full delay.
     n.settle("d(1)");
     assert_eq!(waiting(&mut n, "m(1)"), "[1]@1200 [2]@1150");
-    // A row ceases at the end of the tick that deletes it.
+    // A row is cancelled at the end of the tick that deletes it.
     assert_eq!(waiting(&mut n, "d(1)"), "[2]@1150");
     n.tick("late(1)").is("fired", "");
     n.crash();
@@ -43,15 +43,15 @@ fn rows_carry_their_durations() {
         let waiting = n.settle(facts).outcome.waiting;
         waiting.iter().map(|w| w.due_ms).collect::<Vec<_>>()
     };
-    assert_eq!(due(&mut n, "m(1, 100), m(2, 0)"), [1100, 1001], "none waits less than a millisecond");
+    assert_eq!(due(&mut n, "m(1, 100), m(2, 0)"), [1100, 1001], "the minimum delay is 1 ms");
     n.now_ms = 1050;
-    // The same duration once more is no change, another one begins anew.
+    // Setting the same duration again changes nothing. Another duration restarts the timer.
     assert_eq!(due(&mut n, "m(1, 100)"), [1100, 1001]);
     assert_eq!(due(&mut n, "m(1, 80)"), [1130, 1001]);
 }
 
 #[test]
-fn every_doubles() {
+fn a_periodic_timer_doubles_its_delay() {
     let mut n = node("", "timer pulse every 10ms..30ms; event e(1) <= pulse();");
     assert_eq!(waiting(&mut n, ""), "[]@1010");
     n.now_ms = 1010;
