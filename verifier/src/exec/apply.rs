@@ -64,7 +64,7 @@ impl Exec {
                     state.dirty.insert(row);
                 }
                 Class::View { kind: ViewKind::Recursive(n), .. } => {
-                    assert!(self.plan.recursive[*n].insert_only && weight == 1, "only insert-only units take deltas");
+                    assert!(self.plan.recursive[*n].insert_only && weight == 1, "insertions only");
                     self.candidates.entry(view).or_default().insert(row);
                 }
                 other => panic!("a delta into {other:?}"),

@@ -61,7 +61,7 @@ impl Program {
         let given = |a: &Aggregate, b: &Binding<'_>| -> Option<Vec<Value>> {
             a.args.iter().map(|e| self.eval(e, b, &[], world, moment)).collect()
         };
-        let arguments = |a: &Aggregate, b: &Binding<'_>| given(a, b).expect("bindings with arithmetic errors were removed");
+        let arguments = |a: &Aggregate, b: &Binding<'_>| given(a, b).expect("errors were filtered out");
         let found: Vec<Binding<'_>> =
             found.into_iter().filter(|b| aggregates.iter().all(|(_, _, a)| given(a, b).is_some())).collect();
         // Combinations that agree on all variables outside of aggregates form a group. Without any combination

@@ -57,7 +57,7 @@ impl System {
     fn answer(&self, call: RelId, row: &Row, way: u32) -> (RelId, Row) {
         let made = self.protocol.relation(call);
         let part = if way + 1 == WAYS { Call::Failed } else { Call::Done };
-        let rel = self.protocol.of_call(made, part).expect("a call has relations for both result and failure");
+        let rel = self.protocol.of_call(made, part).expect("a call has both outcomes");
         let key = made.key.unwrap_or(made.columns.len());
         let term = Value::tuple([Value::str(&made.name), nameless(&Value::tuple(row.iter().cloned()), true)]);
         let results = (key..self.protocol.relation(rel).columns.len())
