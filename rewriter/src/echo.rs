@@ -117,7 +117,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
         }
     }
     forgets(s, cone, event)?;
-    at_rest(s, cone)?;
+    is_idle(s, cone)?;
     let names: Vec<String> = key.iter().map(|c| s.relation(event).columns[*c].name.clone()).collect();
     let mut shown = Shown { pure: rules.clone(), ..Shown::default() };
     shown.assumptions.extend(prompt(s.p, &rules));
@@ -167,7 +167,7 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
 }
 
 /// Checks that a key is idle until its fact has crossed: no timer fires, and no `forget` acts on a missing row.
-fn at_rest(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+fn is_idle(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let acts = |rel: &&RelId| {
         matches!(s.relation(**rel).kind, RelationKind::Timer(_))

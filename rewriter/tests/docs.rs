@@ -1,5 +1,6 @@
-//! Every block of `docs/rewriting.md`: programs are checked, plans carried out on the program before them, and those
-//! marked as refused are refused for the reason that the page names. Text is what `anabranch explain` says of the program.
+//! Tests every block of `docs/rewriting.md`. Programs are checked, and each plan is applied to the program before it. A
+//! plan that is marked as refused must be refused for the named item. Text blocks must equal the output of
+//! `anabranch explain`.
 
 use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};

@@ -1,13 +1,14 @@
-//! What is checked in is what the plans give: every `*.plan.toml` under `protocols`, `benches/paper` and `examples/raft` is applied to the
-//! protocol of that name in its crate and compared with the `.rs` and `.toml` beside it. `ANABRANCH_UPDATE=1` writes them.
+//! Checks that the checked-in scaled protocols are current. Every `*.plan.toml` under `protocols`, `benches/paper` and
+//! `examples/raft` is applied to the named protocol in its crate, and compared with the `.rs` and `.toml` beside it.
+//! `ANABRANCH_UPDATE=1` rewrites those files.
 
 use anabranch_rewriter::plan;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-fn files(folder: &Path, out: &mut Vec<PathBuf>) {
+fn files(dir: &Path, out: &mut Vec<PathBuf>) {
     let mut entries: Vec<PathBuf> =
-        fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path()).collect();
+        fs::read_dir(dir).expect("a directory").map(|e| e.expect("an entry").path()).collect();
     entries.sort();
     for path in entries {
         match path.is_dir() {
@@ -17,10 +18,10 @@ fn files(folder: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// The protocol of a name among the files of a folder.
-fn base(folder: &Path, name: &str) -> anabranch_lang::ir::Protocol {
+/// Finds the named protocol among the files of a directory.
+fn base(dir: &Path, name: &str) -> anabranch_lang::ir::Protocol {
     let mut all = Vec::new();
-    files(folder, &mut all);
+    files(dir, &mut all);
     let declaration = format!("protocol {name};");
     for path in all.iter().filter(|p| p.extension().is_some_and(|e| e == "rs" || e == "anabranch")) {
         let text = fs::read_to_string(path).expect("a file");
@@ -32,7 +33,7 @@ fn base(folder: &Path, name: &str) -> anabranch_lang::ir::Protocol {
             return found.into_iter().find(|p| p.name == name).expect("the file holds it");
         }
     }
-    panic!("{} holds no protocol `{name}`", folder.display());
+    panic!("{} holds no protocol `{name}`", dir.display());
 }
 
 #[test]
@@ -46,12 +47,12 @@ fn plans_give_what_is_checked_in() {
     assert!(!plans.is_empty());
     let mut stale = Vec::new();
     for path in plans {
-        let folder = path.parent().expect("in a folder");
+        let dir = path.parent().expect("in a directory");
         let shown = path.file_name().expect("a file").to_string_lossy();
         let text = fs::read_to_string(path).expect("a plan");
         let plan = plan::parse(&text).unwrap_or_else(|e| panic!("{shown}: {e}"));
         let base = base(
-            &folder.with_file_name("src"),
+            &dir.with_file_name("src"),
             plan.protocol.as_deref().expect("plans here name their protocol"),
         );
         let derivation = crate::accepted::apply(&base, &plan).unwrap_or_else(|stuck| {
@@ -67,7 +68,7 @@ fn plans_give_what_is_checked_in() {
             ("rs", plan::emit::rust(&derivation, None)),
             ("toml", plan::emit::deployment(&derivation, &plan)),
         ] {
-            let target = folder.join(format!("{}.{ending}", plan.name));
+            let target = dir.join(format!("{}.{ending}", plan.name));
             if fs::read_to_string(&target).unwrap_or_default() != made {
                 if std::env::var_os("ANABRANCH_UPDATE").is_some() {
                     fs::write(&target, made).expect("written");
@@ -77,5 +78,5 @@ fn plans_give_what_is_checked_in() {
             }
         }
     }
-    assert!(stale.is_empty(), "not what the plans give: {stale:?}; ANABRANCH_UPDATE=1 writes them anew");
+    assert!(stale.is_empty(), "not what the plans give: {stale:?}; ANABRANCH_UPDATE=1 updates them");
 }

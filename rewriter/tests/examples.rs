@@ -1,4 +1,4 @@
-//! What the page of an example says of scaling it.
+//! Tests the scaling plans that the examples document.
 
 use anabranch_rewriter::plan;
 

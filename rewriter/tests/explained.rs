@@ -1,4 +1,4 @@
-//! What `anabranch explain` reports.
+//! Tests the reports of `anabranch explain`.
 
 use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::explain::{outlook, table};
@@ -32,7 +32,8 @@ fn pin_summaries(names: &[&str]) {
     }
 }
 
-/// Without the rule of `ok` nothing would say where its rows lie, and only `req` would seem to be a key.
+/// Without the rule for `ok`, nothing would determine the partition of its rows, and only `req` would appear to be a
+/// key.
 #[test]
 fn a_clock_hides_no_key() {
     let text = "protocol p; role n; request save(k: u64) -> () else u64 at n;
@@ -45,7 +46,7 @@ fn a_clock_hides_no_key() {
     assert!(role.obstacles.iter().filter(|o| o.whole).all(|o| o.refusal.item.name == "clock"));
 }
 
-/// All inputs have `txn`, but a lock for each transaction would exclude nobody.
+/// All inputs have `txn`, but a separate lock for each transaction would provide no mutual exclusion.
 #[test]
 fn obstacles_are_those_of_the_key_that_requests_go_by() {
     let text = "protocol p; role n; request acquire(txn: u64, resource: u64) -> () at n by resource;

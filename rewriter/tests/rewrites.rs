@@ -1,4 +1,4 @@
-//! Rewrites on whole programs: what fires, what is refused where, what comes out.
+//! Tests rewrites on whole programs: which are accepted, where the others are refused, and the results.
 
 mod advice;
 mod asymmetric;
@@ -43,7 +43,7 @@ pub(crate) fn shipped(name: &str) -> Protocol {
     found.into_iter().next().expect("a protocol").outcome.protocol.expect("a right one")
 }
 
-/// The rewritten protocol; what comes out must be a protocol whose text says all of it.
+/// Asserts that a rewrite is accepted, and that its result survives printing and parsing.
 #[track_caller]
 pub(crate) fn fires(outcome: Outcome) -> Rewritten {
     let rewritten = outcome.unwrap_or_else(|r| panic!("refused: {}\n{}", r.item, r.diagnostic));
@@ -60,7 +60,7 @@ pub(crate) fn block(rewritten: &Rewritten, role: &str) -> String {
     text[start..start + end + 2].to_string()
 }
 
-/// Refuses, for an item, at a place of the text.
+/// Asserts that a rewrite is refused for `item`, at the source text `at`.
 #[track_caller]
 pub(crate) fn refuses(text: &str, outcome: Outcome, item: &str, at: &str) {
     let refusal = match outcome {
@@ -79,7 +79,7 @@ pub(crate) fn refuses(text: &str, outcome: Outcome, item: &str, at: &str) {
     );
 }
 
-/// What was assumed, line by line.
+/// The assumptions, as text.
 pub(crate) fn assumed(rewritten: &Rewritten) -> Vec<String> {
     rewritten.justification.assumptions.iter().map(|a| a.to_string()).collect()
 }

@@ -75,7 +75,7 @@ pub struct Sides<'p> {
     pub rules: BTreeMap<RuleId, Side>,
     /// The role's relations that are not static.
     pub relations: BTreeMap<RelId, Side>,
-    /// Relations that never change: instances, unwritten variables and tables, and views over these.
+    /// Relations that never change: instances, variables that nothing writes, and views over these.
     pub statics: BTreeSet<RelId>,
     /// Unread tables without a key or deletions. Each side may write its own copy.
     pub unread: BTreeSet<RelId>,

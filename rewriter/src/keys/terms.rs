@@ -291,7 +291,7 @@ impl Closure<'_> {
         let own = plain_type(self.p, ty);
         let integers = |other: &str| [&own, other].iter().all(|ty| INTEGERS.contains(ty));
         let constants = if hashed { BTreeSet::new() } else { self.constants_in(term, arguments) };
-        self.rests_on_a_literal(term)
+        self.depends_on_a_literal(term)
             || self.columns().filter(|(_, other)| *other != own).any(|(value, other)| {
                 self.equal(value, term) && !(hashed && integers(&other))
                     || !constants.is_empty() && !constants.is_disjoint(&self.constants_in(value, &|_| true))
@@ -300,7 +300,7 @@ impl Closure<'_> {
 
     /// Whether a value is computed from two terms that are equal only because both equal a literal. Their types may
     /// differ.
-    fn rests_on_a_literal(&self, term: Term) -> bool {
+    fn depends_on_a_literal(&self, term: Term) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![(self.graph.find(term.0), false)]);
         while let Some((class, calculated)) = open.pop() {
             let nodes = &self.graph[class].nodes;

@@ -104,10 +104,10 @@ pub(crate) struct Cutting<'p> {
 }
 
 /// The name of an obligation, and the function that checks it.
-type Owed = (&'static str, fn(&Cutting<'_>) -> Result<(), Against>);
+type Obligation = (&'static str, fn(&Cutting<'_>) -> Result<(), Against>);
 
 /// All obligations except `answers`, which may also return assumptions.
-const OWED: &[Owed] = &[
+const OBLIGATIONS: &[Obligation] = &[
     ("heads", heads),
     ("stream", stream),
     ("once", once),
@@ -125,7 +125,7 @@ const OWED: &[Owed] = &[
 
 /// Checks all obligations except `answers`.
 pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Against> {
-    OWED.iter().try_for_each(|(_, check)| check(c))
+    OBLIGATIONS.iter().try_for_each(|(_, check)| check(c))
 }
 
 /// Checks the last obligation, `answers`. Returns the evidence for all obligations, and the remaining assumptions.
@@ -141,7 +141,7 @@ pub(crate) fn answers(
         "block" => c.rules().any(|(_, effects, _)| effects.whole.is_some()),
         _ => true,
     };
-    let all: Vec<&str> = OWED.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
+    let all: Vec<&str> = OBLIGATIONS.iter().map(|(name, _)| *name).filter(said).chain(["answers"]).collect();
     let because = format!("the obligations common to all splits and partitionings hold ({})", all.join(", "));
     let evidence = |name, because| Evidence { item: Item { rewrite, name }, because, rules: Vec::new() };
     let exceptions = start::exception(c).into_iter().chain(answers::exceptions(c));

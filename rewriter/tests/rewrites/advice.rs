@@ -1,4 +1,4 @@
-//! The advice of `explain`: each is applied, and then the refusal is gone.
+//! Applies each kind of advice from `explain`, and checks that the refusal disappears.
 
 use crate::rewrites::parse;
 use anabranch_lang::ir::RoleId;

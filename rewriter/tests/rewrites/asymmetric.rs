@@ -14,7 +14,7 @@ at sink { table log(v: u64); log(v) <= told(v); }
 at server {
 ";
 
-/// Half of it collects votes and tells of them; what is heard of ballots decides what the other half answers.
+/// One part collects and reports votes. The ballots that it receives determine the other part's responses.
 const RULES: &str = "table votes(b: u64, max: u64);
 votes(b, m) <= p2b(b, m);
 view top(b: u64); top(b) <= votes(b, m), if m >= 2;
@@ -26,7 +26,7 @@ lead(max(m)) <+ ballot(m);
 reply write(r, n) <~ write(r, _), lead(n);
 ";
 
-/// The half that feeds.
+/// The upstream part.
 const FEEDS: &[&str] = &["votes", "top", "told", "ballot"];
 
 fn program(rules: &str) -> String {
@@ -44,7 +44,7 @@ fn against(rules: &str, item: &str, at: &str) {
 }
 
 #[test]
-fn the_new_part_feeds_what_stays() {
+fn the_new_part_is_upstream() {
     let out = fires(split(&program(RULES), FEEDS, false));
     let whole = print(&out.protocol);
     for line in [
@@ -61,7 +61,7 @@ fn the_new_part_feeds_what_stays() {
 }
 
 #[test]
-fn what_stays_feeds_the_new_part() {
+fn the_remaining_part_is_upstream() {
     let out = fires(split(&program(RULES), &["lead", "write"], false));
     let whole = print(&out.protocol);
     for line in [
@@ -95,7 +95,7 @@ fn state_that_crosses() {
 fn later_ticks() {
     let deferred = RULES.replace("ballot(m) <= p2b(_, m), if m > 3;", "ballot(m) <+ p2b(_, m);");
     against(&deferred, "first-tick", "ballot(m);");
-    // What only grows cannot become true by a deletion; what is negated can.
+    // A deletion cannot make a monotone condition true, but it can make a negation true.
     let edge = RULES
         .replace("ballot(m) <= p2b(_, m), if m > 3;", "ballot(m) <= new top(m); votes(b, _) <- new top(b);");
     fires(split(&program(&edge), FEEDS, true));
@@ -110,20 +110,20 @@ fn later_ticks() {
     refuses(&text, split(&text, &heads, true), "asymmetric.first-tick", "ballot(m);");
     // `<+` rows come in later ticks.
     against(&edge.replace("votes(b, m) <= p2b", "votes(b, m) <+ p2b"), "first-tick", "ballot(m);");
-    // An edge may cross as one.
+    // An edge may cross as an edge.
     let crossing = RULES.replace("lead(max(m)) <+ ballot(m)", "lead(max(m)) <+ new top(m)");
     fires(split(&program(&crossing), FEEDS, true));
 }
 
 #[test]
-fn what_is_kept() {
+fn durable_state_upstream_is_refused() {
     against(&RULES.replace("table votes", "durable table votes"), "kept", "votes(b, m) <=");
-    // The half that is fed may keep what it wants.
+    // The downstream part may have durable state.
     fires(split(&program(&RULES.replace("var lead", "durable var lead")), FEEDS, false));
 }
 
 #[test]
-fn what_is_durable_behind_a_machine() {
+fn durable_state_behind_a_machine_is_refused() {
     let rules =
         "event e(v) <= write(_, v); reply write(r, 0) <~ write(r, _); event later(v: u64); later(v) <+ e(v);
         machine kv(slot: u64, c: u64) -> (done: u64) = K; kv.save(v) <= later(v);
@@ -137,7 +137,7 @@ fn clocks() {
     against(&RULES.replace("told(b) @", "told(b + now_ms()) @"), "clock", "b + now_ms()");
 }
 
-/// The other half may hear at once that a lease has begun and that it is over.
+/// The downstream part may learn at the same time that a lease has begun and that it has expired.
 #[test]
 fn a_timer_that_feeds_may_seem_short() {
     let rules = format!("{RULES}timer over(b: u64) after 10s while top(b); ballot(b) <= over(b);");
@@ -146,7 +146,7 @@ fn a_timer_that_feeds_may_seem_short() {
     against(&rules.replace("write(r, n) <~", "write(r, n + now_ms()) <~"), "clock", "lead(max(m))");
 }
 
-/// What the half that feeds says waits, and what the other says does not.
+/// The upstream part's responses are held, but the downstream part's are not.
 #[test]
 fn first_answers() {
     let rules = format!(
@@ -185,7 +185,7 @@ fn a_held_part_is_not_split_again() {
     assert_eq!(refusal.item.to_string(), "functional.cut");
 }
 
-/// Two-phase commit: acknowledgements and those in doubt go to a part of their own.
+/// Two-phase commit: acknowledgements and inquiries from in-doubt participants move to a separate part.
 #[test]
 fn the_ender() {
     let p = shipped("two_pc");
@@ -202,7 +202,7 @@ fn the_ender() {
         assert!(whole.contains(line), "{line}\nis not in\n{whole}");
     }
     assert!(block(&out, "ender").contains("timer nag"), "{whole}");
-    // The monotone rewrite cannot do it: who is in doubt must not ask before the decision is here.
+    // The monotone rewrite cannot do this: an inquiry must not reach the part before the decision does.
     let refusal = monotone(&p, &cut).expect_err("order matters");
     assert!(refusal.item.to_string().starts_with("monotone."));
 }

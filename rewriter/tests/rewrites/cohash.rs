@@ -19,11 +19,11 @@ fn role(p: &Protocol, name: &str) -> RoleId {
     RoleId(p.roles.iter().position(|r| r.name == name).expect("a role") as u32)
 }
 
-/// What `check` expects of a rewrite.
+/// The outcome that `check` expects.
 enum Expect<'a> {
-    /// It holds; these are the inputs' routings.
+    /// Accepted, with these routings of the inputs.
     Holds(&'a [&'a str]),
-    /// It is refused for this item, at this text on the line of the primary place.
+    /// Refused for this item, with this text at the primary location.
     Refused(&'a str, &'a str),
 }
 use Expect::{Holds, Refused};
@@ -109,7 +109,7 @@ fn a_store_by_key() {
         "table kv(k: u64 => v: u64); kv(k, v) <+ put(_, k, v); reply put(r) <~ put(r, _, _); reply get(r, kv[k]) <~ get(r, k);",
     );
     check(&text, "node", "k", Holds(&["put by k", "get by k"]));
-    // Item 4: two rows for a key.
+    // Routing by `v` could give two rows for a key.
     check(&text, "node", "v", Refused("needs", "get(r, k)"));
     let p = parse(&text);
     let by_value = Routings::default().by(&p, role(&p, "node"), "kv", "v").unwrap();
@@ -132,13 +132,13 @@ fn a_req_stands_for_the_key_of_its_request() {
     check(&with(waits), "node", "k", holds());
     let unnamed = "out(1) @ peer.at(0) <~ put(r, ..), !turn(_, r); line(_, r) <- put(r, ..); waiting(r) <- get.gone(r, _);";
     check(&with(&format!("{waits} {unnamed}")), "node", "k", holds());
-    // `seen` has no column that its `Req` tells.
+    // `seen` has no column that its `Req` determines.
     let seen = "table seen(k: u64, r: Req); seen(k, r) <= put(_, k, _), line(k, _), put(r, k, _); seen(k, r) <= kv(k, _), asker(k, r);
         table asker(k: u64, r: Req); asker(k, r) <= from(k, r); out(1) @ peer.at(0) <~ get(r, _), !seen(_, r);";
     let seen = with(&format!("{waits} {seen}"))
         .replace("message later", "message from(k: u64, r: Req) to node; message later");
     check(&seen, "node", "k", Refused("agree", "seen(_, r)"));
-    // Nobody could compute where these rows go.
+    // No node could compute the partition of these rows.
     check(&with(&format!("durable {waits}")), "node", "k", Refused("needs", "waiting(r)"));
     check(&with("out(1) @ peer.at(0) <~ later(r), ok(r);"), "node", "k", Refused("needs", "later(r)"));
     check(
@@ -153,7 +153,7 @@ fn a_req_stands_for_the_key_of_its_request() {
 }
 
 #[test]
-fn a_function_that_is_passed_by_name_is_taken_on_trust() {
+fn a_function_that_is_passed_by_name_is_assumed_pure() {
     let p = parse(&node(
         KV,
         "table kv(k: u64 => v: u64); kv(k, v) <+ put(_, k, v); reply get(r, kv[k].map(f)) <~ get(r, k);",
@@ -163,7 +163,7 @@ fn a_function_that_is_passed_by_name_is_taken_on_trust() {
 }
 
 #[test]
-fn what_meets_agrees() {
+fn joined_atoms_have_the_same_routing() {
     let globals = format!("{KV} request shift(a: u64, b: u64) -> () at node;");
     let kv = "table kv(k: u64 => v: u64); kv(k, v) <+ put(_, k, v);";
     let good = format!("{kv} reply get(r, Some(v)) <~ get(r, k), kv(k, v);");
@@ -194,7 +194,7 @@ fn what_meets_agrees() {
 }
 
 #[test]
-fn heads_lie_where_readers_look() {
+fn heads_are_routed_like_their_readers() {
     let g = "message m(id: u64, v: u64) to node; message q(v: u64) to node;";
     check(
         &node(g, "table seen(v: u64); seen(v) <= m(_, v); out(v) @ p <~ new seen(v), peer(p);"),
@@ -212,7 +212,7 @@ fn heads_lie_where_readers_look() {
     // Two ids with one value would send it twice.
     by_id("table seen(v: u64); seen(v) <= m(_, v); out(v) @ p <~ new seen(v), peer(p);", "needs");
     by_id("table seen(v: u64); seen(v) <= m(_, v); out(v) @ p <~ q(v), seen(v), peer(p);", "needs");
-    // Unread tables, and events that stand alone, need no place.
+    // Unread tables, and events that rules read alone, need no routing.
     let text =
         node(g, "table log(v: u64); log(v) <= m(_, v); event e(v) <= m(_, v); out(v) @ p <~ e(v), peer(p);");
     check(&text, "node", "id", Holds(&["m by id", "q by v"]));
@@ -224,7 +224,7 @@ fn heads_lie_where_readers_look() {
 }
 
 #[test]
-fn forgetting_is_no_obligation() {
+fn forget_rules_may_miss_their_events() {
     let g = "message m(id: u64, v: u64) to node; message q(v: u64) to node;";
     let table = "table t(k: u64, v: u64); t(k, v) <= m(k, v); out(v) @ p <~ m(k, _), t(k, v), peer(p);";
     let reads_rows = node(g, &format!("{table} forget t(k, v) <- q(x), t(k, v), if v < x;"));
@@ -234,12 +234,12 @@ fn forgetting_is_no_obligation() {
     let assumed = cohash_by(&p, role(&p, "node"), "k").expect("it holds").justification.assumptions;
     assert!(matches!(assumed[..], [Assumption::Late { .. }]), "{assumed:?}");
     check(&node(g, &format!("{table} forget t(k, _) <- q(k);")), "node", "k", Holds(&["m by id", "q by v"]));
-    // Its other atoms must meet.
+    // Its other atoms must be co-located.
     let two = format!(
         "{table} table u(k: u64, v: u64); u(k, v) <= m(k, v); out(v) @ p <~ m(k, _), u(k, v), peer(p); forget t(k, v) <- q(x), t(k, v), !u(x, v);"
     );
     check(&node(g, &two), "node", "k", Refused("agree", "u(x, v)"));
-    // Sent to all, but read otherwise too.
+    // The message is sent to all partitions, but another rule reads it too.
     let text = node(
         g,
         "table t(k: u64, v: u64); t(k, v) <= m(k, v); forget t(k, v) <- q(x), t(k, v), if v < x; out(v) @ p <~ q(v), peer(p);",
@@ -269,7 +269,7 @@ fn groups_determine_the_key() {
 }
 
 #[test]
-fn edges_tell_the_key() {
+fn edges_determine_the_key() {
     let g = "message m(k: u64, v: u64) to node;";
     let with = |edge: &str| {
         let t = "table t(k: u64, v: u64); t(k, v) <= m(k, v); view big(k) <= t(k, v), if v > 3;";
@@ -278,7 +278,7 @@ fn edges_tell_the_key() {
     for edge in ["new t(k, _)", "new (t(k, v), if v > 0)", "new big(k)", "new t(3, v)"] {
         check(&with(edge), "node", "k", Holds(&["m by k"]));
     }
-    // Each partition would have a first one.
+    // Each partition would fire the edge for its own first row.
     for (edge, at) in [
         ("new t(_, v)", "t(_, v)"),
         ("new t(_, _)", "t(_, _)"),
@@ -290,7 +290,7 @@ fn edges_tell_the_key() {
 }
 
 #[test]
-fn routings_have_a_value_for_every_row() {
+fn routings_cannot_fail() {
     let kv = "table kv(k: u64 => v: u64); kv(k, max(v)) <+ put(_, k, v); reply put(r) <~ put(r, ..);";
     let get = |rules: &str| node(KV, &format!("{kv} {rules}"));
     check(
@@ -326,7 +326,7 @@ fn timers_carry_the_key() {
 }
 
 #[test]
-fn an_alarm_rests_on_a_row_of_its_partition() {
+fn an_alarm_depends_on_a_row_of_its_partition() {
     let with = |body: &str| {
         let rules = "table want(k: u64); want(k) <= ask(k, _); view alarm(why: String);";
         node("message ask(k: u64, c: u64) to node;", &format!("{rules} alarm(String::new()) <= {body};"))
@@ -336,7 +336,7 @@ fn an_alarm_rests_on_a_row_of_its_partition() {
 }
 
 #[test]
-fn what_is_alike_everywhere() {
+fn relations_that_are_the_same_in_every_partition() {
     let g = "message ask(k: u64, c: u64) to node;";
     let t = "table want(k: u64, c: u64); want(k, c) <= ask(k, c); table known(c: peer, x: u64); known(c, 1) <= peer(c); view pairs(c) <= known(c, x), if x > 0;";
     check(
@@ -352,7 +352,7 @@ fn what_is_alike_everywhere() {
 }
 
 #[test]
-fn what_no_key_helps() {
+fn obstacles_to_every_key() {
     let g = "message ask(k: u64, c: u64) to node;";
     let t =
         "table want(k: u64, c: u64); want(k, c) <= ask(k, c); out(c) @ p <~ ask(k, _), want(k, c), peer(p);";
@@ -376,7 +376,7 @@ fn what_no_key_helps() {
 }
 
 #[test]
-fn what_never_ends_or_fires_once() {
+fn endless_steps_and_one_shot_timers() {
     let g = "message ask(k: u64, c: u64) to node;";
     let t =
         "table want(k: u64, c: u64); want(k, c) <= ask(k, c); out(c) @ p <~ ask(k, _), want(k, c), peer(p);";
@@ -402,7 +402,7 @@ fn what_never_ends_or_fires_once() {
 }
 
 #[test]
-fn forgetting_by_what_is_absent() {
+fn forget_rules_with_negation() {
     let program = |unless: &str| {
         format!(
             "protocol p; role node; request put(k: u64) -> () at node; at node {{ table kv(k: u64); table pinned(k: u64); \
@@ -435,12 +435,12 @@ fn ordered_inputs() {
     check(&program(own, ""), "node", "k", Refused("ordered", "unit(k) @ n"));
     let alone = program("", "").replace("request get(k: u64) -> () at node;", "");
     check(&alone, "node", "k", Holds(&["unit by k"]));
-    // In the original given in two ways by one unit, so that it may come twice; not if it says `once`.
+    // One unit of the original derives the message twice, so it may arrive twice, unless it is declared `once`.
     let same = alone.replace("out(k) @ p <~ new seen(k)", "out(7) @ p <~ new seen(k)");
     check(&same, "node", "k", Holds(&["unit by k"]));
     let once = same.replace("out(v: u64) to feeder;", "out(v: u64) to feeder, once;");
     check(&once, "node", "k", Refused("ordered", "out(7) @ p"));
-    // The stream of a partitioned sender: only to a receiver by the same key.
+    // A partitioned sender may only stream to a receiver that is partitioned by the same key.
     check(&alone, "feeder", "k", Refused("ordered", "unit(k) @ n"));
     let both = alone
         .replace("role node;", "role node, partitioned;")
@@ -468,7 +468,7 @@ fn ordered_outputs() {
     let (holds, refused) = (|| Holds(&["set by k"]), || Refused("ordered", "@ me <~"));
     let (second_tick, second_receiver) = ("m(k) @ me <~ later(k);", "n(k) @ me <~ set(k);");
     check(&program(", held", "", "", across), "node", "k", holds());
-    // What is not held shows outside that one key was set before the other.
+    // Effects that are not held reveal that one key was set before the other.
     for (declared, shows) in [
         ("call store(k: u64) -> () at node;", "store(k) <~ set(k);"),
         ("", "durable event told(k: u64); told(k) <= set(k);"),
@@ -484,13 +484,13 @@ fn ordered_outputs() {
         check(&program(sender, ", partitioned", "", by_key), "node", "k", holds());
         check(&program(sender, ", partitioned", "", across), "node", "k", refused());
     }
-    // It could tell that the later of two keys is there, and the earlier one not.
+    // A client could observe the later of two keys without the earlier one.
     let asked =
         program("", ", partitioned", "", &format!("{by_key} reply get(req) <~ get(req, k), seen(k);"))
             .replace("message set", "request get(k: u64) -> () at r routed by k; message set");
     check(&asked, "node", "k", refused());
 
-    // Receivers: of several streams by another key, and of one that they pass on.
+    // Receivers that get several streams by another key, or that pass a stream on.
     let several =
         program(", held, partitioned", "", "", by_key).replace("to node;", "to node routed by k / 2;");
     check(&several, "r", "k", refused());
@@ -503,7 +503,7 @@ fn ordered_outputs() {
     );
 }
 
-/// Keys of a role in order, those refused with item and line of the place.
+/// The candidate keys of a role in order. Refused keys have the item, and the source text at the refusal.
 fn keys(p: &Protocol, name: &str) -> Vec<String> {
     let line = |c: Candidate| match c.verdict {
         Ok(_) => c.key,
@@ -532,7 +532,7 @@ fn keys_found() {
         let refused = keys(&p, role);
         assert!(refused.len() == 1 && refused[0].ends_with(&format!(" more: {why}")), "{refused:?}");
     }
-    // Pairs come before their halves.
+    // Pairs come before their columns.
     let p = parse(&node(
         "message m(a: u64, b: peer) to node;",
         "table t(a: u64, b: peer); t(a, b) <= m(a, b); out(a) @ p <~ m(a, b), !old t(a, b), peer(p);",
@@ -548,7 +548,7 @@ fn by_the_coarser_value() {
     let done = cohash_by(&p, role(&p, "replica"), "hash").unwrap();
     assert_eq!(done.justification.title, "dependencies: partition replica, store by digest(&payload)");
     assert!(done.justification.assumptions.contains(&Assumption::Pure { function: "digest".into() }));
-    // By the finer one, two payloads of one hash would part.
+    // Routing by the finer value would separate two payloads with the same hash.
     judge(&p, text, "replica", "hashed.payload", Refused("group", "first("));
     assert_eq!(keys(&p, "replica")[0], "hash");
     let text = include_str!("../../../protocols/micro/src/cohash.rs");
@@ -573,7 +573,7 @@ fn dependencies_of_relations() {
     let given = Routings::default().by(&p, node, "s", "h").and_then(|r| r.by(&p, node, "u", "h")).unwrap();
     let refusal = cohash(&p, node, &given).unwrap_err();
     assert_eq!(refusal.item.to_string(), "cohash.agree", "{}", refusal.diagnostic);
-    // What a table says, as long as it stays.
+    // A dependency through a table whose rows never change.
     let g = "message own(k: u64, s: u64) to node; message m(s: u64, k: u64, v: u64) to node; message q(s: u64, k: u64) to node;";
     let t = "durable table owner(s: u64, k: u64 => r: u64); owner(s, k, s) <= own(k, s); table data(k: u64, s: u64, v: u64); \
         data(k, s, v) <= m(s, k, v), owner(s, k, _); out(v) @ p <~ q(s, k), data(k, s, v), peer(p);";
@@ -581,7 +581,7 @@ fn dependencies_of_relations() {
 }
 
 #[test]
-fn who_counts_partitions() {
+fn reading_partition_numbers_is_refused() {
     let g = "message ask(k: u64, c: u64) to node;";
     let t =
         "table want(k: u64, c: u64); want(k, c) <= ask(k, c); out(c) @ p <~ ask(k, _), want(k, c), peer(p);";
@@ -601,7 +601,7 @@ fn who_counts_partitions() {
     check(&node(g, &other), "node", "k", Holds(&["ask by k"]));
 }
 
-/// What a format string takes from where it stands is a column too.
+/// A variable that a format string captures counts as a column too.
 #[test]
 fn keys_in_format_strings() {
     let text = node(
@@ -615,9 +615,10 @@ fn keys_in_format_strings() {
     assert_eq!(e.vars, ["b", "a"]);
 }
 
-/// What no input can bring along was asked of this very partition, whatever lists and functions it went through.
+/// If no input can carry a `Req`, this partition received the request, whatever lists and functions the `Req` passed
+/// through.
 #[test]
-fn who_waits_asked_here() {
+fn stored_requests_are_answered_by_their_own_partition() {
     let rules = "table waiting(k: u64, req: Req); waiting(k, r) <= get(r, k); timer late(k: u64, r: Req) every 1s while waiting(k, r); \
         reply put(r) <~ put(r, ..); event turn(k => collect(r)) <= put(_, k, _), waiting(k, r); \
         reply get(r, None) <~ late(_, r); reply get(r, Some(v)) <~ put(_, k, v), turn(k, all), for r in all;";
@@ -625,7 +626,7 @@ fn who_waits_asked_here() {
     let told = format!("{KV} message join(k: u64, r: Req) to node;");
     let joined = format!("{rules} waiting(k, r) <= join(k, r);");
     check(&node(&told, &joined), "node", "k", Refused("answers", "reply get(r, None)"));
-    // Every partition has a copy of what a sequencer took, so two of them may answer.
+    // Every partition has a copy of the sequencer's requests, so two partitions may respond.
     let globals = "role order of node, sequencer; request ask(x: u64) -> (v: u64) at order; message tell(k: u64) to node; \
         at order { replicated table open(r: Req); open(r) <= ask(r, _); }";
     let p = parse(&node(globals, "reply ask(r, k) <~ tell(k), open(r);"));
@@ -634,9 +635,10 @@ fn who_waits_asked_here() {
     assert!(assumed.iter().any(|a| a.to_string().contains("answers a request only once")), "{assumed:#?}");
 }
 
-/// What is absent in one partition is absent in all others, so a timer over an absence would fire in each.
+/// A row that is absent from its own partition is absent from all others too, so a timer over an absence would fire in
+/// each.
 #[test]
-fn absence_lies_nowhere() {
+fn an_absence_belongs_to_no_partition() {
     let seen = "table seen(c: peer); seen(c) <= hello(c);";
     let text = |rules: &str| node("message hello(c: peer) to node;", &format!("{seen} {rules}"));
     let everywhere = "timer nag(c: peer) every 1s while peer(c), !seen(c); out(1) @ c <~ nag(c);";
@@ -656,7 +658,7 @@ fn partitions_call_under_their_own_keys() {
     check(&other, "node", "k", Refused("calls", "note(v)"));
 }
 
-/// Behind `routed by`, Rust would read an `i32` here, and greater keys would be looked for in the wrong partition.
+/// After `routed by`, Rust would infer an `i32` here, and larger keys would be looked up in the wrong partition.
 #[test]
 fn a_key_has_a_type_of_its_own() {
     let program = |key: &str| {
@@ -707,7 +709,7 @@ fn a_start_may_act_on_each_key() {
     assert!(by_k("", "out(c) @ p <~ start(_), t(_, c), peer(p);").protocol.roles[0].shares_fate);
     let refused =
         |rules: &str, item, at| check(&node(ASK, &format!("{KEPT} {rules}")), "node", "k", Refused(item, at));
-    // Each was accepted and wrong: all keys have this tick in common.
+    // Each of these is unsound, because all keys share the tick of `start`.
     let u = "table u(k: u64 => x: u64);";
     refused(&format!("{u} u(k, index(k)) <= start(_), t(k, _);"), "start", "start(_)");
     refused(&format!("{u} on start(_), let x = random() {{ u(k, x) <= t(k, _); }}"), "start", "start(_)");
@@ -721,7 +723,7 @@ fn a_start_may_act_on_each_key() {
 }
 
 #[test]
-fn a_client_is_missed_where_its_request_went() {
+fn gone_arrives_at_the_partition_of_its_request() {
     assert!(by_k("", "t(k, _) <- ask.gone(_, k, _);").protocol.roles[0].shares_fate);
     let other = node(ASK, &format!("{KEPT} t(c, _) <- ask.gone(_, _, c);"));
     assert!(cohash_by(&parse(&other), RoleId(0), "k").is_err());
@@ -765,7 +767,7 @@ fn a_request_may_travel_if_it_is_answered_where_it_was_taken() {
 }
 
 #[test]
-fn durable_rows_that_nobody_reads_can_be_moved() {
+fn unread_durable_tables_get_a_routing() {
     let done = by_k("", "durable table sold(c: u64, k: u64); sold(c, k) <= ask(_, k, c);");
     let text = anabranch_lang::print::print(&done.protocol);
     assert!(text.contains("sold(c: u64, k: u64) routed by k;"), "{text}");
@@ -787,7 +789,7 @@ const LEASES: &str = "protocol p; role node; request take(k: u64) -> (until: u64
     doubted(k) <= start(_), lease(k, _); seen(name) <= hit(_, name); reply hit(req) <~ hit(req, name), seen(name); }";
 
 #[test]
-fn what_a_plan_assumes_is_said_and_nothing_else_is_let_through() {
+fn assumptions_are_listed_and_waive_nothing_else() {
     let p = parse(LEASES);
     let with = |p: &Protocol, key, clocks, crashes| assuming(p, RoleId(0), key, Assume { clocks, crashes });
     let refused = |outcome: Outcome| outcome.expect_err("refused").item.name;
@@ -800,13 +802,13 @@ fn what_a_plan_assumes_is_said_and_nothing_else_is_let_through() {
     for said in [Assumption::Clocks { role: "node".into() }, Assumption::Crashes { role: "node".into() }] {
         assert!(done.justification.assumptions.contains(&said), "{said}");
     }
-    // Keys that meet are refused as before.
+    // Rules that join different keys are still refused.
     let meets =
         parse(&LEASES.replace("hit(req, name), seen(name)", "hit(req, name), seen(name), !doubted(_)"));
     assert!(with(&meets, "k, name", true, true).is_err());
 }
 
-/// `open` lies with who has said it, though its column `user` is the other one.
+/// A row of `open` belongs to the sender's partition, although its column `user` holds the other user.
 #[test]
 fn a_name_may_be_that_of_another_key() {
     let text = "protocol p; role shard;
@@ -827,7 +829,7 @@ fn a_name_may_be_that_of_another_key() {
 }
 
 #[test]
-fn a_line_that_is_empty_between_macro_steps_ties_no_fates() {
+fn a_queue_that_drains_needs_no_shared_fate() {
     let shares_fate = |more: &str| {
         let p = parse(&format!(
             "protocol p; role n; request add(k: u64) -> () at n;
@@ -847,7 +849,7 @@ fn a_line_that_is_empty_between_macro_steps_ties_no_fates() {
 }
 
 #[test]
-fn a_property_over_what_every_partition_misses_is_left_out() {
+fn a_property_over_an_absence_is_left_out() {
     let p = parse(
         "protocol p; role n; request put(k: u64) -> () at n;
         at n {
@@ -865,7 +867,7 @@ fn a_property_over_what_every_partition_misses_is_left_out() {
 }
 
 #[test]
-fn what_only_looks_equal_is_not_routed_alike() {
+fn similar_expressions_are_not_routed_alike() {
     for (ty, args, rule) in [
         ("String", "", r#"reply get(r, t["a::b"]) <~ get(r, "a :: b")"#),
         (

@@ -1,9 +1,9 @@
-//! Candidate cuts, and what is said of them.
+//! Candidate cuts, and their verdicts.
 
 use super::*;
 use anabranch_rewriter::*;
 
-/// What fires, one line for each cut.
+/// The accepted cuts, one line each.
 fn firing(p: &Protocol, role: &str) -> Vec<String> {
     let all = explain_role(p, role);
     let mut out = Vec::new();
@@ -24,8 +24,8 @@ fn two_phase_commit() {
     let found = firing(&p, "coordinator");
     assert!(found.contains(&"functional: prepare".to_string()), "{found:#?}");
     assert!(found.contains(&"functional: commit decide#0".to_string()), "{found:#?}");
-    // Voter and acker stay one: whatever takes `prepared` away from the decisions is refused, unless what they send
-    // waits until `prepared` has been written.
+    // Voter and acker stay together: separating `prepared` from the decisions is refused, unless the outputs wait until
+    // `prepared` has been written.
     let found = firing(&p, "participant");
     let waits = |f: &String| f.starts_with("asymmetric: ");
     assert!(!found.iter().any(|f| f.contains("prepared") && !waits(f)), "{found:#?}");
@@ -49,7 +49,7 @@ fn multi_paxos() {
     }
 }
 
-/// All that is told of a role: `yes` or `no`, and the way.
+/// Each candidate rewrite of a role: `yes` or `no`, and its title.
 fn told(p: &Protocol, role: &str) -> Vec<String> {
     let id = p.roles.iter().position(|r| r.name == role).expect("a role");
     let say = |w: explain::Way| format!("{} {}", if w.verdict.is_ok() { "yes" } else { "no" }, w.title);
@@ -69,7 +69,7 @@ fn explain_tries_every_rewrite() {
     let micro = micro.into_iter().next().and_then(|f| f.outcome.protocol).expect("no errors");
     let leader = told(&micro, "leader");
     assert!(leader.iter().any(|w| w.starts_with("yes state_machine: split ")), "{leader:#?}");
-    // What no decoupling admits says what each of them finds.
+    // A cut that no decoupling accepts lists the failing item of each.
     let all = explain::ways(&micro, anabranch_lang::ir::RoleId(0));
     let refused =
         all.iter().find(|w| w.verdict.is_err() && w.title.starts_with("monotone")).expect("some are");

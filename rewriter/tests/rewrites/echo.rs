@@ -59,18 +59,18 @@ fn a_round() {
             "`begin` has at most one row for each (n) over all time: the part starts its work for a key only once, across all instances and incarnations"
         ]
     );
-    // Without the echo it is what the monotone rewrite refuses.
+    // The monotone rewrite, which does not use echoes, refuses this cut.
     refuses(&text, monotone(&parse(&text), &cut(&[])), "monotone.forgets", "enough(n)");
 }
 
-/// The key stands in the row, and rows of two keys replace each other.
+/// The key is a value column, so rows of two keys replace each other.
 #[test]
 fn one_row_for_all() {
     against(&program("var last(n: u64) = 0; last(n) <+ begin(n, _);"), &["last"], "key", "last(n");
 }
 
 #[test]
-fn forgetting_by_what_has_not_come() {
+fn a_forget_rule_may_not_negate_crossing_state() {
     against(&program("forget open(n, _) <- begin(n, _), !open(0, _);"), &[], "key", "!open(0, _)");
 }
 
@@ -85,33 +85,33 @@ fn votes_that_a_call_gives() {
 }
 
 #[test]
-fn votes_that_nobody_asked_for() {
+fn unsolicited_votes() {
     let text = program("").replace(
         "yes(n, me) @ leader.at(0) <~ ask(n, _), ready(true);",
         "timer t every 1s; var n(x: u64) = 0; yes(n, me) @ leader.at(0) <~ t(), n(n); n(n + 1) <+ ask(n, _);",
     );
     against(&text, &[], "echo", "yes(n, me)");
-    // Under another key than it was asked.
+    // The vote has a different key than the request for it.
     let text = program("")
         .replace("yes(n, me) @ leader.at(0) <~ ask(n, _)", "yes(n + 1, me) @ leader.at(0) <~ ask(n, _)");
     against(&text, &[], "echo", "yes(n + 1, me)");
 }
 
 #[test]
-fn what_does_not_come_of_the_fact() {
+fn inputs_that_are_not_echoes() {
     against(&program("told(n, 0) @ sink.at(0) <~ poke(n), open(n, _);"), &[], "echo", "poke(0)");
     let timer = program("timer tick every 1s; told(n, 0) @ sink.at(0) <~ tick(), open(n, _);");
     against(&timer, &[], "key", "tick()");
 }
 
 #[test]
-fn what_stirs_a_key_before_its_fact() {
-    // Like a participant of two-phase commit: what the decision finds was put there by a message of its own.
+fn writes_to_a_key_before_its_fact() {
+    // As in a participant of two-phase commit, the row that the decision finds was written by a separate message.
     against(&program("open(n, 0) <= poke(n);"), &[], "echo", "poke(0)");
 }
 
 #[test]
-fn what_is_not_under_the_key() {
+fn reads_outside_the_key() {
     against(
         &program("view top(max(n)) <= open(n, _); told(n, 0) @ sink.at(0) <~ new top(n);"),
         &["top"],

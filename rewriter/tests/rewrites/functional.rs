@@ -1,4 +1,4 @@
-//! Functional decoupling: where it fires, and a program for every item that it refuses.
+//! Functional decoupling: accepted programs, and a refused program for every item.
 
 use super::*;
 use crate::accepted::functional;
@@ -150,9 +150,10 @@ fn ordered_heads_stay() {
     );
 }
 
-/// Facts that a map makes equal give a message in several ways, so it may repeat before and after, unless it says `once`.
+/// If a map makes facts equal, the message has several derivations. It may then be duplicated in both protocols, unless
+/// it is `once`.
 #[test]
-fn what_must_arrive_once_stays() {
+fn once_messages_stay() {
     let rest = "reply put(r) <~ put(r, ..); reply get(r, 0) <~ get(r, _);";
     let moved = format!("{rest} note(v) @ sink.at(0) <~ put(_, _, v); note(k) @ sink.at(0) <~ get(_, k);");
     assert!(assumed(&check(&moved, &["note"])).is_empty());
@@ -173,34 +174,34 @@ fn answers() {
     // The timer's answer may overtake the one that crosses.
     let two = "reply get(r, 0) <~ late(r); reply get(r, v) <~ got(r, v);";
     against(&format!("{rest} {two}"), &["get#1"], "answers", "reply get(r, v)");
-    // Crossing both, they may overtake each other.
+    // If both cross, they may overtake each other.
     let both = "event said(r) <= late(r); reply get(r, 0) <~ said(r); reply get(r, v) <~ got(r, v);";
     against(&format!("{rest} {both}"), &["get"], "answers", "reply get(r, 0)");
-    // Nobody can tell equal answers apart, and what one tick says has no order.
+    // Equal responses are indistinguishable, and the responses of one tick have no order.
     check(&format!("{rest} {}", two.replace("reply get(r, v)", "reply get(r, 0)")), &["get#1"]);
     let prompt = "reply get(r, v) <~ got(r, v), if v > 3; reply get(r, 0) <~ get(r, v), if v <= 3;";
     assert!(assumed(&check(&format!("{rest} {prompt}"), &["get#0"])).is_empty());
-    // One rule that may answer later than in the tick of the request: on trust.
+    // A single rule that may respond after the request's tick needs an assumption.
     let later = "event said(r, v) <= late(r), kv(_, v); reply get(r, v) <~ said(r, v);";
     assert_eq!(
         assumed(&check(&format!("{rest} {later}"), &["get"])),
         ["`reply get(r, v) <~ said(r, v)` answers a request only once, or always with the same response"]
     );
-    // What remembers the request is gone once it is answered: that is seen.
+    // The analysis sees that the response deletes the row that holds the request.
     let gone = format!("{later} held(r) <- said(r, _);")
         .replace("said(r, v) <= late(r),", "said(r, v) <= late(r), held(r),");
     assert!(assumed(&check(&format!("{rest} {gone}"), &["get"])).is_empty());
     let twice = gone.replace("held(r) <- said(r, _)", "held(r) <- said(r, 7)");
     assert_eq!(assumed(&check(&format!("{rest} {twice}"), &["get"])).len(), 1);
-    // Nor is it gone if the block that deletes it may do nothing.
+    // The row may also survive if an arithmetic error can cancel the block that deletes it.
     let block = "table stats(n: u64); on said(r, v) { held(r) <-; stats(v - 1) <=; }";
     let unsure = gone.replace("held(r) <- said(r, _);", block);
     assert_eq!(assumed(&check(&format!("{rest} {unsure}"), &["get"])).len(), 1);
 }
 
-/// A request that is repeated is taken again, and the second answer may come first.
+/// A retried request is received again, and the second response may arrive first.
 #[test]
-fn repeated_requests() {
+fn retried_requests() {
     let text = |rules: &str| {
         program(&format!("reply put(r) <~ put(r, ..); event got(r, v) <= get(r, k), kv(k, v); {rules}"))
             .replace("-> (v: u64) at server;", "-> (v: u64) at server, resend;")
@@ -208,7 +209,7 @@ fn repeated_requests() {
     let cut = Cut::new("server", "part", &["get"]);
     let counts = text("reply get(r, v) <~ got(r, v);");
     refuses(&counts, functional(&parse(&counts), &cut), "functional.answers", "reply get(r, v)");
-    // What follows from the request is the same each time.
+    // A response that follows from the request alone is the same each time.
     let echoes = text("reply get(r, k) <~ get(r, k); note(v) @ sink.at(0) <~ got(_, v);");
     assert!(assumed(&fires(functional(&parse(&echoes), &cut))).is_empty());
 }
@@ -226,7 +227,7 @@ fn late_redirections() {
 fn first_ticks() {
     let rest = "reply put(r) <~ put(r, ..); reply get(r, 0) <~ get(r, _); view peers(s) <= sink(s);";
     against(&format!("{rest} note(1) @ s <~ new peers(s);"), &["note"], "start", "new peers(s)");
-    // What a table gets without an event, an input in the first tick may keep from it.
+    // An input in the first tick may prevent a row that a table would get without an event.
     let rest = format!(
         "{rest} table asked(k: u64); asked(k) <= get(_, k); table t(k: u64); var v(k: u64) = 0; v(k) <+ get(_, k);"
     );
@@ -259,7 +260,7 @@ fn me_is_not_the_same_at_two_nodes() {
     assert_eq!(cut("me.index()").err().map(|refusal| refusal.item.name), Some("answers"));
 }
 
-/// The second message is sent by the tick that answers the first, so its answer never counts.
+/// The tick that responds to the first message sends the second, so the second response never counts.
 #[test]
 fn an_answer_stays_ahead_of_one_that_it_causes() {
     let cut = |second: &str| {
@@ -277,7 +278,7 @@ fn an_answer_stays_ahead_of_one_that_it_causes() {
     assert_eq!(cut("one(r)").err().map(|refusal| refusal.item.name), Some("answers"));
 }
 
-/// Columns called like something that has a meaning in rules: generated rules have other variables for them.
+/// Columns whose names have a meaning in rules get other variables in generated rules.
 #[test]
 fn names_with_a_meaning() {
     let rules = "table base(k: u64); table base_(k: u64); base(k) <= put(_, k, _); base_(k) <= put(_, k, _);
@@ -344,7 +345,7 @@ fn common_items() {
     against(rest, &["kv", "put", "get"], "cut", "server");
 }
 
-/// The half that stays notes that the disk is lost, and the other one begins without its own then.
+/// The remaining part records the loss of the disk, and the new part then also starts without its disk.
 #[test]
 fn a_lost_disk_is_noted() {
     let rules = format!(

@@ -46,7 +46,7 @@ fn halves_that_share_nothing() {
 }
 
 #[test]
-fn forgetting_is_no_obligation() {
+fn deletion_and_negation_are_allowed() {
     let text = program(
         "table kept(k: u64); kept(k) <= get(_, k); kept(k) <- get(_, k), kept(k); reply get(r, n) <~ get(r, _), asked(n), !old kept(n);",
     );
@@ -81,7 +81,7 @@ fn nothing_crosses() {
 #[test]
 fn own_inputs() {
     against("reply get(r, n) <~ get(r, _), asked(n);", &["get"], "own-inputs", "reply get");
-    // A firing of one timer moves both halves at once; copies would not.
+    // One firing of the timer affects both parts at once; copies of the timer would not.
     against(
         "reply get(r, n) <~ get(r, _), asked(n); timer t every 1s; asked(n + 1) <+ t(), asked(n); seen(0) <= t();",
         &["asked", "get"],
@@ -122,7 +122,7 @@ fn unread_tables_are_split_by_writer() {
     assert!(block(&out, "server").contains("durable table journal(k: u64);"));
 }
 
-/// A call would outlive the other part's crash, which ends it in the base.
+/// A call would outlive the other part's crash, which aborts it in the original.
 #[test]
 fn parts_of_a_role_that_calls_share_fate() {
     let text = "protocol p; role server; request a() -> () at server; request b() -> (n: u64) at server;

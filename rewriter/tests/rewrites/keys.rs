@@ -75,7 +75,7 @@ fn names_in_format_strings_count() {
 }
 
 #[test]
-fn ids_are_routed_like_what_drew_them() {
+fn ids_are_routed_like_their_event() {
     let alike = |rule: &str| {
         let p = parse(rule);
         let mut c = Closure::of_rule(&p, &p.rules[0], &Default::default());

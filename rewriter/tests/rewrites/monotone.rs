@@ -1,4 +1,4 @@
-//! Monotone decoupling: a collector of votes, and what must not be done to it.
+//! Monotone decoupling: a collector of votes, and its unsound variants.
 
 use super::*;
 use crate::accepted::monotone;
@@ -18,7 +18,7 @@ table asked(r: Req, t: u64);
 asked(r, t) <= ask(r, t);
 ";
 
-/// The collector: it has the votes to itself, and `asked` crosses as it is asked.
+/// The collector: it alone receives the votes, and each row of `asked` crosses when it is inserted.
 const VOTES: &str = "table votes(t: u64, by: voter);
 votes(t, v) <= vote(t, v);
 view cnt(t => count(v)) <= votes(t, v);
@@ -83,14 +83,14 @@ fn an_edge_stands_alone() {
 }
 
 #[test]
-fn an_own_event_never_meets_what_crosses() {
+fn an_own_event_is_not_joined_with_crossing_state() {
     // A vote that overtakes `asked` would be forgotten.
     let rules = "table votes(t: u64, by: voter); votes(t, v) <= vote(t, v), asked(_, t); view cnt(t => count(v)) <= votes(t, v); view committed(t) <= cnt(t, n), if n >= voter.majority(); told(t) @ sink.at(0) <~ new committed(t); reply ask(r, true) <~ ask(r, _);";
     against(rules, &["votes", "cnt", "committed", "told"], "own-event", "asked(_, t)");
 }
 
 #[test]
-fn nothing_is_absent() {
+fn negation_lookups_and_aggregates_are_refused() {
     let rest = "reply ask(r, true) <~ ask(r, _);";
     against(
         &format!(
@@ -168,7 +168,7 @@ fn counts() {
         ),
         &["cnt", "enough", "told"],
     );
-    // All of a role, but not all of anything else.
+    // A count may equal the size of the counted role, but not that of another role.
     let all = "table who(t: u64, v: voter); who(t, v) <= vote(t, v); view cnt(t => count(v)) <= who(t, v); view all(t) <= cnt(t, n), if n == voter.len(); told(t) @ sink.at(0) <~ new all(t);";
     check(&format!("{all} {rest}"), &["cnt", "all", "told"]);
     against(
@@ -197,7 +197,7 @@ fn lattices() {
     );
 }
 
-/// What two facts give in one tick may arrive twice, before and after.
+/// A message that two facts derive in one tick may arrive twice, in both protocols.
 #[test]
 fn facts_that_coincide() {
     let rest = "reply ask(r, true) <~ ask(r, _);";
@@ -239,7 +239,7 @@ fn timers() {
         "forgets",
         "asked(_, t)",
     );
-    // What a row has of a lattice is its exact value, whatever its reader calls it.
+    // A timer's row holds the exact value of a lattice, whatever the reader's variable is called.
     against(
         &format!(
             "table last(t: u64, n: Max<u64>); last(t, t) <= ask(_, t); timer nag(t: u64, n: u64) every 1s while asked(_, t), last(t, n); told(w) @ sink.at(0) <~ nag(_, w); {rest}"
@@ -251,7 +251,7 @@ fn timers() {
 }
 
 #[test]
-fn machines_stay_with_what_feeds_them() {
+fn machines_stay_with_their_feeding_rules() {
     let rules = "machine kv(slot: u64, t: u64) -> (done: bool) = Log; kv(t, t) <= ask(_, t); told(t) @ sink.at(0) <~ kv.done(t, _); reply ask(r, true) <~ ask(r, _);";
     let text = program(rules).replace("role server;", "use crate::Log;\nrole server;");
     let cut = Cut::new("server", "part", &["kv", "told"]);
@@ -260,7 +260,7 @@ fn machines_stay_with_what_feeds_them() {
 }
 
 #[test]
-fn what_is_spent_may_go() {
+fn spent_rows_may_be_deleted() {
     let spent = "event cast(t, v) <= vote(t, v);
 table votes(t: u64, by: voter);
 votes(t, v) <= cast(t, v), !committed(t);
@@ -279,13 +279,13 @@ reply ask(r, true) <~ ask(r, _);";
             .replace(", !committed(t)", ""),
         heads,
     );
-    // A view instead of the table: two of five fire it, and two more again.
+    // With a view instead of the table, two votes of five fire it, and two more fire it again.
     let early = spent.replace(", !committed(t)", "").replace(
         "table committed(t: u64);\ncommitted(t) <+ new enough(t);",
         "view committed(t) <= enough(t);",
     );
     against(&early, heads, "forgets", "committed(t) <=");
-    // Something else reads what is forgotten.
+    // Another rule reads the deleted rows.
     against(
         &format!(
             "{spent} view more(t) <= cnt(t, n), if n > voter.majority(); told(t) @ sink.at(0) <~ new more(t);"
@@ -294,7 +294,7 @@ reply ask(r, true) <~ ask(r, _);";
         "forgets",
         "told(t) @ sink.at(0) <~ new more",
     );
-    // What says so is not final.
+    // The row that marks a key as spent is not final.
     let grows = spent
         .replace("committed(t: u64)", "committed(t: u64, by: Max<u64>)")
         .replace(", !committed(t)", "")
@@ -302,7 +302,7 @@ reply ask(r, true) <~ ask(r, _);";
         .replace("new committed(t)", "new committed(t, _)");
     against(&grows, heads, "forgets", "new committed(t, _)");
     against(&grows.replace("Max<u64>", "u64"), heads, "forgets", "new committed(t, _)");
-    // Two votes may meet that did not.
+    // Two votes that the deletion kept apart may conflict.
     against(&spent.replace("votes(t: u64, by", "votes(t: u64 => by"), heads, "forgets", "votes");
     // The key is not carried.
     against(
@@ -314,7 +314,7 @@ reply ask(r, true) <~ ask(r, _);";
 }
 
 #[test]
-fn what_is_answered_may_go() {
+fn answered_rows_may_be_deleted() {
     let answered = format!(
         "{VOTES}
 table done(t: u64);
@@ -324,7 +324,7 @@ done(t) <+ new answer(_, t);
 asked(r, t) <- new answer(r, t);"
     );
     let heads: Vec<&str> = HEADS.iter().copied().chain(["done"]).collect();
-    // `asked` is deleted by what moves, so it moves too, and asks cross as events.
+    // A moved rule deletes from `asked`, so `asked` moves too, and the requests cross as events.
     let heads: Vec<&str> = heads.into_iter().chain(["asked"]).collect();
     let program =
         answered.replace("reply ask(r, true)", "told(7) @ sink.at(0) <~ ask(_, _); reply ask(r, true)");
@@ -336,9 +336,9 @@ asked(r, t) <- new answer(r, t);"
     // Without the tombstone, or with a key that is not joined.
     against(&program.replace(", !done(t);", ";"), &heads, "forgets", "answer(r, t) <=");
     against(&program.replace("done(t: u64)", "done(t: Max<u64>)"), &heads, "forgets", "!done(t)");
-    // The answer's own deletion excuses no other one.
+    // The response's own deletion does not justify any other.
     against(&format!("{program} asked(_, t) <- vote(t, _), if t > 9;"), &heads, "forgets", "asked(_, t)");
-    // Rows of another key go, beside the right ones.
+    // The deletion also removes rows of another key.
     let pairs = program.replace(
         "view answer(r, t) <= ",
         "table pair(t: u64, u: u64); pair(t, 1) <= vote(t, _); view answer(r, t) <= pair(t, _), ",
@@ -431,9 +431,9 @@ fn durable_and_volatile() {
     );
 }
 
-/// `u` overtakes `d`, a crash takes it, and `d` comes: `v` was new twice.
+/// `u` overtakes `d`, a crash loses `u`, and then `d` arrives, so `v` is `new` twice.
 #[test]
-fn what_is_logged_meets_nothing_volatile_in_a_view() {
+fn a_view_may_not_mix_logged_and_volatile_rows() {
     let text =
         "protocol p; role s; role o; request put() -> () at s; request poke() -> () at s; message m() to o;
         at s { durable table d(k: u64); table u(k: u64); view v(k: u64);

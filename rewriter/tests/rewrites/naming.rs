@@ -1,4 +1,4 @@
-//! Naming what is computed and sent.
+//! The naming rewrite.
 
 use super::*;
 use crate::accepted::{functional, naming};
@@ -25,7 +25,7 @@ fn wanted(rules: &[usize]) -> Naming {
 }
 
 #[test]
-fn a_broadcast_is_parted_from_what_it_says() {
+fn a_broadcast_is_separated_from_its_contents() {
     let text = program("tell(n, k, v + 1) @ f <~ put(_, k, v), next(n), follower(f);");
     let out = fires(naming(&parse(&text), &wanted(&[])));
     let leader = block(&out, "leader");
@@ -48,7 +48,7 @@ fn rules_of_one_head_feed_one_event() {
 }
 
 #[test]
-fn what_is_drawn_is_a_column() {
+fn a_generated_value_becomes_a_column() {
     let text = program("tell(random(), k, v) @ follower.at(0) <~ put(_, k, v);");
     let out = fires(naming(&parse(&text), &wanted(&[])));
     let leader = block(&out, "leader");
@@ -70,9 +70,9 @@ fn refusals() {
     refuses(&text, naming(&parse(&text), &wanted(&[7])), "naming.sends", "leader");
 }
 
-/// What a block draws is drawn once: its prefix becomes the event.
+/// A block's value is generated only once, because its prefix becomes the event.
 #[test]
-fn a_drawn_value_is_shared() {
+fn a_generated_value_is_shared() {
     let text = program(
         "table open(id: Id, k: u64); on put(_, k, v), let id = unique(), next(n) { open(id, k) <=; \
          tell(n, k, v) @ follower.at(0) <~; }",
@@ -86,7 +86,7 @@ fn a_drawn_value_is_shared() {
     assert!(leader.contains("on told(k, v, id, n) {\n        open(id, k) <=;"), "{leader}");
     let part = fires(functional(&out.protocol, &Cut::new("leader", "proxy", &["tell"])));
     assert_eq!(print(&part.protocol).matches("unique()").count(), 1);
-    // Before that, the sending cannot leave.
+    // Without naming, the sending rule cannot move.
     let refusal =
         functional(&parse(&text), &Cut::new("leader", "proxy", &["tell"])).expect_err("drawn apart");
     assert_eq!(refusal.item.to_string(), "functional.draws");
@@ -96,16 +96,16 @@ fn a_drawn_value_is_shared() {
     refuses(&counts, naming(&parse(&counts), &wanted(&[])), "naming.draws", "count()");
 }
 
-/// Drawn before the receivers are bound, a value is the same for all.
+/// A value that is generated before the receivers are bound is the same for all of them.
 #[test]
-fn drawn_before_a_broadcast() {
+fn a_value_generated_before_a_broadcast() {
     let text = program("tell(n, k, v) @ f <~ put(_, k, v), let n = random(), follower(f);");
     fires(naming(&parse(&text), &wanted(&[])));
     let text = program("tell(n, k, v) @ f <~ put(_, k, v), follower(f), let n = random();");
     refuses(&text, naming(&parse(&text), &wanted(&[])), "naming.draws", "random()");
 }
 
-/// Without a value for what one rule calculates from the prefix, the whole block does nothing, behind the event too.
+/// An arithmetic error on the prefix cancels the whole block, also after naming.
 #[test]
 fn a_block_does_all_or_nothing() {
     let text =
@@ -123,7 +123,7 @@ fn a_literal_without_a_type_becomes_no_column() {
     fires(naming(&parse(&text.replace("z = 1", "z = 1i32")), &wanted(&[])));
 }
 
-/// In the block, without its receivers, its arithmetic would count for the answer too.
+/// Inside the block and without its receivers, the rule's arithmetic could cancel the other rule too.
 #[test]
 fn a_rule_that_feeds_the_event_leaves_its_block() {
     let rules = "tell(0, k, v) @ f <~ put(_, k, v), follower(f); table t(k: u64); \

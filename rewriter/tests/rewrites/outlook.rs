@@ -1,4 +1,4 @@
-//! What `explain` tells first.
+//! The summary that `explain` prints first.
 
 use super::*;
 use anabranch_lang::ir::RoleId;
@@ -87,7 +87,7 @@ at bank {
 }
 
 #[test]
-fn what_prevents_everything_is_said_once() {
+fn an_obstacle_to_all_rewrites_is_reported_once() {
     let node = first(
         "protocol p;
 role node;
@@ -123,7 +123,7 @@ at node {
 }
 
 #[test]
-fn what_can_be_done_comes_first() {
+fn possible_rewrites_come_first() {
     let p = shipped("two_pc");
     let coordinator = outlook(&p, RoleId(0));
     let asks = "functional: split `prepare` off coordinator";
@@ -134,9 +134,9 @@ fn what_can_be_done_comes_first() {
     assert!(rows[1].trim_start().starts_with("coordinator  partition by `txn`"), "{page}");
 }
 
-/// By `req` the first rule would be in the way, which has the key that is wanted.
+/// By `req`, the first rule would be an obstacle, although it has the key that the user wants.
 #[test]
-fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
+fn obstacles_concern_the_key_that_spreads_requests() {
     let text = "protocol p; role node; request add(name: String) -> () at node by name; at node {
         event batch(name => count(req)) <= add(req, name); durable table seen(name: String, n: u64); seen(name, n) <= batch(name, n);
         event known(req) <= add(req, name), old seen(name, _); reply add(req) <~ add(req, _), !known(req);
@@ -147,7 +147,7 @@ fn what_is_in_the_way_is_told_of_the_key_by_which_requests_are_spread() {
 }
 
 #[test]
-fn only_what_stands_against_the_key_is_named() {
+fn only_obstacles_to_the_tried_key_are_listed() {
     let text = "protocol p; role store; request set(series: u64, limit: u32) -> () at store;
         request get(series: u64) -> (rows: Vec<u32>) at store;
         at store { table limits(series: u64 => limit: u32); reply set(req) <~ set(req, ..);

@@ -16,7 +16,7 @@ fn role(p: &Protocol, name: &str) -> RoleId {
     RoleId(p.roles.iter().position(|r| r.name == name).expect("a role") as u32)
 }
 
-/// `Ok` with texts that the printed result has, or the item and what stands at its place.
+/// Expects `Ok` with texts that the printed result contains, or `Err` with the item and the source text at the refusal.
 fn check(text: &str, key: &str, expect: Result<&[&str], (&str, &str)>) {
     judge(&parse(text), "node", key, expect);
 }
@@ -83,7 +83,7 @@ fn acceptors_by_slot() {
         "lost(unique()) <= replaced();",
     ];
     judge(&p, "acceptor", "slot", Ok(&parts));
-    // What the other roles send stays as it is.
+    // The other roles' sending rules are unchanged.
     let done = partial(&p, role(&p, "acceptor"), "slot", "order").unwrap();
     assert_eq!(
         done.justification.title,
@@ -92,7 +92,7 @@ fn acceptors_by_slot() {
 }
 
 #[test]
-fn a_view_of_what_the_sequencer_has_goes_there() {
+fn a_view_of_shared_state_moves_to_the_sequencer() {
     let alarm = "view alarm(why: String); alarm(String::from(\"high\")) <= top(t), if t > 9;";
     check(&node(&format!("{RAISE} {alarm}")), "k", Ok(&["view alarm"]));
 }
@@ -109,7 +109,7 @@ fn blocks_stay_whole() {
     check(&sealed("", "7"), "k", Ok(&["size_total"]));
     check(&sealed(", let lot = random()", "lot"), "k", Err(("partial.draws", "told_all(lot")));
     check(&sealed("", "n - b"), "k", Err(("partial.block", "told_all(n - b")));
-    // What the mechanism asks besides is asked once for the block.
+    // The mechanism's additional conditions are added once for the whole block.
     let block = "{ told(k, t - 1) @ peer.at(0) <~; raised(k) @ peer.at(0) <~; }";
     for prefix in ["timer due(k: u64) every 1s while kv(k, _); on due(k), top(t)", "on new top(t), kv(k, _)"]
     {
@@ -133,7 +133,7 @@ fn a_step_leads_to_nothing_durable() {
 }
 
 #[test]
-fn proposers_are_not() {
+fn proposers_cannot_be_partitioned() {
     let p = shipped(MULTI_PAXOS);
     judge(&p, "proposer", "slot", Err(("partial.independent", "")));
 }
@@ -187,9 +187,9 @@ fn copies_only_grow_and_have_no_views() {
     }
 }
 
-/// Each partition knows of it, so several may answer.
+/// Each partition has a copy of the request, so several may respond.
 #[test]
-fn a_request_of_the_sequencer_is_at_home_in_no_partition() {
+fn a_request_of_the_sequencer_belongs_to_no_partition() {
     let watched = |answers: &str| {
         let rules = format!("table waiting(r: Req); waiting(r) <= watch(r); {answers}");
         node(&rules).replace("role peer;", "role peer; request watch() -> (k: u64) at node;")
@@ -202,20 +202,20 @@ fn a_request_of_the_sequencer_is_at_home_in_no_partition() {
 }
 
 #[test]
-fn outputs_tell_the_key_or_are_sealed() {
+fn outputs_determine_the_key_or_are_sealed() {
     let each = format!("{RAISE} told(k, v) @ p <~ raise(_), kv(k, v), peer(p);");
     check(&node(&each), "k", Ok(&["order_raise(ballot", "on"][1..]));
-    // One for each row, so it may come as often in the original; not if it says `once`.
+    // Each row derives the message, so it may arrive as often in the original, unless it is declared `once`.
     let ack = format!("{RAISE} raised(b) @ p <~ raise(b), kv(_, _), peer(p);");
     check(&node(&ack), "k", Ok(&["raised(b) @ p"]));
     let once = node(&ack).replace("raised(b: u64) to peer;", "raised(b: u64) to peer, once;");
     check(&once, "k", Err(("partial.once", "raised(b) @ p")));
-    // However far from the step it is sent.
+    // The same holds if the step triggers the message indirectly.
     let far = format!("{RAISE} event some(k) <= raise(_), kv(k, _); told(1, 1) @ p <~ some(_), peer(p);");
     check(&node(&far), "k", Ok(&["told(1, 1) @ p"]));
     let once = node(&far).replace("told(k: u64, v: u64) to peer;", "told(k: u64, v: u64) to peer, once;");
     check(&once, "k", Err(("partial.once", "told(1, 1) @ p")));
-    // What has no row lies nowhere, so every partition but one would say so.
+    // An absence belongs to no partition, so every partition without the row would send the message.
     let none = format!("{RAISE} raised(b) @ p <~ raise(b), !kv(_, b), peer(p);");
     check(&node(&none), "k", Err(("partial.outputs", "raised(b) @ p")));
     let sum = |head: &str| {
@@ -254,7 +254,7 @@ fn outputs_tell_the_key_or_are_sealed() {
     check(&node(&same), "k", Err(("partial.outputs", "all(b => count(k)) <= raise(b)")));
     let keyed = format!("{} told(k, n) @ p <~ set(k, _, b), all(b, n), peer(p);", sum("count(k)"));
     check(&node(&keyed), "k", Err(("sealing.keyless", "told(k, n)")));
-    // Nothing of the decision is left when the parts are together, but what atoms have matched.
+    // When the partial results are complete, only the matches of atoms remain of the decision.
     let late = |body: &str| {
         let tables = "table one(b: u64); one(b) <= raise(b); table other(b: u64); other(b) <= raise(b);";
         node(&format!("{} {tables} raised(n) @ p <~ {body}, peer(p);", sum("count(k)")))
@@ -320,7 +320,8 @@ fn timers_and_the_rest() {
     check(&node(&start), "k", Err(("partial.start", "start(_)")));
 }
 
-/// A sequencer may note that the disks are lost, since partitions take nothing before it has begun. Not if a rule sees when.
+/// A sequencer may record the loss of the disks, since partitions take no input before it starts. No rule may observe
+/// when.
 #[test]
 fn losses_are_noted_by_the_sequencer() {
     let note = format!(
@@ -339,16 +340,16 @@ fn losses_are_noted_by_the_sequencer() {
     check(&node(&does), "k", Err(("partial.start", "replaced()")));
 }
 
-/// A block whose rules part would draw two ids; one that runs everywhere, one for each partition.
+/// A block that is split would generate two ids, and a block that runs everywhere would generate one per partition.
 #[test]
-fn draws_stay_whole() {
+fn shared_values_are_generated_once() {
     let parts = format!(
         "{RAISE} table ids(b: u64, id: u64); on raise(b), let id = random() {{ top(id) <=; told(k, id) @ p <~ kv(k, _), peer(p); }}"
     );
     check(&node(&parts), "k", Err(("partial.draws", "told(k, id)")));
     let each = format!("{RAISE} told(k, id) @ p <~ raise(_), let id = random(), kv(k, _), peer(p);");
     check(&node(&each), "k", Err(("partial.draws", "random()")));
-    // What is sealed leaves in a later tick than what is stored.
+    // A sealed message leaves in a later tick than the one that stores the value.
     let all = "event all(b => count(k)) <= raise(b), kv(k, _);";
     let later = format!(
         "{RAISE} {all} on raise(b), let id = random() {{ top(id) <=; told_all(id, all[b].unwrap_or(0)) @ peer.at(0) <~; }}"
@@ -356,7 +357,7 @@ fn draws_stay_whole() {
     check(&node(&later), "k", Err(("partial.draws", "told_all(id")));
 }
 
-/// The word `once` speaks of one tick, and what is sealed leaves in another.
+/// `once` applies to one tick, and a sealed message leaves in a later tick.
 #[test]
 fn once_is_in_one_tick() {
     let text = node(&format!(
@@ -368,7 +369,7 @@ fn once_is_in_one_tick() {
     check(&once, "k", Err(("partial.once", "told_all(b, all[b]")));
 }
 
-/// A block whose arithmetic may have no value does nothing then, on neither node.
+/// An arithmetic error must cancel the whole block, on both nodes.
 #[test]
 fn blocks_do_all_or_nothing() {
     let block = |calculated: &str, prefix: &str| {
@@ -381,9 +382,9 @@ fn blocks_do_all_or_nothing() {
     check(&block("b", ""), "k", Ok(&["told(k, b)"]));
 }
 
-/// A sum may be beyond its type in one partition: the others' would pass for the whole.
+/// A sum may overflow in one partition, and the others' results would then pass for the total.
 #[test]
-fn sealed_sums_are_taken_on_trust() {
+fn sealed_sums_are_assumed_not_to_overflow() {
     let assumed = |aggregate: &str| {
         let text = node(&format!(
             "{RAISE} event all(b => {aggregate}) <= raise(b), kv(k, v); told_all(b, all[b].unwrap_or(0)) @ p <~ raise(b), peer(p);"
@@ -399,7 +400,7 @@ fn sealed_sums_are_taken_on_trust() {
     assert!(!assumed("count(k)") && !assumed("max(v)"));
 }
 
-/// Names of a user's that generated rules might have had.
+/// The user's names may clash with those that generated rules would use.
 #[test]
 fn generated_names_capture_nothing() {
     let text = node(&format!(
@@ -414,7 +415,7 @@ fn generated_names_capture_nothing() {
 }
 
 #[test]
-fn a_property_over_what_is_copied_is_left_out_and_named() {
+fn a_property_over_copied_state_is_left_out_and_named() {
     let p = parse(&(node(RAISE) + " never high(b) <= top(b) at _, if b > 9; never odd(k) <= kv(k, 1) at _;"));
     let done = partial(&p, role(&p, "node"), "k", "order").expect("it is partitioned");
     let left_out =

@@ -1,4 +1,4 @@
-//! Plans as files, and carried out on the smallest programs.
+//! Plan files, and plans applied to minimal programs.
 
 use crate::accepted::apply;
 use anabranch_rewriter::plan::*;
@@ -30,7 +30,7 @@ partitions = 3
 "#;
 
 #[test]
-fn what_is_written_is_read_again() {
+fn a_plan_file_round_trips() {
     let plan = parse(PLAN).expect("a plan");
     assert_eq!(file::write(&plan), PLAN);
     let Rewrite::Split("functional", cut) = &plan.steps[1].rewrite else { panic!("{plan:?}") };
@@ -38,7 +38,7 @@ fn what_is_written_is_read_again() {
 }
 
 #[test]
-fn mistakes_have_places() {
+fn errors_have_locations() {
     let wrong = |from: &str, to: &str| {
         let text = PLAN.replacen(from, to, 1);
         let error = parse(&text).expect_err("wrong");
@@ -78,7 +78,7 @@ fn shipped(text: &str) -> anabranch_lang::ir::Protocol {
     anabranch_lang::parse_file(text).remove(0).outcome.protocol.expect("no errors")
 }
 
-/// The plan that is chosen, a line for each step, and carried out.
+/// Chooses and applies a plan, and returns the title of each step.
 fn chosen(text: &str) -> Vec<String> {
     let base = shipped(text);
     let plan = auto::choose(&base);
@@ -94,7 +94,7 @@ fn a_plan_is_found() {
     // Each role has a key.
     let two_pc = chosen(include_str!("../../../protocols/two_pc/src/lib.rs"));
     assert!(two_pc.len() == 2 && two_pc.iter().all(|step| step.contains(": partition ")), "{two_pc:#?}");
-    // Nothing that it does has a key, so a stream of ticks is worthwhile.
+    // The role has no key, so a stream of ticks is worthwhile.
     assert_eq!(
         chosen(include_str!("../../../protocols/micro/src/state_machine.rs"))[..2],
         [
@@ -108,14 +108,14 @@ fn a_plan_is_found() {
 
 #[test]
 fn parts_must_take_work_with_them() {
-    // An answer by itself would cost a message to save one.
+    // Moving only a response would cost one message to save one.
     let text = "protocol p; role node; request put(k: u64) -> (n: u64) at node;
         at node { var sum(n: u64) = 0; event took(choose(req)) <= put(req, _);
         on took(req), put(req, k), sum(n) { sum(n + k) <+; } event done(req, n) <= took(req), sum(n);
         reply put(req, n) <~ done(req, n); }";
     let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
     assert_eq!(auto::choose(&base).steps, []);
-    // Work makes it worth while.
+    // An expensive function makes the split worthwhile.
     let text = text.replace("reply put(req, n)", "reply put(req, slowly(n))");
     let base = anabranch_lang::parse_str(&text).protocol.expect("no errors");
     let steps = auto::choose(&base).steps;
@@ -124,7 +124,7 @@ fn parts_must_take_work_with_them() {
 
 #[test]
 fn each_request_has_one_answer() {
-    // One event carries the answers to two kinds of requests: to send them elsewhere saves as many messages as it costs.
+    // One event carries the responses to two kinds of request. Moving them saves as many messages as it costs.
     let text = "protocol p; role node; request put(k: u64) -> (n: u64) at node; request add(k: u64) -> (n: u64) at node;
         at node { event done(add: bool, req: Req, n: u64);
         done(false, req, k) <= put(req, k); done(true, req, k) <= add(req, k);
@@ -134,9 +134,9 @@ fn each_request_has_one_answer() {
     assert!(steps.iter().all(|s| s.rewrite.name() == "cohash"), "{steps:#?}");
 }
 
-/// An echo is right if its key comes once. Of a key that clients choose nobody knows that.
+/// `echo` is sound only if each key occurs once, which is unknown for keys that clients choose.
 #[test]
-fn nothing_is_taken_on_trust() {
+fn auto_makes_no_assumption_about_keys() {
     let text =
         "protocol p; role shop; role sink; request hit(k: u64) -> () at shop; message third(k: u64) to sink;
         at shop { reply hit(req) <~ hit(req, _); event got(k) <= hit(_, k);
@@ -148,7 +148,7 @@ fn nothing_is_taken_on_trust() {
     assert!(steps.iter().all(|s| s.rewrite.name() != "echo"), "{steps:#?}");
 }
 
-/// By itself the answer would take `z` for an `i32`.
+/// Outside the block, the response would infer `i32` for `z`.
 #[test]
 fn a_block_whose_rules_share_the_type_of_a_number_stays_whole() {
     let plan = parse("name = 'q'\n[[step]]\nrewrite = 'functional'\nrole = 's'\npart = 't'\nmove = ['m']")

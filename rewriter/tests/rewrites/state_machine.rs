@@ -55,7 +55,7 @@ fn a_running_sum() {
         assert!(whole.contains(line), "{whole}");
     }
     assert!(out.protocol.roles.iter().filter(|r| r.name != "sink").all(|r| r.shares_fate));
-    // Its streams can be put into plain rules.
+    // Its streams can be expanded into plain rules.
     let plain = anabranch_lang::expand::expand(&out.protocol);
     let plain = plain
         .unwrap_or_else(|e| panic!("{}", e.iter().map(|e| e.to_string()).collect::<Vec<_>>().join("\n")));
@@ -86,21 +86,21 @@ fn state_that_crosses() {
 }
 
 #[test]
-fn what_is_kept() {
+fn durable_state_in_the_part_is_refused() {
     against(&SUM.replace("var sum", "durable var sum"), HEADS, "kept", "sum(max(n)) <+");
 }
 
 #[test]
 fn clocks() {
     against(&SUM.replace("reply look(r, n)", "reply look(r, n + now_ms())"), HEADS, "clock", "n + now_ms()");
-    // A lease: the part hears late of when it began, and of who asks, and its timer does not wait.
+    // A lease: the part learns late of its start and of requests, but its timer does not wait.
     let lease = "table held(v: u64); held(v) <= taken(_, v); timer over(v: u64) after 10s while held(v); held(v) <- over(v);
 reply look(r, 1) <~ look(r, v), held(v); reply look(r, 0) <~ look(r, v), !held(v);";
     let out = fires(state_machine(&parse(&program(lease)), &Cut::new("server", "part", &["held", "look"])));
     assert!(assumed(&out).iter().any(|text| text.contains("how soon `over` fires")), "{:?}", assumed(&out));
     let told = format!("{lease} told(now_ms()) @ sink.at(0) <~ taken(..);");
     against(&told, &["held", "look"], "clock", "held(v) <- over(v)");
-    // That it has fired is told by a message as well.
+    // A message also reveals that the timer has fired.
     let sends = |rules: &str| rules.replace("held(v) <- over(v);", "told(v) @ sink.at(0) <~ over(v);");
     let out = fires(state_machine(
         &parse(&program(&sends(lease))),
@@ -122,7 +122,7 @@ fn one_direction() {
 
 #[test]
 fn sub_ticks() {
-    // What crosses may do so in a later sub-tick, and the part would see its own deferred event before it.
+    // Facts may cross in a later sub-tick, and the part would see its own deferred event before them.
     let late = "event again(r: Req, v: u64); again(r, v) <+ taken(r, v);
 table got(r: Req); event next(r: Req); next(r) <+ step(r); event step(r, v) <= again(r, v);
 got(r) <= next(r), !got(r); told(1) @ sink.at(0) <~ next(_), again(_, _); reply look(r, 1) <~ look(r, _);"
@@ -134,7 +134,7 @@ got(r) <= next(r), !got(r); told(1) @ sink.at(0) <~ next(_), again(_, _); reply 
     let timed = "event again(r: Req); again(r) <+ taken(r, _); table got(r: Req); got(r) <= taken(r, _); table shut(r: Req); shut(r) <= again(r);
 timer nag(r: Req) every 1s while got(r), !shut(r); told(1) @ sink.at(0) <~ nag(_); reply look(r, 1) <~ look(r, _);";
     against(timed, &["got", "shut", "told"], "sub-ticks", "nag(_)");
-    // From the first tick alone, nothing can be told.
+    // If facts cross only in the first tick, no difference is observable.
     let text = program(&new.replace("got(r) <+ again(r, _)", "got(r) <+ taken(r, _)"));
     fires(state_machine(&parse(&text), &Cut::new("server", "part", &["got", "told"])));
 }

@@ -28,7 +28,7 @@ fn requester_and_announcer() {
     }
 }"
     );
-    // The request is forgotten in the tick that answers it, so that nothing has to be assumed.
+    // The tick that responds also deletes the request's row, so no assumption is needed.
     assert_eq!(assumed(&announcer), Vec::<String>::new());
     assert!(announcer.protocol.roles.iter().filter(|r| r.name != "participant").all(|r| r.shares_fate));
 }

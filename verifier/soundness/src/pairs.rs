@@ -87,7 +87,7 @@ impl Rewriting {
 }
 
 /// Every rewrite to attempt: all decouplings along all cuts of all roles; co-hashing, `carry` and partial partitioning
-/// by every column of an input; every split of a message by guards; and naming of every message and response.
+/// by every `u64` column of an input or table; every split of a message by guards; and naming of every message and response.
 pub fn all(p: &Protocol) -> Vec<Rewrite> {
     let mut steps = Vec::new();
     for (i, role) in p.roles.iter().enumerate() {

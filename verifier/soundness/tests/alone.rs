@@ -1,5 +1,5 @@
-//! What `anabranch rewrite` does before it writes anything finds wrong rewrites by itself, and no fault in right ones: nobody tells
-//! it what to ask.
+//! The comparison that `anabranch rewrite` runs must find wrong rewrites and accept correct ones, without being told
+//! which requests to send.
 
 use anabranch_campaigns::pairs::ALL;
 use anabranch_lang::ir::{Protocol, RoleId};
@@ -9,11 +9,11 @@ use anabranch_soundness::items::{Forced, all};
 use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Wanted, of_sources};
 use anabranch_verifier::eval::Items;
 
-/// Why most of those below are not found.
+/// The reason for most entries of [`UNSEEN`].
 const STEPS: &str =
     "a sequencer's steps have many states: a tenth of the budget comes to some ten lists of requests";
 
-/// Forced rewrites whose difference does not show in a tenth of what the command looks at, with the reason.
+/// Forced rewrites whose difference is not found within a tenth of the command's budget, each with the reason.
 const UNSEEN: &[(&str, &str)] = &[
     ("echo.key", "of two requests the later one must cross first, in one of many orders"),
     ("cohash.agree", "needs neighbouring keys in different partitions, the smaller one asked first"),
@@ -38,7 +38,7 @@ fn program(text: &str) -> anabranch_lang::ir::Protocol {
     parsed.protocol.unwrap_or_else(|| panic!("{text}: {:?}", parsed.diagnostics))
 }
 
-/// Looks at a tenth of what the command looks at.
+/// Compares with a tenth of the command's budget.
 fn checked(base: &str, derived: &str) -> Checked {
     let wanted = Wanted { budget: QUICK / 10, ..Wanted::default() };
     of_sources(&program(base), &program(derived), &Items::default(), &wanted).expect("two programs")
@@ -56,9 +56,9 @@ fn limits_that_no_scope_reaches_are_compared() {
     assert!(checked.is_err_and(|why| why.contains("`most`")));
 }
 
-/// In the base, request and answer are one tick, and no crash comes between them.
+/// In the original, the request and the response are one tick, so no crash can come between them.
 #[test]
-fn an_answer_to_a_repeat_after_a_crash_is_no_difference() {
+fn a_response_to_a_retry_after_a_crash_is_no_difference() {
     let base = program(
         "role s; request go() -> (v: s) at s, resend; message m() to s;
          at s {
@@ -74,7 +74,7 @@ fn an_answer_to_a_repeat_after_a_crash_is_no_difference() {
     assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
 }
 
-/// Preconditions are forced off.
+/// The rewrites are applied without their preconditions.
 #[test]
 fn forced_rewrites_are_found_out_without_a_hint() {
     let wanted = Wanted { budget: QUICK / 10, ..Wanted::default() };
@@ -94,9 +94,9 @@ fn forced_rewrites_are_found_out_without_a_hint() {
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 
-/// It takes a row in each partition, and then the question.
+/// The difference needs a row in each partition, and then a `size` request.
 #[test]
-fn what_two_partitions_count_twice_is_found_without_a_hint() {
+fn double_counting_is_found_without_a_hint() {
     let base = program(
         "role s; request put(k: u64) -> () at s; request size() -> (n: u64) at s;
         at s {
@@ -110,7 +110,7 @@ fn what_two_partitions_count_twice_is_found_without_a_hint() {
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
-/// What breaks without a precondition is found without being told what to ask, and what is right passes.
+/// Wrong rewrites are found without given requests, and correct ones pass.
 #[test]
 fn wrong_rewrites_are_found_without_a_hint() {
     let mut wrong = Vec::new();
@@ -136,20 +136,20 @@ const QUEUE: &str = "role shard;
         DONE
     }";
 
-/// Differences that show only if requests meet, if a constant is passed, or if an id comes from an earlier answer.
+/// Differences that show only if requests share a key, pass a constant, or use an id from an earlier response.
 #[test]
-fn requests_meet_and_use_what_was_answered() {
+fn requests_share_keys_and_use_earlier_responses() {
     let right = "reply done(req, job[id].is_some()) <~ done(req, id);";
     let base = QUEUE.replace("DONE", right);
     let same = checked(&base, &base);
     assert_eq!(same.judgement(), Judgement::Matched, "{same}");
     assert!(same.unanswered().is_empty() && same.silent.is_empty(), "{same}");
     for (from, to) in [
-        // The id of a job that there is.
+        // The id of an existing job.
         (right, "reply done(req, false) <~ done(req, _);"),
         // Another queue's job.
         ("first[q]) <~", "first[q + 1]) <~"),
-        // A job that is called as a constant is.
+        // A job whose value equals a constant of the program.
         ("job(id, q, w) <= make(id, _, q, w);", "job(id, q, w) <= make(id, _, q, w), if w != 77;"),
     ] {
         let base = base.replace(
@@ -163,7 +163,7 @@ fn requests_meet_and_use_what_was_answered() {
     }
 }
 
-/// Where no request is ever answered, nothing was compared.
+/// If no request is ever answered, nothing was compared.
 #[test]
 fn silence_is_no_pass() {
     let text = "role n; request ask(x: u64) -> () at n; at n { table t(x: u64); t(x) <= ask(_, x); reply ask(r) <~ ask(r, _), if 1 > 2; }";
@@ -171,18 +171,19 @@ fn silence_is_no_pass() {
     assert_eq!(checked.judgement(), Judgement::Vacuous, "{checked}");
 }
 
-/// The base may leave `ask` waiting for ever, too: where its timer fires too early.
+/// The original may also leave `ask` waiting forever, if its timer fires too early.
 #[test]
-fn who_never_answers_is_not_one_who_may() {
+fn never_responding_differs_from_sometimes_responding() {
     let base = "role n; request ping() -> () at n; request ask() -> () at n;
         at n { timer beat after 1s; table up(x: u64); up(1) <= beat(); reply ping(r) <~ ping(r); reply ask(r) <~ ask(r), up(1); }";
     let checked = checked(base, &base.replace("up(1) <=", "up(2) <="));
     assert!(checked.to_string().starts_with("DIFFERENT: the original answers `ask`,"), "{checked}");
 }
 
-/// An answer may be lost in a crash also if the client's next request would have held a part of it: it is then asked without.
+/// A crash may lose a response even if the client's next request would use a value from it. That request then goes
+/// without the value.
 #[test]
-fn a_lost_answer_is_not_asked_about() {
+fn a_lost_response_is_not_used_in_later_requests() {
     let text = "role n; request put(x: u64) -> (x: u64) at n;
         at n { var top(x: Max<u64>); top(x) <= put(_, x); reply put(r, t) <~ put(r, _), top(t); }";
     let split = "role n, shares fate; role part of n, shares fate; request put(x: u64) -> (x: u64) at n;
@@ -193,7 +194,8 @@ fn a_lost_answer_is_not_asked_about() {
     assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
 }
 
-/// What only looks different: a `forget` rule that is late, ids that are told in another order, and a part that stops where the base may.
+/// Apparent differences: a late `forget` rule, ids that are returned in another order, and a part that halts where the
+/// original may.
 #[test]
 fn right_rewrites_are_not_found_wrong() {
     let forgets = "role n; request put(a: u64, m: u64) -> (v: u64) at n; request off(a: u64) -> () at n; request get(a: u64) -> (v: Option<u64>) at n;

@@ -1,5 +1,4 @@
-//! One key after the other: a search that uses what the rewriter knows of keys finds what the whole search finds, in fewer
-//! states.
+//! Model checking that uses the rewriter's key analysis must find the same results as the full search, in fewer states.
 
 use anabranch_core::value::Value;
 use anabranch_rewriter::analysis::apart::apart;
@@ -11,7 +10,7 @@ use std::collections::BTreeSet;
 
 const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");
 
-/// Mistakes: what is replaced by what, and whether it takes a crash.
+/// Injected bugs: the text to replace, its replacement, and the number of crashes needed.
 const BROKEN: &[(&str, &str, u32)] = &[
     ("if n == participant.len();", "if n >= 1;", 0),
     (
@@ -26,7 +25,7 @@ fn commit(payload: i128) -> Call {
     Call { request: "commit".into(), at: 0, args: vec![Value::Int(payload)] }
 }
 
-/// What a search found, whatever the way: properties that fail, those that never held, states where runs end.
+/// The order-independent results of a search: violated properties, those that never held, and final states.
 fn found(report: &Report) -> (BTreeSet<String>, Vec<String>, BTreeSet<u128>) {
     let names = report.violations.iter().map(|f| f.name.clone()).collect();
     (names, report.never_held.clone(), report.last.clone())
@@ -37,7 +36,7 @@ fn run(system: &System, scope: &Scope, options: Options) -> Report {
     search(&mut world, &Options { all: true, ..options })
 }
 
-/// The whole search and those with keys, in one scope: states of the whole one and of the one with keys.
+/// Compares the full search with the searches by key in one scope. Returns the numbers of states without and with keys.
 fn compared(system: &System, scope: &Scope, most: usize, what: &str) -> Option<(usize, usize)> {
     let keys = apart(&system.protocol).unwrap_or_else(|why| panic!("{what}: {}", why.message));
     assert!(!keys.is_empty(), "{what}");
@@ -50,7 +49,7 @@ fn compared(system: &System, scope: &Scope, most: usize, what: &str) -> Option<(
     assert_eq!((found(&divided).0, found(&divided).1), (found(&whole).0, found(&whole).1), "{what}");
     assert_eq!(divided.last.is_empty(), whole.last.is_empty(), "{what}");
     assert!(divided.states <= whole.states, "{what}");
-    // Without symmetry as well, in both orders of the search, and asleep.
+    // Also without symmetry, in both search orders, and with sleep sets.
     let plain = Options { symmetry: false, ..Options::default() };
     let whole_plain = run(plain.clone());
     let deep = Options { order: Order::Depth, keys: keys.clone(), ..plain.clone() };
@@ -84,7 +83,7 @@ fn two_phase_commit_one_transaction_after_the_other() {
 }
 
 #[test]
-fn mistakes_are_found_as_well() {
+fn injected_bugs_are_found_with_keys_too() {
     for (from, to, crashes) in BROKEN {
         let text = TWO_PC.replace(from, to);
         assert_ne!(text, TWO_PC);
@@ -97,7 +96,7 @@ fn mistakes_are_found_as_well() {
     }
 }
 
-/// What keeps a protocol together is named.
+/// The refusal names the reason.
 #[test]
 fn protocols_that_cannot_be_divided() {
     let why = |from: &str, to: &str| {
@@ -106,15 +105,15 @@ fn protocols_that_cannot_be_divided() {
         let system = System::planned(&text, &[1, 2]).unwrap();
         apart(&system.protocol).expect_err("something keeps it together")
     };
-    // A message that tells of one transaction goes out for another.
+    // A message about one transaction is sent because of another.
     let to = "ack(next, me) @ c <~ decide(c, txn, true), prepared(next, _, _), if next != txn;";
     assert_eq!(why("ack(txn, me) @ c <~ decide(c, txn, true);", to).item, "column");
-    // An invariant that looks at two.
+    // An invariant that reads two transactions.
     let to = "never split(txn, other) <= done(txn) at _, refused(other) at _, if txn != other;";
     assert_eq!(why("never split(txn) <= done(txn) at _, refused(txn) at _;", to).item, "asked");
 }
 
-/// A random program with a key: two roles, messages that go on to later ones only, tables that they fill, empty and
+/// A random program with a key: two roles, messages that only trigger later messages, tables that they fill, empty and
 /// join, and properties of one key.
 fn keyed(seed: u64) -> String {
     let mut dice = Dice::part(seed, 40);
@@ -174,7 +173,7 @@ fn random_programs_with_keys() {
     let (mut all, mut spared, mut violated, mut states) = (0, 0, 0, (0, 0));
     for seed in 0..80 {
         let source = keyed(seed);
-        // Some negate what they write.
+        // Some programs are invalid, because they negate what they write.
         let Ok(system) = System::planned(&source, &[1, 2]) else { continue };
         let ask = |k: i128, v: i128| Call {
             request: "ask".into(),

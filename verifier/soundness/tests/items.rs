@@ -1,4 +1,5 @@
-//! Every item of the rewriter's preconditions has an entry, and every entry is refused, and found out if it is forced.
+//! Every item of the rewriter's preconditions has an entry. Every entry is refused, and gives the expected result if
+//! forced.
 
 use anabranch_soundness::items::{WITHOUT, all};
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ fn refused_and_found_out_when_forced() {
     assert!(wrong.is_empty(), "{} entries are wrong:\n{}", wrong.len(), wrong.join("\n\n"));
 }
 
-/// The string literals that follow any of some beginnings of calls, blanks aside.
+/// Collects the string literals that follow any of the prefixes in `calls`, ignoring whitespace.
 fn named(text: &str, calls: &[&str], skip: &[&str], out: &mut BTreeSet<String>) {
     for call in calls {
         for (at, _) in text.match_indices(call) {
@@ -30,9 +31,9 @@ fn named(text: &str, calls: &[&str], skip: &[&str], out: &mut BTreeSet<String>) 
     }
 }
 
-fn scan(folder: &Path, out: &mut BTreeSet<String>) {
+fn scan(dir: &Path, out: &mut BTreeSet<String>) {
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path()).collect();
+        std::fs::read_dir(dir).expect("a directory").map(|e| e.expect("an entry").path()).collect();
     paths.sort();
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();

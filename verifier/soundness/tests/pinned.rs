@@ -1,4 +1,4 @@
-//! What rewrites once got wrong stays right: every plan of `programs.md`.
+//! Runs every regression plan in `programs.md`.
 
 use anabranch_soundness::pinned::read;
 

@@ -1,4 +1,4 @@
-//! A small campaign for every build: figures of a larger one are in `docs/soundness.md`.
+//! A small campaign for every build: the results of larger ones are in `docs/internals/rewrites.md`.
 
 use anabranch_soundness::campaign::{Report, Table};
 use anabranch_soundness::pairs::RELAXATIONS;
@@ -13,7 +13,7 @@ fn accepted_rewrites_cannot_be_told_from_the_original() {
     assert!(report.problems.is_empty(), "{}", report.problems[0]);
     let matched: usize = report.table.0.values().map(|row| row.came[0]).sum();
     assert!(matched >= 100, "only {matched} pairs were compared to the end: {}", report.table);
-    // Parts of a campaign are added up from what they print.
+    // The parts of a campaign are added up from their printed tables.
     let mut twice = Table::default();
     twice.read(&format!("{}\n{}", report.table, report.table));
     let row = |table: &Table| table.0["functional"];
@@ -37,10 +37,10 @@ fn every_relaxation_is_used_and_changes_nothing() {
     }
 }
 
-/// Programs that were taken for different, since the base was not allowed what real clients do: to give up while rules watch, to
-/// repeat while a message is under way, and to wait on when a crash has lost an answer.
+/// These programs match only if the original's clients may do what real clients do: give up while rules read `gone`,
+/// retry while a message is in flight, and keep waiting after a crash has lost a response.
 #[test]
-fn clients_of_the_base_are_as_free_as_real_ones() {
+fn clients_of_the_original_are_as_free_as_real_ones() {
     let mut report = Report::default();
     report
         .run([402_160, 401_903, 401_615], true, &mut |failure| panic!("{}: {}", failure.seed, failure.text));

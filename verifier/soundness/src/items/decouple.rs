@@ -37,7 +37,7 @@ pub(super) const ALL: &[Entry] = &[
             reply b(r, 1) <~ b(r, k), old kv(k);",
         how: Split("independent", &["kv#1", "b"]),
         at: "kv(k) <= b",
-        forced: Unbuilt("a relation lies on one side, with or without a reason"),
+        forced: Unbuilt("a relation must be on one side, even if forced"),
     },
     Entry {
         item: "independent.stream",
@@ -53,7 +53,7 @@ pub(super) const ALL: &[Entry] = &[
             reply a(r, 0) <~ a(r, _); reply b(r, 0) <~ b(r, _);",
         how: Split("independent", &["b"]),
         at: "again(n + 1)",
-        forced: Same(A_B, "a tick without end is a fault here, in both; in the original it keeps `b` from being answered"),
+        forced: Same(A_B, "an endless macro-step is an error in both protocols; in the original it keeps `b` from being answered"),
     },
     Entry {
         item: "independent.start",
@@ -82,14 +82,14 @@ pub(super) const ALL: &[Entry] = &[
             reply a(r, 0) <~ a(r, _); reply b(r, 0) <~ b(r, _);",
         how: Split("independent", &["b"]),
         at: "back(x) <-",
-        forced: Same(A_B, "a tick without end is a fault here, in both"),
+        forced: Same(A_B, "an endless macro-step is an error in both protocols"),
     },
     Entry {
         item: "functional.clock",
         rules: "reply a(r, now_ms()) <~ a(r, _); reply b(r, now_ms()) <~ b(r, _);",
         how: Split("functional", &["b"]),
         at: "reply b",
-        forced: Same(A_B, "this world has one clock, which stands still here"),
+        forced: Same(A_B, "the model has one clock, which does not advance here"),
     },
     Entry {
         item: "functional.draws",
@@ -267,7 +267,7 @@ pub(super) const ALL: &[Entry] = &[
             reply a(r, 1) <~ nag(k), asked(r, k); reply b(r, 0) <~ b(r, _);",
         how: Split("monotone", &["a"]),
         at: "asked(r, k)",
-        forced: Same(A, "cautious: the row that fires again finds what has come by then"),
+        forced: Same(A, "conservative: the row fires again, and then finds the facts that have arrived"),
     },
     Entry {
         item: "monotone.durable",
@@ -335,7 +335,7 @@ pub(super) const ALL: &[Entry] = &[
             on pong(k), live(r, k) { reply a(r, now_ms()) <~; live(r, k) <-; } reply b(r, 0) <~ b(r, _);",
         how: Split("echo", &["live", "ping", "a"]),
         at: "now_ms()",
-        forced: Same(A, "this world has one clock, which stands still here"),
+        forced: Same(A, "the model has one clock, which does not advance here"),
     },
     Entry {
         item: "asymmetric.first-tick",
@@ -374,7 +374,7 @@ pub(super) const ALL: &[Entry] = &[
         rules: "event got(r: Req); got(r) <= a(r, _); reply a(r, now_ms()) <~ got(r); reply b(r, 0) <~ b(r, _);",
         how: Split("state_machine", &["a"]),
         at: "now_ms()",
-        forced: Same(A, "this world has one clock, which stands still here"),
+        forced: Same(A, "the model has one clock, which does not advance here"),
     },
     Entry {
         item: "in_order.entries",
@@ -392,7 +392,7 @@ pub(super) const ALL: &[Entry] = &[
             on new due(k, r), done(n) { done(k) <+; reply a(r, n) <~; } reply b(r, 0) <~ b(r, _);",
         how: Split("in_order", &["due", "done", "a"]),
         at: "due(k, r) <= log",
-        forced: Same(A, "cautious: with one entry there is no order"),
+        forced: Same(A, "conservative: with one entry there is no order"),
     },
     Entry {
         item: "in_order.one-entry",

@@ -72,16 +72,16 @@ pub struct Entry {
 
 /// Items without an entry, and why.
 pub const WITHOUT: &[(&str, &str)] = &[
-    ("cut", "says what is no cut: there is nothing to carry out"),
+    ("cut", "the cut is invalid, so there is nothing to apply"),
     ("alike", "naming: rules that cannot feed one event; naming changes nothing"),
     ("sends", "naming: heads that no event can stand for"),
     ("types", "naming: what differs is the type that rustc would give a literal"),
     ("unconditional", "hoist: a preparation that separates no rules; the rewriter's tests have its refusal"),
-    ("grows", "named under the item of the rule that asks"),
+    ("grows", "reported under the item of the check that needs it"),
     ("event-driven", "the language's checks refuse such programs before any rewrite"),
-    ("old", "a rule with `old` and without an event of its own is no program"),
+    ("old", "a rule with `old` and without an event of its own is invalid"),
     ("general", "a flag of the plan, which the list of decouplings sets; random programs are split with it"),
-    ("held", "partial: a part that waits is split already"),
+    ("held", "partial: a held part is already split"),
     ("divided", "says that the role is partitioned already"),
     (
         "column",
@@ -104,7 +104,7 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("plain", "split_message: a preparation, which is validated tick by tick"),
     ("guard", "split_message: without a guard, a sender has nothing to test"),
     ("sender", "split_message: a preparation, which is validated tick by tick"),
-    ("checks", "a fault of the rewriter, reported instead of a panic"),
+    ("checks", "a bug in the rewriter, reported instead of a panic"),
 ];
 
 /// All entries.

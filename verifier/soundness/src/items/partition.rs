@@ -57,7 +57,7 @@ pub(super) const ALL: &[Entry] = &[
             reply b(r, 1) <~ b(r, k), if k > 0, let j = 100 / k, t(j); reply b(r, 0) <~ b(r, 0);",
         how: Cohash("a.k"),
         at: "reply b(r, 1)",
-        forced: Same(asks(&[&[("a", 1), ("b", 100)]]), "a client that fails to route its request asks nothing here"),
+        forced: Same(asks(&[&[("a", 1), ("b", 100)]]), "a client that cannot route its request sends nothing here"),
     },
     Entry {
         item: "cohash.needs",
@@ -73,7 +73,7 @@ pub(super) const ALL: &[Entry] = &[
             ping(1) @ p <~ pulse(), peer(p); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "pulse",
-        forced: Same(A_B, "cautious: nobody counts the pings"),
+        forced: Same(A_B, "conservative: no rule counts the pings"),
     },
     Entry {
         item: "cohash.same",
@@ -81,7 +81,7 @@ pub(super) const ALL: &[Entry] = &[
             ping(1) @ p <~ new known(p); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "new known(p)",
-        forced: Same(A_B, "cautious: nobody counts the pings"),
+        forced: Same(A_B, "conservative: no rule counts the pings"),
     },
     Entry {
         item: "cohash.machine",
@@ -112,14 +112,14 @@ pub(super) const ALL: &[Entry] = &[
         rules: "table t(k: u64); t(k) <= a(_, k); reply a(r, 0) <~ a(r, k), !old t(k); durable table u(k: u64); u(k) <= start(_), t(k); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "start(_)",
-        forced: Same(A_B, "cautious: nobody counts the starts"),
+        forced: Same(A_B, "conservative: no rule counts the starts"),
     },
     Entry {
         item: "cohash.clock",
         rules: "table t(k: u64); t(k) <= a(_, k); reply a(r, now_ms()) <~ a(r, k), !old t(k); reply b(r, 0) <~ b(r, _);",
         how: Cohash("k"),
         at: "reply a",
-        forced: Same(A_B, "this world has one clock, which stands still here"),
+        forced: Same(A_B, "the model has one clock, which does not advance here"),
     },
     Entry {
         item: "cohash.place",
@@ -134,7 +134,7 @@ pub(super) const ALL: &[Entry] = &[
         rules: "table t(k: u64, c: u64); t(k, 0) <= a(_, k);\nt(k, c + 1) <+ new t(k, c); reply a(r, 0) <~ a(r, _); reply b(r, c) <~ b(r, k), t(k, c);",
         how: Cohash("k"),
         at: "t(k, c + 1)",
-        forced: Same(A, "a tick without end is a fault here, in both"),
+        forced: Same(A, "an endless macro-step is an error in both protocols"),
     },
     Entry {
         item: "cohash.key",
@@ -157,7 +157,7 @@ pub(super) const ALL: &[Entry] = &[
             reply b(r, 0) <~ b(r, k), t(k); reply b(r, 0) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "top(k) <= b",
-        forced: Same(A_B, "cautious: it would freeze all partitions each time, and be right"),
+        forced: Same(A_B, "conservative: it would freeze all partitions each time, and be right"),
     },
     Entry {
         item: "partial.needless",
@@ -179,7 +179,7 @@ pub(super) const ALL: &[Entry] = &[
             reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k); table last(n: u64); last(n) <= c(_, n);\nlast(n) <- c(_, n); reply c(r, x) <~ c(r, _), last(x), top(_);",
         how: Partial("k"),
         at: "last(n) <-",
-        forced: Same(asks(&[&[("c", 1), ("c", 2)]]), "cautious: partitions do not read what is deferred here"),
+        forced: Same(asks(&[&[("c", 1), ("c", 2)]]), "conservative: partitions do not read what is deferred here"),
     },
     Entry {
         item: "partial.timer",
@@ -254,7 +254,7 @@ pub(super) const ALL: &[Entry] = &[
             event odd(n: u64); odd(n) <= c(_, n), if n == 1; ping(k) @ p <~ c(_, _), t(k), !odd(1), peer(p); reply a(r, n) <~ a(r, _), top(n);reply c(r, x) <~ c(r, _), top(x);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "!odd",
-        forced: Same(asks(&[&[("c", 1)]]), "cautious: the event comes with the step"),
+        forced: Same(asks(&[&[("c", 1)]]), "conservative: the event comes with the step"),
     },
     Entry {
         item: "partial.start",
@@ -262,7 +262,7 @@ pub(super) const ALL: &[Entry] = &[
             ping(k) @ p <~ start(_), t(k), peer(p); reply a(r, n) <~ a(r, _), top(n);reply c(r, x) <~ c(r, _), top(x);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "start(_)",
-        forced: Same(asks(&[&[("c", 1)]]), "cautious: nobody counts the pings"),
+        forced: Same(asks(&[&[("c", 1)]]), "conservative: no rule counts the pings"),
     },
     Entry {
         item: "partial.start",
@@ -270,7 +270,7 @@ pub(super) const ALL: &[Entry] = &[
             table lost(yes: bool); lost(true) <= replaced(); reply a(r, n) <~ a(r, _), top(n);reply c(r, x) <~ c(r, _), top(x), !lost(_);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "replaced()",
-        forced: Same(asks(&[&[("c", 1)]]), "no disk is lost in this world"),
+        forced: Same(asks(&[&[("c", 1)]]), "the model loses no disks"),
     },
     Entry {
         item: "partial.static",
@@ -326,7 +326,7 @@ pub(super) const ALL: &[Entry] = &[
             event all_c(r: Req => n: u64); all_c(r, count(k)) <= c(r, _), t(k); table totals(n: u64);\ntotals(n) <= all_c(_, n); reply c(r, all_c[r].unwrap_or(0)) <~ c(r, _); reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "totals(n) <=",
-        forced: Unbuilt("a part of the sum is no sum"),
+        forced: Unbuilt("a partial result is not the sum"),
     },
     Entry {
         item: "sealing.keyless",
@@ -334,7 +334,7 @@ pub(super) const ALL: &[Entry] = &[
             event all_c(r: Req => n: u64); all_c(r, count(k)) <= c(r, _), t(k); reply c(r, all_c[r].unwrap_or(0)) <~ c(r, _);\nping(n) @ p <~ a(_, k), t(k), all_c(_, n), peer(p); reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "ping(n) @ p",
-        forced: Unbuilt("the sum and the row lie in different nodes"),
+        forced: Unbuilt("the sum and the row are on different nodes"),
     },
     Entry {
         item: "sealing.trigger",
@@ -342,7 +342,7 @@ pub(super) const ALL: &[Entry] = &[
             event all_c(r: Req => n: u64); all_c(r, count(k)) <= c(r, _), t(k);\nreply c(r, n) <~ all_c(r, n); reply a(r, n) <~ a(r, _), top(n);reply b(r, 0) <~ b(r, k), t(k); reply b(r, 1) <~ b(r, k), !t(k);",
         how: Partial("k"),
         at: "reply c",
-        forced: Same(asks(&[&[("a", 1), ("c", 1)]]), "cautious: the sum itself could trigger it"),
+        forced: Same(asks(&[&[("a", 1), ("c", 1)]]), "conservative: the sum itself could trigger it"),
     },
     Entry {
         item: "sealing.lookup",
