@@ -1,10 +1,10 @@
-//! Workloads, hand-written baselines and measurements.
+//! Workloads, measurements, and baselines written directly in Rust.
 //!
-//! - [`measure`]: closed-loop load, latency, CPU time per operation, ratios; `anabranch bench` is made of it.
+//! - [`measure`]: closed-loop load, latency, CPU time per operation, and ratios. `anabranch bench` is built on it.
 //! - [`baseline`]: two-phase commit without the DSL.
-//! - [`votes`]: vote counting, by hand and otherwise.
+//! - [`votes`]: several implementations of vote counting.
 //!
-//! What takes longer than a test may is in the binaries; `docs/performance.md` shows their figures.
+//! Measurements that take too long for a test are binaries. `docs/performance.md` shows their figures.
 
 pub use anabranch_measure as measure;
 

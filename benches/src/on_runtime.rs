@@ -1,8 +1,8 @@
-//! Two-phase commit written by hand against the node interface: what the compiled program would cost if its
-//! rules cost no more than hand-written ones.
+//! Two-phase commit written directly in Rust against the node interface, to separate the runtime's cost from the
+//! compiled rules' cost.
 //!
-//! It tells the runtime's share of the cost from the rules'. The messages are exactly the DSL program's. It
-//! has no timers and nothing durable, and tools cannot look into it.
+//! Its messages are exactly those of the DSL program. It has no timers and no durable state, and tools cannot inspect
+//! it.
 
 use anabranch_core::data::Bytes;
 use anabranch_core::data::{Data, Schema};
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// Three nodes, messages delivered at once.
+    /// Runs three nodes, and delivers messages immediately.
     #[test]
     fn a_transaction_ends() {
         let layout = Arc::new(Layout::of(&[1, 2]));

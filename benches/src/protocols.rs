@@ -5,12 +5,12 @@ use anabranch::core::node::Protocol;
 use anabranch_two_pc::two_pc;
 use std::sync::Arc;
 
-/// By name, for node processes.
+/// Finds a protocol by name, for node processes.
 pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
     all().into_iter().find(|p| p.name() == name)
 }
 
-/// All of them.
+/// All benchmark protocols.
 pub fn all() -> Vec<Arc<dyn Protocol>> {
     vec![Arc::new(ByHand), Arc::new(two_pc::protocol())]
 }

@@ -1,4 +1,4 @@
-//! Calls of functions outside, over the runtime as it serves.
+//! Calls of external functions, on the real runtime.
 
 use anabranch::StartError;
 use anabranch::calls::{Function, equip};
@@ -52,7 +52,7 @@ fn start(
     Ok((protocol, cluster))
 }
 
-/// What clients hear who ask for these jobs at the same time.
+/// The responses to concurrent requests for these jobs.
 fn said(
     protocol: &dyn Protocol,
     cluster: &LocalCluster,
@@ -99,7 +99,7 @@ fn results_errors_panics_and_time_limits_are_answers() {
 }
 
 #[test]
-fn no_more_run_at_once_than_may() {
+fn concurrent_calls_are_limited() {
     let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let seen = most.clone();
     let work = Function::new("work", move |_, (_, twice): (u64, u64)| {
@@ -120,7 +120,7 @@ fn no_more_run_at_once_than_may() {
 }
 
 #[test]
-fn a_function_that_blocks_its_thread_is_told_of() {
+fn a_function_that_blocks_its_thread_causes_a_warning() {
     let blocks = Arc::new(Barrier::new(2));
     let blocked = blocks.clone();
     let work = Function::new("work", move |_, (_, twice): (u64, u64)| {
@@ -145,7 +145,7 @@ fn a_function_that_blocks_its_thread_is_told_of() {
     until_it_warns(true);
     blocks.wait();
     until_it_warns(false);
-    // On a slow machine it may have lost patience.
+    // On a slow machine, the request may have timed out.
     let _ = asks.join().expect("it does not panic");
     cluster.stop();
 }

@@ -106,7 +106,7 @@ fn a_version_whose_part_would_lack_stored_rows_is_refused() {
     ] {
         let data = tempfile::tempdir().unwrap();
         run(narrow::club::protocol(), data.path(), &[50]).unwrap();
-        // Neither a refused start nor a return to the earlier version makes it acceptable.
+        // Neither a rejected start nor a run of the original version makes the changed version acceptable.
         for _ in 0..2 {
             for _ in 0..2 {
                 let error = run(changed, data.path(), &[]).unwrap_err();

@@ -1,4 +1,4 @@
-//! A few bytes of requests can ask for more answers than there is memory.
+//! A few bytes of requests can demand more responses than fit in memory.
 
 use anabranch::client::CallError;
 use anabranch::core::node::Protocol;
@@ -17,7 +17,7 @@ anabranch::protocol! {
         var kept(value: Bytes) = Bytes::new();
         kept(max(value)) <+ put(_, value);
         reply put(req) <~ put(req, _);
-        // All are answered in one tick, however they came.
+        // Respond to all requests in one tick, however they arrived.
         table waits(req: Req);
         waits(req) <= get(req);
         view waiting(count(req)) <= waits(req);
@@ -29,7 +29,7 @@ anabranch::protocol! {
     }
 }
 
-/// Its answers would take 60 GB.
+/// The responses would take 60 GB.
 #[tokio::test]
 async fn a_client_that_asks_for_too_much_is_dropped_and_the_node_goes_on() {
     let protocol: Arc<dyn Protocol> = Arc::new(shelf::protocol());

@@ -1,4 +1,4 @@
-//! What becomes of a node's folder: another version of the program finds it, or nobody does.
+//! Data directories that are opened by another version of the program, lost, or restored from the wrong copy.
 
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
@@ -91,7 +91,7 @@ mod rerouted {
     }
 }
 
-/// A folder that goes with the test.
+/// A temporary directory, removed on drop.
 struct Folder(PathBuf);
 impl Folder {
     fn new(name: &str) -> Folder {
@@ -136,7 +136,7 @@ fn a_folder_outlives_a_change_of_the_program() {
         }
     });
     drop(cluster);
-    // The log is read by translation, and after some lives the snapshot that replaced it.
+    // The first start translates the old WAL. Later starts read the snapshot that replaced it.
     for life in 0..3 {
         let cluster = LocalCluster::start(new.clone(), after.clone()).expect("the second version starts");
         runtime().block_on(async {
@@ -151,7 +151,7 @@ fn a_folder_outlives_a_change_of_the_program() {
         assert_eq!(puts, [Value::tuple([Value::Int(21 + i128::from(life)), Value::Int(77)])]);
         assert!(rows(&cluster, new.as_ref(), "store.0", "lost").is_empty());
     }
-    // Back is impossible, and changes nothing.
+    // A downgrade fails, and changes nothing.
     let Err(StartError::Store { node, error }) = LocalCluster::start(old, before) else {
         panic!("the first version cannot read a `u64` as `u32`")
     };
@@ -161,7 +161,7 @@ fn a_folder_outlives_a_change_of_the_program() {
 }
 
 #[test]
-fn a_lost_folder_is_missed_until_somebody_decides() {
+fn a_lost_data_directory_blocks_the_start_until_replace() {
     let folder = Folder::new("lost");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
@@ -186,13 +186,13 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     assert!(matches!(nothing, ReplaceError::Nothing { .. }), "{nothing}");
     assert_eq!(replace(protocol.as_ref(), &deployment, store).expect("replaced"), None);
 
-    // The protocol hears of it once: then it has written something.
+    // The protocol sees `replaced()` only once, because the node has written state after that.
     let mut told = Vec::new();
     for _ in 0..2 {
         let cluster = start().expect("starts without its state");
         told = rows(&cluster, protocol.as_ref(), "store.0", "lost");
         assert_eq!(told.len(), 1);
-        // Both are later than what was lost.
+        // Both incarnations are higher than the lost ones.
         let lives = rows(&cluster, protocol.as_ref(), "front.0", "lives");
         assert!(told[0] > number(1_000_000) && lives[0] > number(1_000_000), "{told:?} {lives:?}");
     }
@@ -200,7 +200,7 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     let before = front_starts();
     std::fs::remove_dir_all(folder.0.join("front.0")).expect("lost once more");
     assert!(front_starts() > before);
-    // What is there is kept when it is given up.
+    // `replace` sets existing state aside instead of deleting it.
     let kept = replace(protocol.as_ref(), &deployment, store).expect("replaced").expect("kept");
     assert!(kept.join("node").exists());
     let cluster = start().expect("starts");
@@ -208,7 +208,7 @@ fn a_lost_folder_is_missed_until_somebody_decides() {
     assert!(again.len() == 1 && again[0] > told[0], "{again:?} after {told:?}");
 }
 
-/// It has no rows, but its decisions.
+/// The arbiter has no durable rows, but it stores its decisions.
 #[test]
 fn an_arbiter_does_not_start_without_its_folder() {
     let folder = Folder::new("arbiter");
@@ -225,7 +225,7 @@ fn an_arbiter_does_not_start_without_its_folder() {
     start().expect("it starts");
 }
 
-/// Its open files would take what it writes, and it would promise what no start finds.
+/// Otherwise writes to its open files would succeed, and it would acknowledge data that no restart finds.
 #[test]
 fn a_node_ends_whose_folder_is_removed_under_it() {
     let folder = Folder::new("removed");
@@ -242,7 +242,7 @@ fn a_node_ends_whose_folder_is_removed_under_it() {
 }
 
 #[test]
-fn a_folder_is_not_given_up_for_a_log() {
+fn local_state_is_not_abandoned_for_log_storage() {
     let folder = Folder::new("original");
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
@@ -253,7 +253,7 @@ fn a_folder_is_not_given_up_for_a_log() {
 }
 
 #[test]
-fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
+fn peers_reject_a_node_that_also_lost_the_node_list() {
     let folder = Folder::new("unnoticed");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
@@ -262,7 +262,7 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     let index = deployment.layout().index(store);
     cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
     cluster.crash(index);
-    // A volume that is not mounted, with the list of nodes on it.
+    // Simulate an unmounted volume that also holds the node list.
     let (own, volume) = (folder.0.join("store.0"), folder.0.join("volume"));
     std::fs::rename(&own, &volume).expect("the disk is lost");
     std::fs::remove_file(folder.0.join("nodes")).expect("the list too");
@@ -292,7 +292,7 @@ fn a_node_that_lost_even_its_name_is_found_out_by_the_others() {
     assert_eq!(rows(&cluster, protocol.as_ref(), "store.0", "lost").len(), 1);
 }
 
-/// The copy is of the node's last life, and it is tried until it has had more starts than the original.
+/// The copy is from the node's last incarnation, and is restarted until it has had more starts than the original.
 #[test]
 fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     let folder = Folder::new("copied");
@@ -302,7 +302,7 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     let [own, copy, whole] = ["store.0", "copy", "whole"].map(|name| folder.0.join(name));
     std::fs::create_dir(&copy).expect("made");
     for file in std::fs::read_dir(&own).expect("it runs").flatten() {
-        // What is temporary may be gone by now.
+        // Temporary files may be gone by now.
         let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
     }
     runtime().block_on(async {
@@ -321,7 +321,7 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
         }
         std::fs::remove_file(own.join("superseded")).expect("it has noted why it ended");
     }
-    // One that has heard nothing takes the copy, and then the original, which has had fewer starts.
+    // A peer that remembers nothing accepts the copy, and then the original, which has had fewer starts.
     cluster.stop_node(front);
     std::fs::remove_file(folder.0.join("front.0/met")).expect("it has met a node");
     [front, store].into_iter().for_each(|node| cluster.restart(node).expect("starts"));
@@ -333,7 +333,7 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     assert_eq!(rows(&cluster, protocol.as_ref(), "store.0", "seen"), [number(1)]);
 }
 
-/// The folder is a link to another disk, and the list of nodes is damaged.
+/// The data directory is a link to another disk, and the node list is damaged.
 #[test]
 fn a_replaced_node_stays_on_its_disk() {
     let folder = Folder::new("linked");
@@ -351,16 +351,16 @@ fn a_replaced_node_stays_on_its_disk() {
     assert_eq!(replace(protocol.as_ref(), &deployment, seat).expect("replaced"), Some(link.join("lost-1")));
     assert_eq!(rows(&start(), protocol.as_ref(), &deployment.seat_name(seat), "lost").len(), 1);
     assert!(link.is_symlink() && volume.join("node").exists() && volume.join("lost-1/node").exists());
-    // It cannot tell any more who has run before.
+    // With a damaged node list, any node may have run before.
     std::fs::write(folder.0.join("nodes"), [0xff, 0, 7]).expect("it is there");
     std::fs::remove_file(&link).expect("the disk is lost");
     let error = LocalCluster::start(protocol.clone(), deployment.clone()).err().expect("it does not start");
     assert!(error.to_string().contains("the node's state is gone"), "{error}");
 }
 
-/// Two deployments have one name, and somebody restores a node of one from the other.
+/// Two deployments have the same name, and a node of one is restored from the other.
 #[test]
-fn a_folder_of_a_namesake_is_refused() {
+fn a_directory_of_a_deployment_with_the_same_name_is_refused() {
     let folders = [Folder::new("staging"), Folder::new("production")];
     let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
     let deployment = |i: usize| Deployment::local(protocol.as_ref(), &[1]).durable_in(&folders[i].0);
@@ -375,7 +375,7 @@ fn a_folder_of_a_namesake_is_refused() {
     start(1).expect("somebody has decided so");
 }
 
-/// A copy of all folders serves as a deployment of its own, and then somebody restores a node of the original from it.
+/// A copy of all data directories runs as a separate deployment, and then a node of the original is restored from it.
 #[test]
 fn a_folder_of_a_copy_that_has_run_is_refused() {
     let protocol: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
@@ -394,9 +394,9 @@ fn a_folder_of_a_copy_that_has_run_is_refused() {
     }
 }
 
-/// The volume turns up after all, and is mounted over what `replace` has prepared. Much later it is missing once more.
+/// The lost volume reappears, and is mounted over the directory that `replace` prepared. Later it goes missing again.
 #[test]
-fn a_replacement_that_was_not_used_is_over() {
+fn an_unused_replacement_expires() {
     let folder = Folder::new("covered");
     let protocol: Arc<dyn Protocol> = Arc::new(second::shop::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1, 1]).durable_in(&folder.0);
@@ -415,7 +415,7 @@ fn a_replacement_that_was_not_used_is_over() {
     assert!(matches!(start(), Err(StartError::Store { error: StoreError::Gone { .. }, .. })));
 }
 
-/// To the protocol they are one node, which knows all that it knew or nothing.
+/// The protocol sees them as one node, which has either all its state or none.
 #[test]
 fn nodes_that_share_fate_are_replaced_together() {
     let folder = Folder::new("together");
@@ -469,7 +469,7 @@ mod mistaken {
 }
 
 #[test]
-fn a_version_that_was_refused_does_not_stand_in_the_way_back() {
+fn a_rejected_version_does_not_prevent_a_downgrade() {
     let folder = Folder::new("rollback");
     let old: Arc<dyn Protocol> = Arc::new(first::shop::protocol());
     let deployment = Deployment::local(old.as_ref(), &[1, 1]).durable_in(&folder.0);

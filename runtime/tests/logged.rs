@@ -78,14 +78,14 @@ fn main() {
     }
     let tests: [(&str, fn()); 5] = [
         ("both_ends_die_and_the_fact_arrives", || assert_eq!(both_ends_die(true), [0, 1, 2])),
-        ("without_the_word_it_is_lost", || {
-            // Even what the worker had taken may be, if it was killed before that was on disk.
+        ("without_logged_it_is_lost", || {
+            // Even work that the worker had received may be lost, if it was killed before that was durable.
             let all = both_ends_die(false);
             assert!(!all.contains(&1) && all.contains(&2), "{all:?}");
         }),
         ("under_load_nothing_is_lost_or_repeated", under_load),
         ("a_receiver_keeps_little_of_what_has_come", little_is_kept),
-        ("no_upgrade_drops_what_is_under_way", outbox_stays),
+        ("no_upgrade_drops_messages_in_flight", outbox_stays),
     ];
     let trial = |(name, test): (&str, fn())| {
         Trial::test(name, move || {
@@ -144,7 +144,7 @@ fn end(cluster: Cluster, folder: &Path) {
     let _ = std::fs::remove_dir_all(folder);
 }
 
-/// The worker is dead when the fact is sent, and the sender dies before the worker is back.
+/// The worker is down when the fact is sent, and the sender is killed before the worker restarts.
 fn both_ends_die(logged: bool) -> Vec<u64> {
     let protocol: Arc<dyn Protocol> =
         if logged { Arc::new(crossing::protocol()) } else { Arc::new(careless::protocol()) };
@@ -181,7 +181,7 @@ fn both_ends_die(logged: bool) -> Vec<u64> {
     all
 }
 
-/// Also by one that has lost its disk, and never sees the first units.
+/// This also holds for a receiver that has lost its disk, and never sees the first units.
 fn little_is_kept() {
     let protocol: Arc<dyn Protocol> = Arc::new(crossing::protocol());
     let (mut cluster, folder) = launch(&protocol, "little");
@@ -243,7 +243,7 @@ fn under_load() {
             let victim = if round % 2 == 0 { WORKER } else { TAKER };
             cluster.kill(victim);
             cluster.restart(victim).expect("restart");
-            // Whether they were answered does not matter.
+            // The outcomes of the calls do not matter.
             for call in calls {
                 let _ = call.await.expect("task");
             }

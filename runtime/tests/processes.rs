@@ -1,6 +1,6 @@
 //! A process per node: started, watched, restarted, stopped, and never left behind.
 //!
-//! Without libtest's harness, since this program is also the node process and a launcher that dies.
+//! Without libtest's harness, since this program is also the node process and a supervisor that gets killed.
 
 #[path = "../src/tests/mock.rs"]
 #[allow(dead_code)]
@@ -28,19 +28,19 @@ fn main() {
         Some("fated") => std::process::exit(child(|name| (name == "mock").then(fated))),
         Some("relays") => std::process::exit(child(|name| (name == "mock").then(relays))),
         Some("keeper") => std::process::exit(child(|name| (name == "mock").then(keeper))),
-        Some("launcher") => return launcher(),
+        Some("supervisor") => return supervisor(),
         _ => {}
     }
     let tests: [(&str, fn()); 11] = [
         ("calls_and_stops", calls_and_stops),
         ("a_killed_node_is_noticed_and_restarted", a_killed_node_is_noticed_and_restarted),
         ("nodes_that_share_fate_restart_behind_a_barrier", nodes_that_share_fate_restart_behind_a_barrier),
-        ("no_end_of_one_ends_another", no_end_of_one_ends_another),
+        ("one_exit_stops_no_other_node", one_exit_stops_no_other_node),
         ("some_nodes_are_started_by_others", some_nodes_are_started_by_others),
         ("a_node_that_cannot_start_is_tried_again", a_node_that_cannot_start_is_tried_again),
         ("others_go_on_without_a_stopped_node", others_go_on_without_a_stopped_node),
         ("nodes_are_seen_over_http", nodes_are_seen_over_http),
-        ("nodes_end_with_their_launcher", nodes_end_with_their_launcher),
+        ("nodes_end_with_their_supervisor", nodes_end_with_their_supervisor),
         ("a_port_in_use_is_named", a_port_in_use_is_named),
         ("a_full_disk_stops_the_node_and_loses_nothing", a_full_disk_stops_the_node_and_loses_nothing),
     ];
@@ -62,7 +62,7 @@ fn fated() -> Arc<dyn Protocol> {
     Mock { fate: true, ..Mock::new(Echo, &["server", "other"]) }.shared()
 }
 
-/// Fronts tell a back what they are asked to note.
+/// `front` nodes forward the numbers that they store to a `back` node.
 fn relays() -> Arc<dyn Protocol> {
     Mock { by: Some(0), ..Mock::new(Relay::default(), &["front", "back"]) }.shared()
 }
@@ -139,9 +139,9 @@ fn nodes_that_share_fate_restart_behind_a_barrier() {
     assert!(Command::new("kill").args(["-9", &before[1].to_string()]).status().expect("kill").success());
     let ended = wait_for(|| cluster.ended().pop());
     assert_eq!(ended.node, one);
-    assert!(alive(before[3]), "until the launcher acts, the other part goes on");
+    assert!(alive(before[3]), "until the supervisor acts, the other part goes on");
     cluster.restart(one).expect("restart");
-    assert!(!alive(before[3]), "it was stopped before any part began anew");
+    assert!(!alive(before[3]), "it was stopped before any part restarted");
     cluster.wait_ready(one).expect("ready");
     let after = pids(&cluster);
     let same: Vec<bool> = before.iter().zip(&after).map(|(a, b)| a == b).collect();
@@ -156,7 +156,7 @@ fn supervised(deployment: Deployment) -> Supervised {
     Supervised::new(protocol(), deployment, options).expect("the deployment fits")
 }
 
-/// Watches until something has happened; gives all that happened.
+/// Supervises until `until` holds, and returns all events.
 fn watch(nodes: &mut Supervised, mut until: impl FnMut(&[Event]) -> bool) -> Vec<Event> {
     let mut events = Vec::new();
     wait_for(|| {
@@ -174,7 +174,7 @@ fn ready(events: &[Event]) -> Vec<&str> {
     events.iter().filter_map(name).collect()
 }
 
-fn no_end_of_one_ends_another() {
+fn one_exit_stops_no_other_node() {
     let mut nodes = supervised(Deployment::local(protocol().as_ref(), &[3, 1]));
     let events = watch(&mut nodes, |events| ready(events).len() == 4);
     let pids: BTreeMap<String, u32> = events
@@ -203,14 +203,14 @@ fn some_nodes_are_started_by_others() {
     let mut deployment = Deployment::local(protocol().as_ref(), &[1, 1]);
     let error = some(protocol(), &deployment, 0).err().expect("nobody knows where the other one is");
     assert!(error.to_string().contains("all `addresses`"), "{error}");
-    // Ports of an address that nobody else listens at.
+    // Use a loopback address that no other test listens on.
     let address = |port| SocketAddr::from(([127, 86, 0, 1], port));
     deployment.set_addresses(&[address(7000), address(7001)]);
     some(fated(), &deployment, 0).expect("the rest of a group may run elsewhere");
-    let mut launchers = [0, 1].map(|node| some(protocol(), &deployment, node).expect("both are known"));
+    let mut supervisors = [0, 1].map(|node| some(protocol(), &deployment, node).expect("both are known"));
     let mut events = Vec::new();
     wait_for(|| {
-        for nodes in &mut launchers {
+        for nodes in &mut supervisors {
             nodes.watch(Duration::from_millis(20), &mut |event| events.push(event));
         }
         (ready(&events).len() == 2).then_some(())
@@ -230,7 +230,8 @@ fn a_node_that_cannot_start_is_tried_again() {
     watch(&mut nodes, |events| ready(events).len() == 2);
 }
 
-/// A front is stopped, and not killed, after the back has taken what is not on the front's disk. When it goes on, it drops that.
+/// A `front` node is suspended after `back` has received a write that is not durable at `front`. When it resumes, it
+/// discards that write.
 fn others_go_on_without_a_stopped_node() {
     const BACK: NodeIndex = NodeIndex(2);
     let folder = std::env::temp_dir().join(format!("anabranch-stopped-{}", std::process::id()));
@@ -287,7 +288,7 @@ fn others_go_on_without_a_stopped_node() {
         panic!("{events:?}")
     };
     assert!(ended.name == "front.1" && ended.how.contains("silent for too long"), "{ended:?}");
-    // What goes by a connection that the client still takes for one is lost.
+    // Retry, since a request is lost if the client has not yet noticed that its connection is broken.
     let mut next = 3;
     let last = wait_for(|| {
         next += 1;
@@ -303,7 +304,7 @@ fn others_go_on_without_a_stopped_node() {
 }
 
 fn nodes_are_seen_over_http() {
-    // Two ports in a row that nobody has.
+    // Find two consecutive free ports.
     let first = (20_000..).find_map(|port| {
         let free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).ok();
         free(port).zip(free(port + 1)).map(|_| port)
@@ -328,15 +329,15 @@ fn nodes_are_seen_over_http() {
         let answer = get(address.port(), "/metrics")?;
         answer.contains("anabranch_requests_in_total{node=\"server.0\"} 10\n").then_some(())
     });
-    // Who sends nothing keeps nobody out.
+    // Idle connections do not lock out a probe.
     let silent: Vec<_> = (0..40).map(|_| TcpStream::connect(address).expect("connect")).collect();
     assert!(get(address.port(), "/live").expect("an answer").ends_with("ok\n"));
     drop(silent);
     cluster.stop(Duration::from_secs(10));
 }
 
-/// Launches a cluster, says its processes, and waits to be killed.
-fn launcher() {
+/// Launches a cluster, prints its process ids, and waits to be killed.
+fn supervisor() {
     let cluster = launch(&[1, 1]);
     for i in 0..2 {
         println!("{}", cluster.pid(NodeIndex(i)).expect("runs"));
@@ -344,14 +345,14 @@ fn launcher() {
     std::thread::sleep(Duration::from_secs(60));
 }
 
-fn nodes_end_with_their_launcher() {
+fn nodes_end_with_their_supervisor() {
     let program = std::env::current_exe().expect("this program");
-    let mut launcher = Command::new(program).arg("launcher").stdout(Stdio::piped()).spawn().expect("spawn");
-    let lines = BufReader::new(launcher.stdout.take().expect("piped")).lines();
+    let mut supervisor = Command::new(program).arg("supervisor").stdout(Stdio::piped()).spawn().expect("spawn");
+    let lines = BufReader::new(supervisor.stdout.take().expect("piped")).lines();
     let pids: Vec<u32> = lines.take(2).map(|line| line.expect("a line").parse().expect("a pid")).collect();
     assert!(pids.iter().all(|&pid| alive(pid)));
-    launcher.kill().expect("kill");
-    launcher.wait().expect("wait");
+    supervisor.kill().expect("kill");
+    supervisor.wait().expect("wait");
     wait_for(|| (!pids.iter().any(|&pid| alive(pid))).then_some(()));
 }
 
@@ -374,7 +375,7 @@ fn a_port_in_use_is_named() {
     }
 }
 
-/// The system refuses to let files grow beyond a limit, as a full disk would.
+/// A limit on file sizes simulates a full disk.
 fn a_full_disk_stops_the_node_and_loses_nothing() {
     let folder = std::env::temp_dir().join(format!("anabranch-full-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
@@ -404,7 +405,7 @@ fn a_full_disk_stops_the_node_and_loses_nothing() {
     assert!(!ended.orderly, "{ended:?}");
     assert!(ended.how.contains("no space is left on the disk"), "{ended:?}");
     drop(cluster);
-    // With room again, everything is there that was answered.
+    // Without the limit, the node recovers every acknowledged write.
     let options = LaunchOptions::this_program(&["keeper"]).expect("this program");
     let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).expect("launch");
     let rows = Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))

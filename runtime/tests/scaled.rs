@@ -1,4 +1,4 @@
-//! A scaled protocol written by hand over TCP: a part, partitions, routed messages and requests.
+//! A directly written scaled protocol over TCP: a part, partitions, and routed messages and requests.
 
 use anabranch::Exit;
 use anabranch::client::CallError;
@@ -129,7 +129,7 @@ fn everything_reaches_its_partition() {
         assert!(found.iter().all(|n| *n > 3), "and messages do: {found:?}");
         // `routed to all` reaches every partition of every instance, `routed to 2` the third of each.
         assert_eq!(client.many(0).await, Ok((2, 6)));
-        // The same by name.
+        // The same with the untyped client.
         let dynamic = anabranch::client::Client::connect(works::protocol(), cluster.deployment()).await;
         let dynamic = dynamic.expect("connect");
         for payload in 0..10 {
@@ -251,7 +251,7 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let copy = folder.join("copy");
     std::fs::create_dir(&copy).expect("made");
     for file in std::fs::read_dir(folder.join("worker.1.0")).expect("it runs").flatten() {
-        // What is temporary may be gone by now.
+        // Temporary files may be gone by now.
         let _ = std::fs::copy(file.path(), copy.join(file.file_name()));
     }
     let mut works_done = Vec::new();
@@ -281,18 +281,18 @@ fn rows_move_when_the_number_of_partitions_changes() {
         assert_eq!(error.to_string(), why);
     }
 
-    // Whoever changes the file alone hears why that is not enough, and goes on from there.
+    // Changing only the deployment file gives an error that explains the next step.
     let after = deployment(2, 3).durable_in(&folder);
     let error =
         LocalCluster::start(protocol(), after.clone()).map(drop).expect_err("rows would be elsewhere");
     assert!(error.to_string().contains("ran as 3 instances with 2 partitions"), "{error}");
-    // A folder on another disk would be left behind.
+    // A data directory on another disk would be left behind.
     let (own, volume) = (folder.join("worker.1.0"), folder.join("volume"));
     std::fs::rename(&own, &volume).expect("it has run");
     std::os::unix::fs::symlink(&volume, &own).expect("a link");
     let error = rescale(works::protocol(), &after, "worker", 3).expect_err("a link");
     assert!(error.to_string().contains("worker.1.0 is a link or a mount point"), "{error}");
-    // Nor do rows come from a folder of which others know that it lacks some.
+    // Rows are not moved from a data directory that peers know to be incomplete.
     std::fs::remove_file(&own).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
     for role in ["worker", "counter"] {
         let error = rescale(works::protocol(), &after, role, 3).expect_err("an old copy");
@@ -378,9 +378,10 @@ fn new_partitions_have_joined_or_left_with_their_instance() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// The arbiter's name may change with the partitions, and a node leaves an arbiter only when there is nothing left to decide.
+/// The arbiter's name may change with the partitions, and a node may leave an arbiter only when nothing is left to
+/// decide.
 #[test]
-fn rows_move_only_if_none_can_have_been_cut_off() {
+fn rows_move_only_if_none_can_have_been_fenced() {
     use anabranch::rescale::rescale;
     let folder = std::env::temp_dir().join(format!("anabranch-cut-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
@@ -411,7 +412,7 @@ fn tables_without_routing_are_not_guessed_about() {
     let _ = std::fs::remove_dir_all(&folder);
     let deployment =
         Deployment::local(unrouted::protocol(), &[1]).with_partitions("store", 2).durable_in(&folder);
-    // Empty ones may stay as they are.
+    // Empty tables need no routing.
     assert_eq!(rescale(unrouted::protocol(), &deployment, "store", 3).expect("empty").moved, 0);
     let _ = std::fs::remove_dir_all(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(unrouted::protocol());
@@ -477,7 +478,7 @@ fn a_client_names_an_instance_and_its_time_limit() {
 
 /// With one more leader, `counter.0` has the number that `counter.1` had.
 #[test]
-fn nodes_draw_no_ids_of_those_whose_numbers_they_get() {
+fn renumbered_nodes_generate_no_duplicate_ids() {
     let drawn = |leaders, instance| {
         let deployment = Deployment::local(works::protocol(), &[leaders, 1]);
         let cluster = LocalCluster::start(protocol(), deployment).expect("start");
@@ -490,9 +491,9 @@ fn nodes_draw_no_ids_of_those_whose_numbers_they_get() {
     assert_ne!(drawn(2, 1), drawn(3, 0));
 }
 
-/// The worker's last record rests on one of a node that it knows by its number.
+/// The worker's last record depends on a record of another node, which it identifies by number.
 #[test]
-fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
+fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
     let folder = std::env::temp_dir().join(format!("anabranch-numbers-{}", std::process::id()));
@@ -503,7 +504,7 @@ fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
     };
     let start = |counters| LocalCluster::start(protocol(), with(counters)).map(drop);
     start(1).expect("start");
-    start(2).expect("all have stopped in good order");
+    start(2).expect("all have stopped gracefully");
 
     let (node, catalog) = ("worker.0.0".to_string(), Catalog::of(works::protocol(), 2).encode());
     let disk = anabranch::storage::FsDisk::open(&folder.join(&node)).expect("it has run");
@@ -522,7 +523,7 @@ fn nodes_keep_their_numbers_while_a_log_rests_on_others() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// A version of `works` that cannot read the workers' folders.
+/// A version of `works` that cannot read the workers' data directories.
 mod unfit {
     anabranch::protocol! {
         protocol works;
@@ -538,7 +539,8 @@ mod unfit {
     }
 }
 
-/// A cut may take the last record, and the one before it knows a node by its number. A start that fails does not bring that danger back.
+/// Fencing may discard the last record, and the record before it identifies a node by number. Once the WAL is settled,
+/// a failed start does not bring that risk back.
 #[test]
 fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};

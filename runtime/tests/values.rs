@@ -1,4 +1,4 @@
-//! Rules whose arithmetic has no value, timers that take their durations from rows, and what deletions cost.
+//! Arithmetic errors in rules, timers that take their durations from rows, and the cost of deletions.
 
 use anabranch::Data;
 use anabranch::core::id::Req;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A type with an operator of its own, of which nothing is known.
+/// A type with its own operator, which the compiler knows nothing about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Cents(pub u64);
 
@@ -76,7 +76,7 @@ struct World {
     asked: u64,
 }
 
-/// Answers, and how many matches had no value, with a rule's place.
+/// The responses, and the number of matches with arithmetic errors, with a rule's position.
 type Done = (Vec<Reply>, Option<(u64, &'static str)>);
 
 impl World {
@@ -129,7 +129,7 @@ fn a_block_does_all_or_nothing() {
     assert_eq!((answers.len(), lost), (1, None));
     let before = (world.rows("purse"), world.rows("paid"));
     assert_eq!((before.0.len(), before.1.len()), (1, 1));
-    // More than there is: neither answered nor noted as paid.
+    // An overdraft underflows, so it gets no response and is not recorded as paid.
     let (answers, lost) = world.ask("pay", &numbers(&[1, 71]));
     assert!(answers.is_empty(), "{answers:?}");
     let (count, place) = lost.expect("it is counted");
@@ -195,7 +195,7 @@ fn rows_have_their_own_delays() {
         assert_eq!(world.rows("late").len(), late);
     }
     assert_eq!(world.node.next_due_ms(), Some(u64::MAX));
-    // Another delay is another row, and a repeated one doubles up to four times the first.
+    // A different delay makes a different timer row. A repeating timer's delay doubles, up to four times the first.
     world.ask("wait", &numbers(&[6, 10]));
     world.ask("wait", &numbers(&[1, 5]));
     assert_eq!(world.node.next_due_ms(), Some(55));
@@ -243,9 +243,9 @@ anabranch::protocol! {
     }
 }
 
-/// Each row of the group asks for the deletion of all of it.
+/// Each row of the group triggers the deletion of the whole group.
 #[test]
-fn a_group_that_is_deleted_is_gone_through_once() {
+fn a_deleted_group_is_scanned_once() {
     const ROWS: u64 = 500;
     let script = format!(
         "> deploy node=1\n> request fill(1, {ROWS}) at node.0\n> request begin(2) at node.0\n> request begin(1) at node.0\n"
@@ -356,7 +356,7 @@ anabranch::protocol! {
     }
 }
 
-/// That it compiles is the test.
+/// The test is that the protocol compiles.
 #[test]
 fn each_part_of_a_routing_may_consume_a_column() {
     let _ = twice::protocol();
@@ -376,13 +376,13 @@ anabranch::protocol! {
     }
 }
 
-/// That it compiles is the test.
+/// The test is that the protocol compiles.
 #[test]
 fn bindings_of_thirteen_variables_are_numbered() {
     let _ = wide::protocol();
 }
 
-/// A machine without state.
+/// A state machine without state.
 #[derive(Clone, Debug, Default)]
 pub struct Idle;
 
@@ -433,7 +433,7 @@ anabranch::protocol! {
     }
 }
 
-/// The later version, on what the earlier one has logged for these requests.
+/// Recovers the protocol `later` from the WAL that `earlier` wrote for these requests.
 fn upgraded(asked: &[&str]) -> Result<World, RebuildError> {
     let (mut world, mut record) = (World::of(earlier::protocol(), &[]), Vec::new());
     for (number, name) in (1..).zip(asked) {
@@ -460,7 +460,7 @@ fn upgraded(asked: &[&str]) -> Result<World, RebuildError> {
 }
 
 #[test]
-fn an_image_that_came_in_parts_is_not_dropped() {
+fn a_snapshot_that_came_in_parts_is_not_dropped() {
     assert!(upgraded(&["jump"]).is_err_and(|why| why.to_string().contains("no `kv.part`")));
 }
 

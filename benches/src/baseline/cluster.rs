@@ -1,7 +1,7 @@
-//! Starts the baseline's processes and loads them.
+//! Starts the baseline's processes, and puts load on them.
 //!
-//! A node is this very program, started again with `baseline-node` as its first argument: a binary that uses
-//! [`Cluster`] calls [`maybe_node`] first. Nodes end when their last accepted connection closes.
+//! Each node runs the current executable with `baseline-node` as its first argument, so a binary that uses [`Cluster`]
+//! must call [`maybe_node`] first. A node exits when its last accepted connection closes.
 
 use super::coordinator::Coordinator;
 use super::drive::Clients;
@@ -16,7 +16,7 @@ use std::process::{Child, Command, Stdio};
 
 const NODE: &str = "baseline-node";
 
-/// Becomes a node if the command line says so; otherwise returns.
+/// Runs as a node and exits if the command line asks for that. Otherwise returns.
 pub fn maybe_node() {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if args.first().is_none_or(|a| a != NODE) {
@@ -56,7 +56,7 @@ fn node(args: &[String]) -> Result<()> {
 pub struct Cluster {
     kind: Loop,
     nodes: Vec<(NodeProcess, SocketAddr, Child)>,
-    /// Keeps the nodes alive between runs; asks for counters.
+    /// Connections that keep the nodes alive between runs, and query their counters.
     control: Vec<TcpStream>,
 }
 

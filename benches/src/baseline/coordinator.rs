@@ -5,12 +5,12 @@ use super::{Logic, Out};
 use rustc_hash::FxHashMap;
 use std::time::{Duration, Instant};
 
-/// How long votes are waited for.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// How long an ack is waited for before the decision is sent again.
-const NAG: Duration = Duration::from_millis(200);
-/// How often deadlines are looked at. A scan of the few open transactions is cheaper than a queue of deadlines
-/// that each transaction enters and leaves.
+/// The timeout for votes.
+const VOTE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for an ack, after which the decision is retransmitted.
+const RETRANSMIT: Duration = Duration::from_millis(200);
+/// How often deadlines are checked. Scanning the few open transactions is cheaper than a queue of deadlines that each
+/// transaction enters and leaves.
 const SCAN: Duration = Duration::from_millis(100);
 
 /// An open transaction, or one whose commit is not yet acknowledged by all.
@@ -18,9 +18,9 @@ struct Txn {
     client: u32,
     decided: bool,
     req: u64,
-    /// Participants that voted yes; once decided, those that owe an ack. A bit set.
+    /// A bit set of the participants that voted yes or, after the decision, that have not yet acknowledged it.
     votes: u64,
-    /// When it began, or was decided, or the decision was sent again.
+    /// When the transaction started or was decided, or when the decision was last retransmitted.
     since: Instant,
 }
 
@@ -75,7 +75,7 @@ impl Coordinator {
         if !yes {
             self.abort(txn, out);
         } else if open.votes == self.all {
-            // From here on the same bits say who owes an ack.
+            // From here on, `votes` tracks the missing acks.
             open.decided = true;
             open.since = self.now;
             Message::Reply { req: open.req, committed: true }.put(&mut out.to[open.client as usize]);
@@ -101,12 +101,12 @@ impl Coordinator {
 
     fn scan(&mut self, out: &mut Out) {
         let now = self.now;
-        let overdue = |t: &Txn| !t.decided && now >= t.since + PATIENCE;
+        let overdue = |t: &Txn| !t.decided && now >= t.since + VOTE_TIMEOUT;
         let late: Vec<u64> = self.txns.iter().filter(|(_, t)| overdue(t)).map(|(txn, _)| *txn).collect();
         for txn in late {
             self.abort(txn, out);
         }
-        for (&txn, t) in self.txns.iter_mut().filter(|(_, t)| t.decided && now >= t.since + NAG) {
+        for (&txn, t) in self.txns.iter_mut().filter(|(_, t)| t.decided && now >= t.since + RETRANSMIT) {
             t.since = now;
             for p in (0..self.participants).filter(|p| t.votes & (1 << p) != 0) {
                 Message::Decide { txn, commit: true }.put(&mut out.to[p]);
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn one_no_aborts_and_so_does_patience() {
+    fn a_no_vote_or_a_timeout_aborts() {
         let mut c = Coordinator::new(2);
         let mut out = Out { to: vec![Vec::new(); 3] };
         feed(&mut c, 2, Message::Commit { req: 1, payload: [0; 16] }, &mut out);
         feed(&mut c, 0, Message::Vote { txn: 0, by: 0, yes: false }, &mut out);
         feed(&mut c, 2, Message::Commit { req: 2, payload: [0; 16] }, &mut out);
         assert_eq!(taken(&mut out, 2), [Message::Reply { req: 1, committed: false }]);
-        c.end_round(c.now + PATIENCE * 2, &mut out);
+        c.end_round(c.now + VOTE_TIMEOUT * 2, &mut out);
         assert_eq!(taken(&mut out, 2), [Message::Reply { req: 2, committed: false }]);
     }
 
@@ -206,7 +206,7 @@ mod tests {
         feed(&mut c, 1, Message::Commit { req: 1, payload: [0; 16] }, &mut out);
         feed(&mut c, 0, Message::Vote { txn: 0, by: 0, yes: true }, &mut out);
         taken(&mut out, 0);
-        c.end_round(c.now + NAG, &mut out);
+        c.end_round(c.now + RETRANSMIT, &mut out);
         assert_eq!(taken(&mut out, 0), [Message::Decide { txn: 0, commit: true }]);
         c.end_round(c.now + SCAN, &mut out);
         assert_eq!(taken(&mut out, 0), []);

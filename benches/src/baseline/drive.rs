@@ -5,7 +5,7 @@ use super::{Logic, Out};
 use crate::measure::{Outcome, Recorder};
 use std::time::{Duration, Instant};
 
-/// Closed-loop clients. A request's number is its client's.
+/// Closed-loop clients. Each request uses its client's index as its number.
 pub struct Clients<'a> {
     recorder: &'a mut Recorder,
     issued: Vec<Instant>,
@@ -16,7 +16,7 @@ pub struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    /// As many clients as the recorder says.
+    /// Creates `recorder.clients` clients.
     pub fn new(recorder: &'a mut Recorder) -> Clients<'a> {
         let now = Instant::now();
         Clients { issued: vec![now; recorder.clients], recorder, now, open: 0, started: false, running: true }

@@ -1,12 +1,11 @@
-//! Two-phase commit written by hand: what the compiled protocol is measured against.
+//! Two-phase commit written directly in Rust: the baseline for the compiled protocol.
 //!
-//! The messages are those of the DSL program (commit request, prepare, vote, decide and reply, ack), presumed
-//! abort, nothing durable, patience and retransmission by timers. One process per node and one event loop per
-//! process: each round takes everything that is available and writes once per destination. State is one
-//! `FxHashMap` entry per transaction.
+//! It has the DSL program's messages (commit request, prepare, vote, decide and reply, ack), presumed abort, no durable
+//! state, and timers for timeouts and retransmission. Each node is one process with one event loop. A round reads all
+//! available input, and writes once per destination. The state is one `FxHashMap` entry per transaction.
 //!
-//! Left out on purpose: reconnecting, back-pressure, heartbeats, checksums, any generality. The baseline is a
-//! lower bound, not a system.
+//! It deliberately omits reconnection, backpressure, heartbeats, checksums and all generality, so its cost is a lower
+//! bound.
 
 pub mod cluster;
 pub mod coordinator;
@@ -20,9 +19,9 @@ use std::time::{Duration, Instant};
 
 /// A protocol's side of the event loop.
 pub trait Logic {
-    /// Takes whole messages from the front of `bytes` and says how many bytes that were.
+    /// Handles the complete messages at the front of `bytes`, and returns the number of bytes consumed.
     fn take(&mut self, from: usize, bytes: &[u8], out: &mut Out) -> usize;
-    /// Ends a round, after everything available was taken; says how long to sleep at most.
+    /// Ends a round, after all available input was handled. Returns the longest time to sleep.
     fn end_round(&mut self, now: Instant, out: &mut Out) -> Option<Duration>;
     /// Whether to leave the loop.
     fn finished(&self) -> bool {
@@ -30,7 +29,7 @@ pub trait Logic {
     }
 }
 
-/// What is to be written, by connection: those made come first, then those accepted, in order.
+/// Pending output for each connection: first the outgoing connections, then the accepted ones, in order.
 #[derive(Default, Debug)]
 pub struct Out {
     /// Bytes that the next write carries.

@@ -17,7 +17,7 @@ pub struct Participant {
 }
 
 impl Participant {
-    /// The participant with a number.
+    /// Creates participant number `me`.
     pub fn new(me: u32) -> Participant {
         Participant { me, prepared: FxHashMap::default(), applied: 0, sum: 0, rounds: 0, messages: 0 }
     }

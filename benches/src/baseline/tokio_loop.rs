@@ -53,7 +53,7 @@ pub fn run(
                 read(cx, logic, connection, index, &mut out)?;
             }
             let now = Instant::now();
-            // Moving a tokio timer is not free: only when it has gone off or must go off earlier.
+            // Resetting a tokio timer has a cost, so reset it only if it has fired or must fire earlier.
             if let Some(timeout) = logic.end_round(now, &mut out) {
                 let due = tokio::time::Instant::from_std(now + timeout);
                 if sleep.is_elapsed() || due < sleep.deadline() {

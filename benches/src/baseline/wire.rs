@@ -1,41 +1,41 @@
 //! The baseline's messages: a tag byte, then fixed fields in little-endian order.
 //!
-//! A hand-written protocol would not carry more: no frames, no lengths but the payload's, ids of eight bytes.
+//! The encoding is minimal: no frames, no lengths other than the payload's, and eight-byte ids.
 
 /// Length of a payload.
 pub const PAYLOAD: usize = 16;
 /// A payload.
 pub type Payload = [u8; PAYLOAD];
 
-/// A message, all directions.
+/// A message in any direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// Client to coordinator: please commit.
+    /// Client to coordinator: a request to commit.
     Commit {
-        /// The client's number for it.
+        /// The client's request number.
         req: u64,
-        /// What to commit.
+        /// The data to commit.
         payload: Payload,
     },
     /// Coordinator to client.
     Reply {
-        /// The client's number for it.
+        /// The client's request number.
         req: u64,
-        /// How it ended.
+        /// Whether the transaction committed.
         committed: bool,
     },
     /// Coordinator to participants.
     Prepare {
         /// The transaction.
         txn: u64,
-        /// What to commit.
+        /// The data to commit.
         payload: Payload,
     },
     /// Participant to coordinator.
     Vote {
         /// The transaction.
         txn: u64,
-        /// Which participant.
+        /// The participant's number.
         by: u32,
         /// Its vote.
         yes: bool,
@@ -51,16 +51,16 @@ pub enum Message {
     Ack {
         /// The transaction.
         txn: u64,
-        /// Which participant.
+        /// The participant's number.
         by: u32,
     },
-    /// Client to any node: your counters, please.
+    /// Client to any node: a request for its counters.
     Ask,
-    /// The answer to `Ask`.
+    /// The response to `Ask`.
     Counters {
-        /// Rounds in which something was taken.
+        /// Rounds of the event loop.
         rounds: u64,
-        /// Messages taken.
+        /// Messages received.
         messages: u64,
     },
 }
@@ -104,7 +104,7 @@ impl Message {
         }
     }
 
-    /// Reads the message at the front and its length; `None` if it is not there in full.
+    /// Decodes the first message, and returns it with its length. Returns `None` if it is incomplete.
     ///
     /// # Panics
     /// On a tag that no baseline node sends: both ends are in this file.

@@ -1,12 +1,17 @@
-//! Compares two-phase commit written in the DSL with the same written by hand, in one interleaved run: one
-//! coordinator, three participants (or `--participants N`), nothing durable, payloads of 16 bytes.
+//! Compares two-phase commit in the DSL with the same protocol in plain Rust, in one interleaved run: one coordinator,
+//! three participants (or `--participants N`), and payloads of 16 bytes. Ratios are relative to the first target.
 //!
-//! Targets: `tokio` and `mio` (the baseline on either event loop), `node` (rules by hand on Anabranch's runtime),
-//! `dsl`, `durable` (the same with its log on disk, under `--data`), `speculative` (and messages between nodes do not wait for it), `arbiter` (and `cut_off` is set). Ratios are to the
-//! first target. With `--delay MS` every sync takes so much longer: nodes on one machine share a disk.
+//! | Target | Runs |
+//! |---|---|
+//! | `tokio`, `mio` | the baseline on that event loop |
+//! | `node` | the rules in plain Rust, on Anabranch's runtime |
+//! | `dsl` | the compiled protocol, without durability |
+//! | `durable` | `dsl` with group commit, and its WALs under `--data` |
+//! | `speculative` | `dsl` with speculative durability |
+//! | `arbiter` | `speculative` with `cut_off` set |
 //!
-//! `--memory N,N,…` instead runs the first target at the first number of clients and shows every node's resident
-//! memory after so many transactions.
+//! `--delay MS` adds latency to every fsync, since nodes on one machine share a disk. `--memory N,N,…` instead runs the
+//! first target with the first number of clients, and prints every node's resident memory after `N` transactions.
 
 use anabranch::deploy::{Deployment, Durability};
 use anabranch_benches::baseline::{Loop, cluster};
@@ -68,7 +73,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// What durability costs: records, writes and syncs of the log per transaction.
+/// Prints the cost of durability: WAL records, writes and fsyncs per transaction.
 fn logs(report: &Report) {
     for clients in report.clients() {
         for target in &report.targets {

@@ -1,6 +1,5 @@
-//! What the disk can do: write and `fdatasync`, one after the other, growing the
-//! file or not. The bound for a log without
-//! group commit, and the unit in which a log's cost is to be read.
+//! Measures the latency of a write followed by `fdatasync`, with and without preallocation. This bounds a WAL without
+//! group commit, and is the unit in which to read a WAL's cost.
 //!
 //! `disk [DIR] [WRITES]`
 

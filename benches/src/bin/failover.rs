@@ -1,10 +1,11 @@
-//! How long clients of MultiPaxos wait when one of its nodes dies or hangs: processes on this machine, clients that ask for one thing
-//! after the other, a node that is killed or stopped, or whose disk hangs, and that comes back, again and again.
+//! Measures how long clients of MultiPaxos wait when a node fails. The nodes are local processes under closed-loop
+//! load. In each round, one node is killed or stopped, or its disk hangs, and then it recovers.
 //!
-//! For each round: how long nobody had an answer, when throughput was back at four fifths of what it was, what it was from one second after
-//! the fault on, and how many elections there were. `--node none` disturbs nobody and counts elections.
+//! Each round reports the longest time without a response, the time until throughput was back at 80%, the throughput
+//! from one second after the fault, and the number of elections. `--node none` injects no fault, and only counts
+//! elections.
 //!
-//! `--fault hang` gives each node a file system of its own and freezes that, which takes root.
+//! `--fault hang` gives each node its own file system and freezes that, which requires root.
 
 use anabranch::client::{CallError, LoadClient, LoadOptions};
 use anabranch::control::Control;
@@ -38,7 +39,7 @@ enum Fault {
     Hang,
 }
 
-/// A file system at a node's folder, as long as this lives.
+/// A file system that is mounted at a node's data directory until this value is dropped.
 struct Disk(PathBuf);
 
 impl Disk {
@@ -50,7 +51,7 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Runs a script in which `$0` is the folder.
+    /// Runs a script in which `$0` is the data directory.
     fn sh(&self, script: &str) -> Result<()> {
         let output = Command::new("sh").args(["-ec", script]).arg(&self.0).output()?;
         let failed = || format!("`{script}` failed: {}", String::from_utf8_lossy(&output.stderr));
@@ -65,14 +66,14 @@ impl Drop for Disk {
 }
 
 struct Run {
-    /// Before the nodes: a process that waits for a frozen disk cannot be ended.
+    /// Dropped before `cluster`, because a process that waits for a frozen disk cannot be killed.
     disks: Vec<Disk>,
     cluster: Cluster,
     client: LoadClient,
     workload: Workload,
     clients: usize,
     next: u64,
-    /// Requests without an answer.
+    /// The number of requests without a response.
     failed: usize,
 }
 
@@ -158,7 +159,7 @@ fn main() -> Result<()> {
     std::fs::remove_dir_all(&folder)
 }
 
-/// After how many milliseconds the rate is reached for half a second on end; the length of the run if it never is.
+/// The milliseconds until `rate` is sustained for half a second, or the length of the run if it never is.
 fn recovered(times: &[u64], rate: f64, length: Duration) -> u64 {
     let end = length.as_millis() as u64;
     let reached = |from: &u64| {
@@ -169,7 +170,7 @@ fn recovered(times: &[u64], rate: f64, length: Duration) -> u64 {
 }
 
 impl Run {
-    /// Clients that ask for one thing after the other; when they were answered.
+    /// Runs closed-loop load for `length`, and returns the times of the responses.
     fn load(&mut self, length: Duration) -> Result<Vec<Instant>> {
         let (until, mut answers, mut done) = (Instant::now() + length, Vec::new(), Vec::new());
         while Instant::now() < until {
@@ -196,7 +197,7 @@ impl Run {
         control.rows(table).map_err(Error::other)
     }
 
-    /// The node of a name; the leader, if that is asked for.
+    /// Finds a node by name. `leader` means the current leader.
     fn find(&mut self, name: &str) -> Result<Option<NodeIndex>> {
         if name == "none" {
             return Ok(None);
@@ -218,7 +219,7 @@ impl Run {
         }
     }
 
-    /// The highest round of any ballot that a living proposer has heard of.
+    /// The highest ballot round that any running proposer has seen.
     fn ballot(&self) -> Result<i128> {
         let known = (0..PROPOSERS).filter_map(|node| self.rows(node, "top").ok());
         known

@@ -1,10 +1,10 @@
-//! What speculative durability gives and costs, in a row of services of which each notes a step on its disk and asks the next one, and the
-//! last answers.
+//! Measures the benefit and cost of speculative durability on a chain of services. Each service writes a step to its
+//! disk and calls the next, and the last one responds.
 //!
-//! - `speculation chain`: how long a request takes, by the number of services that it passes: without durability, under group commit, and
-//!   speculatively; with the disk as it is, and with slower ones. `--svg FILE` draws it.
-//! - `speculation kill`: a service is killed under load, again and again. How far the others went back, and how long that took them,
-//!   by the time after which logs are synced that nobody waits for.
+//! - `speculation chain`: request latency by chain length, without durability, under group commit, and with
+//!   speculation. It uses the real disk and slower ones. `--svg FILE` draws the charts.
+//! - `speculation kill`: repeatedly kills a service under load. Reports how far the others rolled back and how long
+//!   that took, for several values of `syncs.every`.
 
 use anabranch::client::{LoadClient, LoadOptions};
 use anabranch::control::Control;
@@ -40,10 +40,10 @@ anabranch::protocol! {
 }
 
 const USAGE: &str = "usage: speculation chain [--rounds N] [--svg FILE] | speculation kill [--rounds N]";
-/// In the longest row.
+/// The length of the longest chain.
 const SERVICES: u32 = 16;
 const LENGTHS: [u64; 7] = [1, 2, 4, 7, 10, 13, 16];
-/// What each sync takes longer than the disk does, in milliseconds.
+/// The extra latencies per fsync, in milliseconds.
 const DELAYS: [u64; 3] = [0, 1, 10];
 const MODES: [(Durability, &str); 3] = [
     (Durability::Off, "no durability"),
@@ -77,7 +77,7 @@ fn main() -> Result<()> {
     std::fs::remove_dir_all(&folder)
 }
 
-/// Services that run, and a client.
+/// A running chain of services, and a client.
 struct Row {
     cluster: Cluster,
     client: LoadClient,
@@ -96,7 +96,7 @@ impl Row {
         Ok(Row { cluster, client: client.map_err(Error::other)?, next: 0 })
     }
 
-    /// Asks the first service to have so many pass the request on.
+    /// Submits a request to the first service, to pass through `length` services.
     fn submit(&mut self, services: u32, length: u64) {
         let (mut args, protocol) = (Vec::new(), chain::protocol());
         length.encode(&mut args);
@@ -105,7 +105,7 @@ impl Row {
         self.next += 1;
     }
 
-    /// How long a request takes that so many services pass on, in milliseconds: the median of some, one after the other.
+    /// The median latency in milliseconds of sequential requests that pass through `length` services.
     fn latency(&mut self, length: u64) -> Result<f64> {
         let (mut times, mut done) = (Vec::new(), Vec::new());
         for _ in 0..7 {
@@ -163,7 +163,7 @@ fn rows(folder: &Path, rounds: usize, svg: Option<&Path>) -> Result<()> {
     }
 }
 
-/// A picture for each disk, side by side.
+/// Draws one chart for each disk latency, side by side.
 fn drawn(all: &[Curves]) -> String {
     let chart = |(curves, delay): (&Curves, u64)| {
         let y = match delay {
@@ -179,7 +179,7 @@ fn drawn(all: &[Curves]) -> String {
     chart::drawn(&all.iter().zip(DELAYS).map(chart).collect::<Vec<_>>())
 }
 
-/// Kills the second of four services, while sixteen clients each have a request that all four pass on.
+/// Kills the second of four services, while 16 closed-loop clients send requests through all four.
 fn kills(folder: &Path, rounds: usize) -> Result<()> {
     const VICTIM: NodeIndex = NodeIndex(1);
     const ROW: u32 = 4;
@@ -232,7 +232,7 @@ fn load(row: &mut Row, services: u32, length: Duration) -> Result<()> {
     Ok(())
 }
 
-/// What all services but one have counted.
+/// The counters of all services except `without`.
 fn counted(row: &Row, without: NodeIndex, services: u32) -> Result<Vec<Counters>> {
     let others = (0..services).map(NodeIndex).filter(|&node| node != without);
     let counters = others.map(|node| {

@@ -1,6 +1,6 @@
-//! What an operation costs the first node of each role, in process and without a network: CPU time and, under callgrind,
-//! instructions. Measured is what the runtime has a node do: taking requests and messages from frames, the ticks, and putting
-//! messages into frames.
+//! Measures the cost of an operation at the first node of each role, in process and without a network: CPU time and,
+//! under callgrind, instructions. It covers the node's own work: decoding requests and messages, running ticks, and
+//! encoding messages.
 //!
 //! `ticks PROTOCOL [CLIENTS [ROUNDS [ROLE]]]`. The work of `ROLE` is done in `counted`; see `benches/ticks.sh`.
 
@@ -18,13 +18,13 @@ use std::time::Duration;
 /// Roles with three instances. The others have one.
 const REPLICATED: [&str; 3] = ["participant", "acceptor", "replica"];
 const PARTITIONS: u32 = 5;
-/// Rounds without requests at the beginning, for elections.
+/// Initial rounds without requests, for elections.
 const QUIET: u64 = 3000;
 
-/// A node, and what is on its way to and from it.
+/// A node, with its pending input and output.
 struct Seated {
     node: Box<dyn Node>,
-    /// Their numbers choose their arguments from the workload.
+    /// Pending requests. A request's number selects its arguments from the workload.
     requests: Vec<Req>,
     inbox: Vec<u8>,
     out: Outbox,
@@ -62,7 +62,7 @@ fn main() {
     let request = &protocol.requests()[0];
     let (first, partitions) =
         (layout.first(request.role), layout.roles[usize::from(request.role)].partitions);
-    // Tables that have a bound reach it.
+    // The warm-up lets bounded tables reach their bounds.
     let warm_up = 20_000u64.div_ceil(clients);
     for round in 0..warm_up + rounds {
         if round == warm_up {
@@ -106,7 +106,7 @@ impl World {
         let seated = |i| {
             let seat = layout.seat(NodeIndex(i)).expect("all nodes have seats");
             let mut node = protocol.node(Setup::first(layout.clone(), seat));
-            // As the runtime does where nothing is durable.
+            // As in the runtime when durability is off.
             node.without_log();
             node.begin();
             let (requests, inbox, out) = Default::default();
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    /// A millisecond, in which all that is under way comes to its end.
+    /// Advances the time by one millisecond, and runs the nodes until no message is in flight.
     fn round(&mut self) {
         self.now_ms += 1;
         for seated in &mut self.nodes {
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// Has a node take what has come, and moves what it puts out to where that goes.
+    /// Runs a node on its pending input, and delivers its output.
     fn turn(&mut self, at: usize) {
         let seated = &mut self.nodes[at];
         let work = if self.counted == Some(at) { counted } else { step };
@@ -158,13 +158,13 @@ impl World {
     }
 }
 
-/// [`step`], under a name at which callgrind begins to count.
+/// [`step`], under a name at which callgrind starts counting.
 #[inline(never)]
 fn counted(seated: &mut Seated, workload: &Workload, now_ms: u64) -> u64 {
     std::hint::black_box(step(seated, workload, now_ms))
 }
 
-/// A macro-step. Gives its number of ticks.
+/// Runs a macro-step, and returns its number of ticks.
 #[inline(never)]
 fn step(Seated { node, requests, inbox, out, .. }: &mut Seated, workload: &Workload, now_ms: u64) -> u64 {
     for req in requests.drain(..) {

@@ -1,4 +1,4 @@
-//! Durable nodes: what was answered survives, whenever the node dies.
+//! Durable nodes: acknowledged writes survive a crash at any time.
 
 use super::calls::cluster;
 use super::mock::*;
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A folder that is removed in the end.
+/// A temporary directory, removed on drop.
 pub struct Folder(pub PathBuf);
 
 impl Folder {
@@ -33,11 +33,11 @@ impl Drop for Folder {
 }
 
 #[test]
-fn what_was_answered_survives() {
+fn acknowledged_writes_survive_crashes() {
     let folder = Folder::new("answered");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
     let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
-    // Snapshots and truncation happen on the way.
+    // Make snapshots and WAL truncation happen during the test.
     deployment.limits.snapshot_bytes = 20_000;
     let heard = Arc::new(Mutex::new(BTreeSet::new()));
     let hearer = heard.clone();
@@ -68,7 +68,7 @@ fn what_was_answered_survives() {
                 }
             }
         }
-        // In the middle of things.
+        // Crash with requests in flight.
         cluster.crash(NodeIndex(0));
         while client.open() > 0 {
             client.poll(Duration::from_secs(5), &mut done).expect("poll");
@@ -110,7 +110,7 @@ fn number(row: Value) -> u64 {
     }
 }
 
-/// All machines come back after a power cut, and one has not mounted the volume with its data folder.
+/// All machines restart after a power failure, and one has not mounted the volume with its `data_dir`.
 #[test]
 fn an_empty_folder_is_noticed_though_all_were_restarted() {
     let folder = Folder::new("unmounted");
@@ -131,7 +131,7 @@ fn an_empty_folder_is_noticed_though_all_were_restarted() {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(matches!(cluster.crash(NodeIndex(1)), Some(Exit::Superseded { .. })));
-    // Nor does a node go on without knowing.
+    // A node also refuses to start if its file `met` is damaged.
     cluster.crash(NodeIndex(0));
     std::fs::write(folder.0.join("server.0/met"), "").expect("written");
     let error = cluster.restart(NodeIndex(0)).expect_err("it is refused");

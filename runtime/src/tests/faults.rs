@@ -1,4 +1,4 @@
-//! Faults from outside: garbage, ports in use, orderly and disorderly ends.
+//! External faults: garbage input, ports in use, graceful shutdowns and crashes.
 
 use super::calls::cluster;
 use super::mock::*;
@@ -45,13 +45,13 @@ fn garbage_closes_the_connection_and_harms_nothing_else() {
         let stats = Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
             .and_then(|mut c| c.stats());
         assert_eq!(stats.expect("stats").counters.malformed, i as u64 + 1, "{what}");
-        // The other connection goes on.
+        // The client's connection still works.
         let mut done = Vec::new();
         client.submit(ASK, b"still there?", None, 1);
         client.poll(Duration::from_secs(5), &mut done).expect("poll");
         assert_eq!(done[0].outcome.as_deref(), Ok(&b"still there?"[..]), "{what}");
     }
-    // A frame that stops in the middle is no error, only an end.
+    // A connection that closes in the middle of a frame is not an error.
     let mut socket = TcpStream::connect(address).expect("connect");
     socket.write_all(&frames[1].1[..10]).expect("write");
     drop(socket);
@@ -85,7 +85,7 @@ impl Behaviour for Counting {
 }
 
 #[test]
-fn an_orderly_end_answers_what_was_taken() {
+fn a_graceful_stop_responds_to_accepted_requests() {
     let count = Arc::new(AtomicU64::new(0));
     let protocol = Mock::new(Counting(count.clone()), &["server"]).shared();
     let cluster = cluster(&protocol, &[1]);
@@ -106,7 +106,7 @@ fn an_orderly_end_answers_what_was_taken() {
     assert_eq!(done.len(), 10_000, "each request had an end");
 }
 
-/// Ends with its node when it is told to.
+/// Panics on request, which ends its node.
 #[derive(Clone)]
 struct Mortal;
 impl Behaviour for Mortal {

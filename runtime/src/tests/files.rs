@@ -1,4 +1,4 @@
-//! Deployment files: what they may say, and each mistake with its place.
+//! Deployment files: valid settings, and errors with their positions.
 
 use super::mock::*;
 use crate::deploy::{Deployment, Durability};
@@ -94,7 +94,7 @@ fn check(line: &str, by: &str, expect: &str) {
 }
 
 #[test]
-fn mistakes_with_their_places() {
+fn errors_have_their_positions() {
     check(
         "[roles.coordinator]",
         "[roles.cordinator]",

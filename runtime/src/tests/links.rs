@@ -1,4 +1,4 @@
-//! Broken connections between nodes: what was sent arrives once, whatever breaks.
+//! Broken connections between nodes: each message still arrives exactly once.
 
 use super::mock::*;
 use crate::client::{LoadClient, LoadOptions};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Role 0 forwards each request to role 1, which counts it and sends it back; role 0 answers.
+/// Role 0 forwards each request to role 1, which counts it and sends it back. Role 0 then responds.
 #[derive(Clone, Default)]
 pub struct Relay {
     seen: Arc<Mutex<BTreeMap<u64, u32>>>,
@@ -40,7 +40,7 @@ impl Behaviour for Relay {
     }
 }
 
-/// Passes bytes on, and breaks each connection after a number of them.
+/// Forwards bytes, and breaks each connection after a few thousand of them.
 fn flaky_proxy(to: SocketAddr, breaks: Arc<AtomicU64>, calm: Arc<AtomicBool>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
     let address = listener.local_addr().expect("address");

@@ -1,4 +1,4 @@
-//! Nodes that join, leave and move over TCP, and what a data folder keeps of that.
+//! Nodes that join, leave and move over TCP, and the membership that `data_dir` persists.
 
 use super::mock::*;
 use crate::client::Client;
@@ -11,9 +11,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A front and three backs, of which the last joins later.
+/// One `front` node and three `back` nodes, of which the last is spare.
 fn spare() -> (Arc<dyn Protocol>, Deployment) {
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
@@ -34,7 +34,7 @@ fn change(
 fn until(what: &str, mut is: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is() {
-        assert!(began.elapsed() < PATIENCE, "{what}");
+        assert!(began.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -46,25 +46,25 @@ fn a_node_joins_and_leaves_a_running_deployment() {
     let (front, first, new) = (NodeIndex(0), NodeIndex(1), NodeIndex(3));
     let deployment = cluster.deployment().clone();
     assert!(cluster.ended(new) && !cluster.ended(front));
-    let does = |node, what| change(protocol.as_ref(), &deployment, node, what, PATIENCE);
+    let does = |node, what| change(protocol.as_ref(), &deployment, node, what, TIMEOUT);
 
     let address = deployment.addresses().expect("addresses")[3];
     assert!(matches!(does(first, Change::Add(address)), Err(ChangeError::Impossible(_))), "it is there");
     assert!(matches!(does(new, Change::Move(address)), Err(ChangeError::Impossible(_))), "it is not");
     assert!(does(new, Change::Add(address)).expect("joins").is_empty());
     cluster.restart(new).expect("starts");
-    cluster.wait_ready(PATIENCE).expect("it is let in");
+    cluster.wait_ready(TIMEOUT).expect("it is let in");
     assert!(does(new, Change::Add(address)).expect("a repeat changes nothing").is_empty());
 
-    // The first back leaves, through which requests go.
+    // Remove the first `back` node, which all requests pass through.
     assert!(does(first, Change::Remove).expect("leaves").is_empty());
-    until("whoever has left ends", || cluster.ended(first));
+    until("the removed node exits", || cluster.ended(first));
     let exit = cluster.crash(first).expect("it ran");
     assert!(matches!(exit, Exit::Superseded { .. }), "{exit}");
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
-        // This client's file is old: it learns from others who is there.
+        // This client's deployment file is stale, so it learns the membership from the nodes.
         let client = Client::connect(protocol.as_ref(), &deployment).await.expect("connects");
         let client = client.with_timeout(Duration::from_millis(200));
         let number = 1u64.to_le_bytes().to_vec();
@@ -72,15 +72,15 @@ fn a_node_joins_and_leaves_a_running_deployment() {
         let late = does(first, Change::Add(deployment.addresses().expect("addresses")[1])).expect("joins");
         assert!(late.is_empty());
         cluster.restart(first).expect("starts");
-        cluster.wait_ready(PATIENCE).expect("it is let in");
-        let client = client.with_timeout(PATIENCE);
+        cluster.wait_ready(TIMEOUT).expect("it is let in");
+        let client = client.with_timeout(TIMEOUT);
         assert!(client.call_raw(ASK, number.into(), None).await.is_ok());
     });
 }
 
-/// After a restart nodes look for each other where they were last, and not where the file says.
+/// After a restart, nodes use their peers' last known addresses, not those in the deployment file.
 #[test]
-fn a_data_folder_keeps_who_has_moved() {
+fn data_dir_persists_moves() {
     let (_, mut deployment) = spare();
     let folder = std::env::temp_dir().join(format!("anabranch-members-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("folder");
@@ -98,12 +98,12 @@ fn a_data_folder_keeps_who_has_moved() {
     directory::move_to(&found, &mut addresses);
     assert!(addresses[2] == free && addresses[1].port() == 1);
 
-    // Another seat before it: it has another number, and is the same node.
+    // Adding a member slot before the node changes its number, but not its identity.
     let mut larger = deployment.clone();
     larger.roles[0].instances = 2;
     assert_eq!(larger.directory().expect("readable").address(3), Some(free));
 
-    // Another node's file is damaged: nobody is stopped or misled by it.
+    // Another node's damaged file neither stops nor misleads a reader.
     let whole = std::fs::read_to_string(folder.join("back.0.directory")).expect("kept");
     let flipped = whole.replace("back.1", "back.0");
     assert_ne!(flipped, whole);
@@ -120,18 +120,18 @@ fn no_node_moves_within_reach_of_others_unencrypted() {
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
     let deployment = cluster.deployment().clone();
     let outside = Change::Move(SocketAddr::from(([192, 0, 2, 1], 7000)));
-    let error = change(protocol.as_ref(), &deployment, NodeIndex(1), outside, PATIENCE).expect_err("refused");
+    let error = change(protocol.as_ref(), &deployment, NodeIndex(1), outside, TIMEOUT).expect_err("refused");
     assert!(error.to_string().contains("nothing is encrypted"), "{error}");
 }
 
-/// No answer would leave, and no node could do without `cut_off` afterwards.
+/// Otherwise no response would be released, and no node could drop `cut_off` afterwards.
 #[test]
 fn no_node_begins_to_follow_an_arbiter_that_has_left() {
     let folder = super::durable::Folder::new("no-arbiter");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
     let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(&folder.0);
     let cluster = LocalCluster::start(protocol.clone(), deployment.clone()).expect("cluster");
-    change(protocol.as_ref(), cluster.deployment(), NodeIndex(0), Change::Remove, PATIENCE).expect("leaves");
+    change(protocol.as_ref(), cluster.deployment(), NodeIndex(0), Change::Remove, TIMEOUT).expect("leaves");
     until("a file says so", || deployment.directory().is_ok_and(|known| known.is_absent(0)));
     drop(cluster);
     let mut cutting = deployment.clone();
@@ -144,9 +144,9 @@ fn no_node_begins_to_follow_an_arbiter_that_has_left() {
     open(&deployment).expect("the way back is open");
 }
 
-/// Without the arbiter its last changes do not become certain.
+/// Without the arbiter, the leaving node's last changes cannot commit.
 #[test]
-fn a_removal_that_waits_is_not_told_as_done() {
+fn a_pending_removal_is_not_reported_as_done() {
     let folder = super::durable::Folder::new("pending");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
     let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(&folder.0);
@@ -176,12 +176,12 @@ fn a_node_moves_when_it_is_down_and_does_not_come_back_where_it_was() {
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
     let deployment = cluster.deployment().clone();
     let (node, elsewhere) = (NodeIndex(1), SocketAddr::from(([127, 0, 0, 1], 1)));
-    let moves = || change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), PATIENCE);
+    let moves = || change(protocol.as_ref(), &deployment, node, Change::Move(elsewhere), TIMEOUT);
     let error = moves().expect_err("refused");
     assert!(error.to_string().contains("back.0 is still running"), "{error}");
     cluster.crash(node);
     until("the others have noticed", || moves().is_ok());
-    // No file of this machine says so.
+    // No local file records the move, so the survey learns it from the nodes.
     let survey = Survey::take(protocol.as_ref(), &deployment);
     assert_eq!(survey.deployment().addresses().expect("addresses")[1], elsewhere);
 
@@ -204,7 +204,7 @@ fn a_move_that_a_majority_would_not_know_of_is_not_safe() {
     }
 }
 
-/// Each has seen the other one there.
+/// Each removal has seen the other node as a member.
 #[test]
 fn of_two_removals_at_once_one_node_stays() {
     let (protocol, deployment) = spare();
@@ -212,8 +212,8 @@ fn of_two_removals_at_once_one_node_stays() {
     let [one, other] = [(); 2].map(|()| Survey::take(protocol.as_ref(), cluster.deployment()));
     let mut front = crate::control::Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
         .expect("it runs");
-    one.change(NodeIndex(1), Change::Remove, PATIENCE).expect("leaves");
+    one.change(NodeIndex(1), Change::Remove, TIMEOUT).expect("leaves");
     assert!(front.seat(NodeIndex(2), None, Some(NodeIndex(1))).is_err());
-    assert!(other.change(NodeIndex(2), Change::Remove, PATIENCE).is_err());
+    assert!(other.change(NodeIndex(2), Change::Remove, TIMEOUT).is_err());
     assert!(!front.directory().expect("it runs").is_absent(2));
 }

@@ -14,14 +14,15 @@ pub const ASK: u16 = 7;
 /// The only durable event's tag.
 pub const TOLD: u16 = 9;
 
-/// The tag of the message that a client has gone. Who watches sends no body whose length reads as that.
+/// The tag of the message that a client has gone. A behaviour with `WATCHES` must send no body whose length reads as
+/// this tag.
 const GONE: u16 = 127;
 
-/// What a node does.
+/// A mock node's behaviour.
 pub trait Behaviour: Clone + Send + Sync + 'static {
-    /// Whether a node begins with a start, which has to come alone.
+    /// Whether the node gets a `start` event, which must be alone in its tick.
     const STARTS: bool = false;
-    /// Whether it hears of clients that have gone.
+    /// Whether the node is notified of clients that have gone.
     const WATCHES: bool = false;
     /// Whether it has a timer that is always due, and does nothing.
     const TICKS: bool = false;
@@ -38,7 +39,7 @@ pub trait Behaviour: Clone + Send + Sync + 'static {
     fn restore(&mut self, _snapshot: &[u8]) {}
 }
 
-/// What a behaviour may do in a tick.
+/// A behaviour's context in a tick.
 pub struct Cx<'a> {
     pub me: Seat,
     pub incarnation: u64,
@@ -258,7 +259,7 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn snapshot(&self, put: &mut dyn FnMut(&[u8])) {
         put(&self.behaviour.snapshot());
     }
-    /// None or many, so that images are made in both ways.
+    /// Zero or many, so that tests cover both ways of taking a snapshot.
     fn durable_rows(&self) -> usize {
         self.behaviour.snapshot().len() % 16 * 1000
     }
@@ -286,7 +287,7 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn trace(&mut self, _: bool) {}
 }
 
-/// Says back what it hears.
+/// Responds with the request's arguments.
 #[derive(Clone)]
 pub struct Echo;
 
@@ -296,7 +297,8 @@ impl Behaviour for Echo {
     }
 }
 
-/// A front notes a number and passes it on to the back, which notes it, too; then the client hears of it. Arguments: the number.
+/// A `front` node stores a number and forwards it to the `back` node, which stores it too. The client then gets its
+/// response. The request's argument is the number.
 #[derive(Clone, Default)]
 pub struct Relay(Keeper);
 
@@ -336,7 +338,7 @@ impl Behaviour for Relay {
     }
 }
 
-/// Keeps the number of each request on disk, then answers. Arguments: the number, once or more often.
+/// Durably stores each request's number, then responds. The arguments are the number, once or repeated.
 #[derive(Clone, Default)]
 pub struct Keeper(BTreeSet<u64>);
 

@@ -1,5 +1,5 @@
-//! Power failures: the disk keeps any part of what was not synced, and still nothing that left the node is
-//! lost: no answer, no message, no row told to the application.
+//! Power failures: the disk keeps an arbitrary part of the unsynced writes. Still, no write is lost that a response, a
+//! message or a durable event depended on.
 
 use super::durable::Folder;
 use super::mock::*;
@@ -20,7 +20,7 @@ use std::time::Duration;
 const KEEPER: NodeIndex = NodeIndex(0);
 const MIRROR: NodeIndex = NodeIndex(1);
 
-/// The keeper logs numbers, answers, and tells the mirror, which has no power failures.
+/// The keeper logs numbers, responds, and sends them to the mirror, which has no power failures.
 #[derive(Clone, Default)]
 struct Kept(BTreeSet<u64>);
 
@@ -61,7 +61,7 @@ fn number(row: &Value) -> u64 {
 }
 
 #[test]
-fn nothing_that_left_is_lost_with_the_power() {
+fn released_outputs_survive_power_failures() {
     let protocol = Mock::new(Kept::default(), &["keeper", "mirror"]).shared();
     let folder = Folder::new("power");
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
@@ -96,7 +96,7 @@ fn nothing_that_left_is_lost_with_the_power() {
             client.poll(Duration::from_millis(2), &mut done).expect("poll");
             answered.extend(done.drain(..).filter(|c| c.outcome.is_ok()).map(|c| c.token));
             if answered.len() >= target && !failing {
-                // The disk dies a few operations later, in the middle of things.
+                // The disk fails a few operations later, with requests in flight.
                 disk.crash_after(life % 4);
                 failing = true;
             }

@@ -1,4 +1,4 @@
-//! Back-pressure: queues stay bounded, and cycles of messages do not block.
+//! Backpressure: queues stay bounded, and cycles of messages do not deadlock.
 
 use super::mock::*;
 use crate::Exit;
@@ -10,12 +10,12 @@ use anabranch_core::id::Req;
 use anabranch_core::node::NodeIndex;
 use std::time::Duration;
 
-/// Each request starts a message that goes round all nodes some times, then is answered.
+/// Each request starts a message that circulates through all nodes, and then gets its response.
 #[derive(Clone)]
 struct Rounds {
     /// How often a message is passed on.
     hops: u64,
-    /// What role 1 does with each message: nothing, slowly.
+    /// How long role 1 sleeps for each message.
     slow: Duration,
 }
 
@@ -101,9 +101,9 @@ fn a_slow_receiver_slows_the_client_down() {
     assert!(peak < 4 << 20, "a queue grew to {peak} bytes");
 }
 
-/// A receiver that falls behind without bound is given up, which to the protocol is a crash of it.
+/// A receiver that falls behind without bound is evicted, which the protocol sees as its crash.
 #[test]
-fn a_hopeless_receiver_is_given_up_and_restarted() {
+fn a_receiver_that_falls_behind_is_evicted_and_restarted() {
     let rounds = Rounds { hops: 1, slow: Duration::from_millis(2) };
     let protocol = Mock::new(rounds, &["front", "back"]).shared();
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
@@ -123,7 +123,7 @@ fn a_hopeless_receiver_is_given_up_and_restarted() {
         Some(Exit::GivenUp { by: Some(by) }) => assert_eq!(by, "front.0"),
         other => panic!("{other:?}"),
     }
-    // What is still on its way may have the next life given up, too.
+    // Messages still in flight may get the next incarnation evicted too.
     let answered = (0..20).any(|_| {
         while client.open() > 0 {
             client.poll(Duration::from_secs(5), &mut done).expect("poll");

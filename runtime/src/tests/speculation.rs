@@ -1,4 +1,4 @@
-//! Speculative durability over TCP: a node that lives goes back when another has lost what it took.
+//! Speculative durability over TCP: a surviving node rolls back when a peer has lost writes that it depends on.
 
 use super::durable::Folder;
 use super::mock::*;
@@ -14,9 +14,9 @@ use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The front's disk dies again and again, in the middle of things, and keeps any part of what was not synced.
+/// The disk of `front` fails repeatedly under load, and keeps an arbitrary part of the unsynced writes.
 #[test]
-fn who_lives_goes_back_and_what_was_answered_stays() {
+fn survivors_roll_back_and_keep_acknowledged_writes() {
     const FRONT: NodeIndex = NodeIndex(0);
     const BACK: NodeIndex = NodeIndex(1);
     let folder = Folder::new("speculation");
@@ -60,7 +60,7 @@ fn who_lives_goes_back_and_what_was_answered_stays() {
         let told = done.drain(..).filter(|completion| completion.outcome.is_ok());
         answered.extend(told.map(|completion| completion.token));
 
-        // What the front has lost, the back gives up as soon as it hears of it.
+        // `back` rolls back the writes that `front` has lost, as soon as it learns of the loss.
         let since = Instant::now();
         while !numbers(&cluster, BACK).is_subset(&numbers(&cluster, FRONT)) {
             assert!(since.elapsed() < Duration::from_secs(10), "the back knows what the front has lost");
@@ -76,7 +76,7 @@ fn who_lives_goes_back_and_what_was_answered_stays() {
     cluster.stop();
 }
 
-/// A program asks for several things, one after the other, and waits once.
+/// A client sends several requests in sequence, and waits once.
 #[test]
 fn a_barrier_covers_all_that_was_answered() {
     let folder = Folder::new("barrier");
@@ -96,7 +96,8 @@ fn a_barrier_covers_all_that_was_answered() {
         });
         assert_eq!(asked.await.barrier().await, Ok(Ok(())));
 
-        // A thread within it would not rest on what this one has heard; and a client that is kept would give answers past any barrier.
+        // A nested session must be the same one, or it would lack the outer dependencies. A retained client must stop
+        // working, or its responses would bypass the barrier.
         let kept = thread.run(async |client| {
             let inner = client.speculate().await.expect("a thread");
             let session = inner.run(async |client| client.session()).await.barrier().await;
@@ -110,7 +111,7 @@ fn a_barrier_covers_all_that_was_answered() {
     cluster.stop();
 }
 
-/// Roles that others can do without stay under group commit.
+/// Roles that vote stay under group commit.
 #[test]
 fn roles_speculate_unless_a_majority_is_asked() {
     let path = std::path::Path::new("two.toml");
@@ -129,7 +130,7 @@ fn roles_speculate_unless_a_majority_is_asked() {
     assert!(problem.to_string().contains(":5:8: `back` has a durability of its own"), "{problem}");
 }
 
-/// A decision of the arbiter's must not take what was answered in a time without it.
+/// The arbiter's decision must not discard writes that were acknowledged while it was not in use.
 #[test]
 fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
     const BACK: NodeIndex = NodeIndex(1);
@@ -157,7 +158,7 @@ fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
     let refused = start(&plain).err().expect("the back may have been cut off");
     assert!(refused.to_string().contains("front.0, the fencing coordinator"), "{refused}");
 
-    // The back ends in good order, and is cut off then.
+    // `back` stops gracefully, and is then fenced.
     let mut cluster = start(&cutting).expect("start");
     note(&cluster, 2);
     cluster.stop_node(BACK);

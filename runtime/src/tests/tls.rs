@@ -1,4 +1,4 @@
-//! Encrypted deployments: who is let in, as what, and what everybody else is told.
+//! Deployments with TLS: which certificates are accepted, with which rights, and the errors for all others.
 
 use super::calls::runtime;
 use super::durable::Folder;
@@ -40,7 +40,7 @@ impl Authority {
         Authority { pem, issuer: Issuer::new(params, key) }
     }
 
-    /// Writes `file`, with a certificate that names `holder` and ends with a year.
+    /// Writes `file`, with a certificate that names `holder` and expires at the end of the year `until`.
     fn certify(&self, folder: &Path, file: &str, holder: &str, until: i32) {
         let mut params = CertificateParams::new([certificate_name(holder)]).expect("a name");
         params.not_after = date_time_ymd(until, 12, 31);
@@ -50,7 +50,7 @@ impl Authority {
             .expect("write");
     }
 
-    /// Has a deployment encrypted, with certificates in a folder.
+    /// Enables TLS for a deployment, with certificates in `folder`.
     fn encrypt(&self, mut deployment: Deployment, folder: &Path) -> Deployment {
         std::fs::create_dir_all(folder).expect("a folder");
         std::fs::write(folder.join("authority.pem"), &self.pem).expect("write");
@@ -62,12 +62,12 @@ impl Authority {
     }
 }
 
-/// Two nodes of which one asks the other.
+/// Two nodes, of which one relays requests to the other.
 fn relay() -> Arc<dyn Protocol> {
     Mock::new(Relay::default(), &["front", "back"]).shared()
 }
 
-/// Has requests answered whose arguments are of a size.
+/// Sends `requests` requests of `size` bytes, and checks the responses.
 fn ask(protocol: &dyn Protocol, deployment: &Deployment, requests: u64, size: usize) {
     let options = LoadOptions { timeout: Duration::from_secs(60), ..LoadOptions::default() };
     let mut client = LoadClient::connect(protocol, deployment, options).expect("connect");
@@ -91,7 +91,7 @@ fn nodes_and_clients_talk_encrypted() {
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
     let (ours, next) = (Authority::new("ours"), Authority::new("next"));
     let deployment = ours.encrypt(deployment, &folder.0);
-    // Two authorities at once, as while one follows the other.
+    // Trust two authorities at once, as during a rotation.
     std::fs::write(folder.0.join("authority.pem"), format!("{}{}", ours.pem, next.pem)).expect("write");
     next.certify(&folder.0, "client", "client", 4000);
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
@@ -111,7 +111,8 @@ fn nodes_and_clients_talk_encrypted() {
     }
 }
 
-/// Greets the first node with the certificate in a file, or without encryption, as whom one likes; what comes of it.
+/// Sends a `Hello` that claims `who` to the first node, with the certificate in `file` or without TLS. Returns the
+/// outcome.
 fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, who: Who) -> String {
     let socket = TcpStream::connect(deployment.addresses().expect("addresses")[0]).expect("connect");
     socket.set_read_timeout(Some(Duration::from_secs(10))).expect("timeout");
@@ -207,13 +208,13 @@ fn a_certificate_gives_the_rights_of_its_holder() {
     ask(protocol.as_ref(), deployment, 10, 50);
 }
 
-/// What a tool is told that asks the first node.
+/// The error that a tool gets when it connects to the first node.
 fn told(protocol: &dyn Protocol, deployment: &Deployment) -> String {
     Control::connect(protocol, deployment, NodeIndex(0)).err().expect("it cannot work").to_string()
 }
 
 #[test]
-fn whoever_uses_the_wrong_files_is_told() {
+fn wrong_certificate_files_are_explained() {
     let (folder, protocol, ours) = (Folder::new("files"), relay(), Authority::new("ours"));
     let plain = Deployment::local(protocol.as_ref(), &[1, 1]);
     let encrypted = ours.encrypt(plain.clone(), &folder.0.join("ours"));

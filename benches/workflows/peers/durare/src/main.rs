@@ -1,5 +1,5 @@
-//! Three steps with `durare` on SQLite, as `anabranch-workflows-load --beside` asks for them. Every commit is synced, which is not what that library
-//! does by itself.
+//! Three-step workflows with `durare` on SQLite, driven by `anabranch-workflows-load --beside`. Every commit is
+//! fsynced, which is not that library's default.
 //!
 //! `durare-three-steps FILE`
 
@@ -38,22 +38,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let line = line?;
         let (clients, seconds) = line.split_once(' ').ok_or("clients and seconds are expected")?;
         let (clients, time): (usize, f64) = (clients.parse()?, seconds.parse()?);
-        let (start, mut took, mut under_way) = (Instant::now(), Vec::new(), JoinSet::new());
-        let mut begin = |under_way: &mut JoinSet<Duration>| {
+        let (start, mut took, mut in_flight) = (Instant::now(), Vec::new(), JoinSet::new());
+        let mut begin = |in_flight: &mut JoinSet<Duration>| {
             let (begun, n, engine) = (Instant::now(), next, engine.clone());
             next += 1;
-            under_way.spawn(async move {
+            in_flight.spawn(async move {
                 let id = WorkflowOptions::with_id(format!("run-{}-{n}", std::process::id()));
                 let run = engine.start::<u64, i64>("three", n, id).await.expect("it is begun");
                 run.await.expect("a result");
                 begun.elapsed()
             });
         };
-        (0..clients).for_each(|_| begin(&mut under_way));
-        while let Some(ended) = under_way.join_next().await {
+        (0..clients).for_each(|_| begin(&mut in_flight));
+        while let Some(ended) = in_flight.join_next().await {
             took.push(ended?);
             if start.elapsed().as_secs_f64() < time {
-                begin(&mut under_way);
+                begin(&mut in_flight);
             }
         }
         let rate = took.len() as f64 / start.elapsed().as_secs_f64();
