@@ -130,11 +130,11 @@ impl<O: Outside> Host<O> {
     fn beat(&mut self, number: usize, now: Duration) {
         let Some(link) = &mut self.links[number] else { return };
         let silent = now.saturating_sub(link.conn.last_heard.max(self.awake_at));
-        let greeting = matches!(link.with, With::Stranger | With::Dialled(_) | With::Greeted(_));
+        let in_handshake = matches!(link.with, With::Stranger | With::Dialled(_) | With::Greeted(_));
         // A client under backpressure, or a tool, may be silent.
         let held_back = link.readable && matches!(link.with, With::Client(_));
         let dead = silent > SILENT && !held_back && link.with != With::Tool;
-        if dead || (greeting && now.saturating_sub(link.opened) > SILENT) {
+        if dead || (in_handshake && now.saturating_sub(link.opened) > SILENT) {
             tracing::debug!(node = %self.config.names[self.config.me as usize], with = ?link.with, "connection silent: closed");
             return self.close(number, now);
         }

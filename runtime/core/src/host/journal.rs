@@ -1,4 +1,4 @@
-//! The rollback journal: a checkpoint that can no longer be lost, and the node's inputs since then.
+//! The rollback journal: a checkpoint that can no longer be lost, and the inputs that followed it.
 //!
 //! A node is deterministic given its inputs, seeds and times. Any later state can therefore be rebuilt by replaying
 //! inputs on a copy of the checkpoint (the *base*), and no intermediate state is stored. Outputs of a replay are

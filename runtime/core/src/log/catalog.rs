@@ -1,9 +1,9 @@
-//! What log records are about: the durable relations of a role, by name and columns.
+//! The catalog: the schema of WAL records, which lists a role's durable relations by name and columns.
 //!
-//! A record names relations by number and has rows without names or types. So each segment and each snapshot says by which
-//! catalog it was written, and a program that has another one reads them by translation: relations and columns are found by
-//! their names, and the bytes of a value stay as they are. Nothing is converted on the disk; the next snapshot replaces
-//! what the earlier program wrote.
+//! A record identifies relations by tag, and stores rows without names or types. So each segment and snapshot stores
+//! the catalog that it was written with. A program with a different catalog translates records as it reads them: it
+//! matches relations and columns by name, and keeps the bytes of values unchanged. Nothing is converted on disk; the
+//! next snapshot replaces the old files.
 
 mod copies;
 
@@ -31,7 +31,7 @@ struct Relation {
 }
 
 impl Relation {
-    /// Whether senders keep `logged` messages in it (`dsl/lang/src/expand/logged.anabranch`).
+    /// Whether this is a sender's outbox for `logged` messages (`dsl/lang/src/expand/logged.anabranch`).
     fn is_outbox(&self) -> bool {
         let has = |column: &str| self.columns.iter().any(|(name, _)| name == column);
         self.name.ends_with("_kept") && has("era") && has("unit")
@@ -39,14 +39,14 @@ impl Relation {
     }
 }
 
-/// Rows that must not be dropped, and for which a program has no place: what to say of that, and their key.
+/// Rows that must not be dropped, but that the new program cannot hold: an error message and the encoded key of each.
 pub(super) type Missed = BTreeSet<(String, Vec<u8>)>;
 
-/// By column of a relation: what rows get that were written before there was such a column, encoded.
+/// Given a relation and a column index, returns the encoded default for rows that were written without that column.
 pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
 
 impl Catalog {
-    /// That of one of a protocol's roles.
+    /// The catalog of one role of a protocol.
     pub fn of(protocol: &dyn Protocol, role: u16) -> Catalog {
         let relations = protocol.logged().into_iter().filter(|logged| logged.role == role);
         let relations = relations.map(|logged| Relation {
@@ -63,12 +63,12 @@ impl Catalog {
         Catalog { roles, relations }
     }
 
-    /// Whether the role has nothing durable.
+    /// Whether the role has no durable relations.
     pub fn is_empty(&self) -> bool {
         self.relations.is_empty()
     }
 
-    /// As it is written to the disk.
+    /// Encodes the catalog for the disk.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(self.roles.len() as u64, &mut out);
@@ -83,7 +83,7 @@ impl Catalog {
         out
     }
 
-    /// What [`Catalog::encode`] wrote.
+    /// The inverse of [`Catalog::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Catalog, WireError> {
         let input = &mut Reader::new(bytes);
         let roles = many(input, text)?;
@@ -96,8 +96,8 @@ impl Catalog {
         if input.is_empty() { Ok(Catalog { roles, relations }) } else { Err(WireError::Trailing) }
     }
 
-    /// How records by this catalog are written by another one; or everything that stands in the way. `stranded`
-    /// says why a table must have no rows.
+    /// Builds the translation from this catalog to `other`, or lists all incompatibilities. `stranded` gives the
+    /// reason, if any, why a table must be empty.
     pub(super) fn translation(
         &self,
         other: &Catalog,
@@ -126,7 +126,8 @@ impl Catalog {
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }
     }
 
-    /// Why rows of a relation that this catalog lacks cannot go with it. Nobody has decided to drop these: the compiler names them.
+    /// Why the rows of `old`, which this catalog lacks, must not be dropped. The compiler generates these relations, so
+    /// their removal is not the user's decision.
     fn misses(&self, old: &Relation) -> Option<String> {
         let (name, has) = (&old.name, |name: String| self.relations.iter().any(|own| own.name == name));
         if old.is_outbox() {
@@ -169,7 +170,7 @@ impl Catalog {
                 },
             }
         }
-        // Rows that differed must differ still, and deletions say no more than the key.
+        // The old key columns must stay the key: distinct rows must stay distinct, and deletions record only the key.
         let mut keys: Vec<usize> = columns.iter().take(new.key).filter_map(Source::kept).collect();
         keys.sort_unstable();
         if columns.len() == new.columns.len() && !keys.into_iter().eq(0..old.key) {
@@ -183,8 +184,8 @@ impl Catalog {
         New { tag: new.tag, key: new.key, columns }
     }
 
-    /// Whether a type reads each value of an earlier one from the same bytes: the same type, a wider integer, an enum with
-    /// more variants at its end.
+    /// Whether type `new` decodes every value of type `old` from the same bytes: it is the same type, a wider integer,
+    /// or an enum with variants appended.
     fn fits(&self, old: &Schema, other: &Catalog, new: &Schema) -> bool {
         let all = |old: &[(String, Schema)], new: &[(String, Schema)]| {
             let same = |((a, old), (b, new)): (&(String, Schema), &(String, Schema))| {
@@ -217,11 +218,11 @@ impl Catalog {
 
 type Variant = (String, Vec<(String, Schema)>);
 
-/// Writes what one program logged as another one would have.
+/// Converts WAL entries from one catalog to another.
 #[derive(Debug)]
 pub(super) struct Translation {
     relations: BTreeMap<u64, Old>,
-    /// What has no place in the other program.
+    /// A message for each relation or column that the new catalog drops.
     pub dropped: Vec<String>,
 }
 
@@ -254,7 +255,8 @@ impl Source {
 }
 
 impl Translation {
-    /// Translates the entries of a record, or of a snapshot. What one deletes that is not `certain` may come back.
+    /// Translates the entries of a record or snapshot. Unless `certain`, the record may be rolled back, so its
+    /// deletions do not remove rows from `missed`.
     pub fn entries(&self, bytes: &[u8], certain: bool, missed: &mut Missed) -> Result<Vec<u8>, WireError> {
         let (mut input, mut out) = (Reader::new(bytes), Vec::new());
         while !input.is_empty() {
@@ -346,7 +348,7 @@ fn text(input: &mut Reader<'_>) -> Result<String, WireError> {
     String::from_utf8(input.take(len)?.to_vec()).map_err(|_| WireError::Invalid("catalog"))
 }
 
-/// Several of a kind behind their number.
+/// Decodes a length-prefixed list.
 fn many<T>(
     input: &mut Reader<'_>,
     mut one: impl FnMut(&mut Reader<'_>) -> Result<T, WireError>,

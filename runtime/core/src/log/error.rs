@@ -1,21 +1,21 @@
-//! What can go wrong with a log.
+//! Errors from opening and writing the WAL.
 
 use super::Identity;
 use crate::disk::DiskError;
 use std::fmt;
 
-/// Why a log cannot be opened. Nothing was changed on the disk.
+/// Why a WAL cannot be opened. Nothing was changed on the disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OpenError {
     /// The disk failed.
     Disk(DiskError),
-    /// Something that was durable is damaged or gone.
+    /// Durable data is damaged or missing.
     Corrupt {
         /// The file.
         file: String,
-        /// Where in it, in bytes.
+        /// The byte offset of the damage.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         what: &'static str,
     },
     /// Written by another version of the file format.
@@ -25,11 +25,11 @@ pub enum OpenError {
         /// Its version.
         found: u32,
     },
-    /// The folder of another deployment, protocol or node.
+    /// The data directory belongs to another deployment, protocol or node.
     Foreign {
-        /// Whose it is.
+        /// The directory's owner.
         found: Box<Identity>,
-        /// Who opens it.
+        /// The node that tried to open it.
         expected: Box<Identity>,
     },
 }
@@ -86,13 +86,13 @@ impl fmt::Display for OpenError {
 }
 impl std::error::Error for OpenError {}
 
-/// Why a running log cannot go on. The node must stop: what was not reported stable may or may not be on
-/// the disk, and a sync after a failed one succeeds without having written it.
+/// Why an open WAL cannot continue. The node must stop: records not reported as durable may or may not be on the disk,
+/// and an fsync after a failed one succeeds without writing them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogError {
     /// The disk failed.
     Disk(DiskError),
-    /// It failed before.
+    /// An earlier operation failed.
     Failed,
 }
 

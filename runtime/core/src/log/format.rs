@@ -1,9 +1,9 @@
-//! The bytes of records, segment headers, snapshots and the `node` file.
+//! The on-disk format of records, segment headers, snapshots and the `node` file.
 
 use super::{OpenError, Stored};
 use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
 
-/// The version of all files here.
+/// The storage format version of all these files.
 pub(super) const VERSION: u32 = 3;
 /// Bytes of a record's header.
 pub(super) const RECORD: usize = 32;
@@ -12,7 +12,7 @@ pub(super) const SEGMENT: usize = 40;
 /// Bytes of a snapshot's header.
 const SNAPSHOT: usize = 44;
 
-/// Whose folder it is, and what its records are about.
+/// The owner of a data directory, and the schema of its records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Identity {
     /// The deployment's name.
@@ -27,12 +27,12 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Whether a folder of one is a folder of the other.
+    /// Whether both name the same owner. Ignores the catalog.
     pub(super) fn is(&self, other: &Identity) -> bool {
         (&self.deployment, &self.protocol, &self.node) == (&other.deployment, &other.protocol, &other.node)
     }
 
-    /// Goes into the checksums of segment headers and snapshots, so that no file of another folder passes for one of this.
+    /// Seeds the checksums of segment headers and snapshots, so that files from another node's directory are rejected.
     fn salt(&self) -> u32 {
         [&self.deployment, &self.protocol, &self.node]
             .into_iter()
@@ -40,19 +40,19 @@ impl Identity {
     }
 }
 
-/// What a record is.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// A tick's durable changes.
     Tick = 1,
-    /// Everything before is stable. Takes no number: it bears that of the record that will follow.
+    /// States that all earlier records are durable. It has the number of the next record, and does not use it up.
     Mark = 2,
-    /// The catalog by which what follows was written. Takes no number either.
+    /// The catalog of the records that follow. It does not use up a number either.
     Catalog = 3,
 }
 
-/// Records on their way to the disk. Filled by the node, handed to the log, which writes and syncs them
-/// together.
+/// Records for one group commit. The node fills a batch and passes it to the WAL, which writes and fsyncs it as a
+/// whole.
 #[derive(Clone, Debug)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -65,8 +65,8 @@ impl Batch {
     pub(super) fn new(nonce: u64, next: u64) -> Batch {
         Batch { bytes: Vec::new(), next, records: 0, nonce }
     }
-    /// Appends a tick's record; `stable` is the last record known to be stable. Gives the record's number.
-    /// The body is empty afterwards: a long one is not copied.
+    /// Appends a tick's record and returns its number. `stable` is the last record known to be durable. Leaves `body`
+    /// empty, so that a long body can be moved instead of copied.
     pub fn push(&mut self, tick: u64, body: &mut Vec<u8>, stable: u64) -> u64 {
         let index = self.next;
         self.bytes.extend_from_slice(&record_header(self.nonce, Kind::Tick, index, tick, body, stable));
@@ -87,7 +87,7 @@ impl Batch {
     pub fn records(&self) -> u64 {
         self.records
     }
-    /// Whether it holds none.
+    /// Whether the batch is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -95,13 +95,13 @@ impl Batch {
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
-    /// Empties it; numbering goes on.
+    /// Empties the batch. Record numbering continues.
     pub fn clear(&mut self) {
         empty(&mut self.bytes);
         self.records = 0;
     }
-    /// Takes what it holds, leaving it with another one's (empty) buffer, so that two buffers go to and
-    /// fro between node and disk.
+    /// Takes the contents, and continues with the buffer of `spare`. Two buffers can thus alternate between the node
+    /// and the disk writer.
     pub fn take(&mut self, spare: Option<Batch>) -> Batch {
         let mut other = spare.unwrap_or_else(|| Batch::new(self.nonce, self.next));
         other.clear();
@@ -110,8 +110,8 @@ impl Batch {
     }
 }
 
-/// Half of the nonce is in the first word, which says the kind, half in the checksum: who does not know it can write 62 bits
-/// at random, and that is all.
+/// Half of the nonce is added to the kind in the first word, and half seeds the checksum. Forging a record without the
+/// nonce therefore requires guessing 62 bits.
 fn record_header(nonce: u64, kind: Kind, index: u64, tick: u64, body: &[u8], stable: u64) -> [u8; RECORD] {
     assert!(stable < index, "what is not written cannot be stable");
     let len = u32::try_from(body.len()).expect("a tick's durable changes are less than 4 GB");
@@ -135,13 +135,13 @@ fn record_crc(nonce: u64, head: &[u8; RECORD], body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A sound record.
+/// A record with a valid checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub kind: Kind,
     pub index: u64,
     pub tick: u64,
-    /// The last record that was stable when this one was written.
+    /// The last record that was durable when this one was written.
     pub stable: u64,
     pub body: &'a [u8],
 }
@@ -156,7 +156,7 @@ fn kind(nonce: u64, bytes: &[u8]) -> Option<Kind> {
     }
 }
 
-/// The record at the beginning of `bytes`, if it is sound.
+/// The record at the start of `bytes`, if it is valid.
 pub(super) fn record(nonce: u64, bytes: &[u8]) -> Option<Record<'_>> {
     let kind = kind(nonce, bytes)?;
     let head = bytes.first_chunk::<RECORD>()?;
@@ -169,13 +169,13 @@ pub(super) fn record(nonce: u64, bytes: &[u8]) -> Option<Record<'_>> {
     Some(Record { kind, index, tick: u64_at(head, 24), stable, body })
 }
 
-/// Whether `bytes` begins with the header of record `index`, sound or not.
+/// Whether `bytes` starts with the header of record `index`, valid or not.
 pub(super) fn begins(nonce: u64, bytes: &[u8], index: u64) -> bool {
     let head = bytes.first_chunk::<RECORD>();
     head.is_some_and(|head| kind(nonce, head).is_some() && u64_at(head, 16) == index)
 }
 
-/// Whether any sound record in `bytes`, at whatever offset, satisfies the condition.
+/// Whether any valid record in `bytes`, at any offset, satisfies `found`.
 pub(super) fn any_record(nonce: u64, bytes: &[u8], mut found: impl FnMut(&Record<'_>) -> bool) -> bool {
     (0..bytes.len().saturating_sub(RECORD - 1))
         .any(|at| record(nonce, &bytes[at..]).is_some_and(|record| found(&record)))
@@ -194,14 +194,14 @@ pub(super) fn segment_header(identity: &Identity, nonce: u64, incarnation: u64, 
     head
 }
 
-/// The nonce of the segment that begins at `first`, if `bytes` begins with its sound header.
+/// The nonce of the segment that starts at record `first`, if `bytes` starts with its valid header.
 pub(super) fn segment(identity: &Identity, bytes: &[u8], first: u64) -> Option<u64> {
     let head = bytes.first_chunk::<SEGMENT>()?;
     let nonce = u64_at(head, 12);
     (*head == segment_header(identity, nonce, u64_at(head, 20), first)).then_some(nonce)
 }
 
-/// Length and checksum of an image, as far as it has come.
+/// The running length and checksum of a snapshot's state.
 #[derive(Default)]
 pub(super) struct Sum {
     pub length: u64,
@@ -215,7 +215,7 @@ impl Sum {
     }
 }
 
-/// A snapshot file up to its image: magic, version, last record, its tick, lengths, checksum, catalog.
+/// The part of a snapshot file before the state: magic, version, last record, its tick, lengths, checksum, catalog.
 pub(super) fn snapshot_header(
     identity: &Identity,
     last: u64,
@@ -239,14 +239,14 @@ pub(super) fn snapshot_header(
     head
 }
 
-/// A sound snapshot.
+/// A snapshot with a valid checksum.
 pub(super) struct Snapshot {
     pub tick: u64,
     pub catalog: Vec<u8>,
     pub image: Stored,
 }
 
-/// The sound snapshot after record `last`; otherwise where it is damaged.
+/// Parses and validates the snapshot after record `last`. The error is the offset of the damage.
 pub(super) fn snapshot(identity: &Identity, mut file: Stored, last: u64) -> Result<Snapshot, u64> {
     let head = file.take(SNAPSHOT);
     if head.len() < SNAPSHOT {
@@ -264,20 +264,20 @@ pub(super) fn snapshot(identity: &Identity, mut file: Stored, last: u64) -> Resu
     }
 }
 
-/// What the `node` file says beside whose folder it is.
+/// The contents of the `node` file other than the owner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Life {
-    /// Starts so far.
+    /// The number of starts so far.
     pub incarnation: u64,
-    /// The first record of the newest segment that certainly is there; 0 if there is none.
+    /// The first record of the newest segment that must exist, or 0 if there is none.
     pub segment: u64,
-    /// The node had state before, and lost it with an earlier folder.
+    /// The node lost its state with an earlier data directory.
     pub replaced: bool,
     /// Where earlier incarnations ended ([`Known::ends`](crate::session::points::Known::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
-/// The `node` file.
+/// Encodes the `node` file.
 pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
     let mut out = b"anabnode".to_vec();
     out.extend_from_slice(&VERSION.to_le_bytes());
@@ -288,7 +288,7 @@ pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
         put_varint(name.len() as u64, &mut out);
         out.extend_from_slice(name.as_bytes());
     }
-    // Last, since files of earlier versions end here.
+    // The ends come last because they are optional: a file without them is valid.
     for (upto, record) in &life.ends {
         put_varint(*upto, &mut out);
         put_varint(*record, &mut out);
@@ -297,14 +297,15 @@ pub(super) fn node_file(identity: &Identity, life: &Life) -> Vec<u8> {
     out
 }
 
-/// Whose folder it is, and its last life.
+/// Decodes the `node` file: the owner, and the state of its last incarnation.
 pub(super) fn read_node_file(bytes: &[u8]) -> Result<(Identity, Life), OpenError> {
     let corrupt = |what| OpenError::Corrupt { file: "node".into(), offset: 0, what };
     let (rest, sum) = bytes.split_last_chunk::<4>().ok_or_else(|| corrupt("it is too short"))?;
     let fields = rest.strip_prefix(b"anabnode").ok_or_else(|| corrupt("it is not a node's file"))?;
     let (version, fields) = fields.split_first_chunk().ok_or_else(|| corrupt("it is too short"))?;
     let version = u32::from_le_bytes(*version);
-    // Other versions may have other checksums. If it fits with ours in the place of the version, that is what is damaged.
+    // Other versions may use other checksums. If the checksum matches with our version substituted, the version field
+    // is damaged.
     let fits =
         crc(0, &[b"anabnode", &VERSION.to_le_bytes()[..], fields].concat()) == u32::from_le_bytes(*sum);
     if version != VERSION && !fits {
@@ -353,7 +354,7 @@ pub(super) fn spare_name(first: u64) -> String {
 pub(super) fn snapshot_name(last: u64) -> String {
     format!("{last:016x}.snap")
 }
-/// The number in a file name with this ending.
+/// The number in a file name with the suffix `ending`.
 pub(super) fn number(name: &str, ending: &str) -> Option<u64> {
     let digits = name.strip_suffix(ending).filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok()

@@ -1,6 +1,6 @@
-//! Recovery: what a folder holds, and whether it can be trusted.
+//! Recovery: reads and validates a data directory.
 //!
-//! Everything is read and judged before anything is changed, so that a refusal leaves the evidence alone.
+//! Everything is read and validated before anything is changed, so a failed recovery preserves the evidence.
 
 use super::format::{self, Kind, Life, SEGMENT, any_record, number, record, segment_name, snapshot_name};
 use super::write::write_node_file;
@@ -8,23 +8,23 @@ use super::{Identity, Log, LogOptions, OpenError, Stored};
 use crate::disk::{Disk, DiskError};
 use crate::session::points::{WHOLE, push_end};
 
-/// What a restarted node starts from.
+/// The state that a restarted node starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// This start's number, from 1; durable already.
+    /// The new incarnation, counted from 1. It is already durable.
     pub incarnation: u64,
-    /// The node had state in an earlier folder, lost it ([`claim`]), and has logged nothing since.
+    /// The node lost its state with an earlier data directory ([`claim`]), and has logged no changes since.
     pub replaced: bool,
     /// The newest snapshot.
     pub snapshot: Option<Stored>,
     /// Records after it, in order: tick and body.
     pub records: Vec<(u64, Vec<u8>)>,
-    /// By which catalogs they were written: each from the record with that place in `records` on, the first also for the
-    /// snapshot.
+    /// The catalogs that the records were written with, each with the index in `records` from which it applies. The
+    /// first also applies to the snapshot.
     pub catalogs: Vec<(usize, Vec<u8>)>,
     /// The tick of the last record or of the snapshot; 0 if there is neither.
     pub tick: u64,
-    /// The torn tail that was cut off.
+    /// The torn tail that was truncated, if any.
     pub cut: Option<Cut>,
     /// Where earlier incarnations ended, the last one included ([`Known::ends`](crate::session::points::Known::ends)).
     pub ends: Vec<(u64, u64)>,
@@ -35,31 +35,32 @@ pub struct Recovered {
 pub struct Cut {
     /// The segment.
     pub file: String,
-    /// Where it was cut, in bytes.
+    /// The byte offset of the truncation.
     pub offset: u64,
 }
 
 /// What recovery found.
 struct Found {
     recovered: Recovered,
-    /// Whether the folder was begun in the place of one that was lost.
+    /// Whether the data directory replaces one that was lost.
     replaces: bool,
     /// The number that the next record gets.
     next: u64,
-    /// The last record that something calls stable.
+    /// The last record that is known to be durable.
     stable: u64,
-    /// What the snapshot covers.
+    /// The files that the snapshot makes obsolete.
     remove: Vec<String>,
 }
 
-/// Whether a folder holds nothing of a node.
+/// Whether the directory contains no files of a node.
 pub fn is_new<D: Disk>(disk: &mut D) -> Result<bool, DiskError> {
     let ours = |name: &String| name == "node" || name.ends_with(".log") || name.ends_with(".snap");
     Ok(!disk.list()?.iter().any(ours))
 }
 
-/// Makes an empty folder that of a node, whose next incarnation comes after `incarnation`, and owes nothing to those up to there. If it is
-/// `replaced`, it has lost its state with an earlier folder, and will be told ([`Recovered::replaced`]).
+/// Initializes an empty data directory for a node. Its next incarnation follows `incarnation`, and does not continue
+/// the WAL of any earlier one. `replaced` means that the node lost its state, which [`Recovered::replaced`] then
+/// reports.
 pub fn claim<D: Disk>(
     disk: &mut D,
     identity: &Identity,
@@ -70,7 +71,7 @@ pub fn claim<D: Disk>(
     write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 
-/// Refuses a folder that says that it is somebody else's.
+/// Fails if the data directory belongs to another node.
 pub fn check_owner<D: Disk>(disk: &mut D, identity: &Identity) -> Result<(), OpenError> {
     match life_of(disk, identity) {
         Err(foreign @ OpenError::Foreign { .. }) => Err(foreign),
@@ -86,46 +87,47 @@ fn life_of<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Life, OpenError
     Ok(life)
 }
 
-/// Whether the last life in a folder has said itself where it ended ([`Log::settle`]).
+/// Whether the directory's last incarnation recorded the end of its own WAL ([`Log::settle`]).
 pub fn is_settled<D: Disk>(disk: &mut D) -> bool {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
     node.is_some_and(|(_, life)| life.ends.last().is_some_and(|(upto, _)| *upto == life.incarnation))
 }
 
-/// The last incarnation in a folder, as far as can be read.
+/// The last incarnation of a data directory, or 0 if it cannot be read.
 pub fn incarnation<D: Disk>(disk: &mut D) -> u64 {
     let node = disk.read("node").ok().and_then(|bytes| format::read_node_file(&bytes).ok());
     node.map_or(0, |(_, life)| life.incarnation)
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens a node's folder: reads what is there, repairs a torn tail, starts the next incarnation.
+    /// Opens a data directory: reads its contents, repairs a torn tail, and starts the next incarnation.
     pub fn open(disk: D, identity: &Identity, options: LogOptions) -> Result<(Recovered, Log<D>), OpenError> {
         Log::open_from(disk, identity, options, 0)
     }
 
-    /// The same; the incarnation is at least this one, so that it is later than those of other folders.
+    /// Like [`Log::open`], but the new incarnation is at least `least`, so that it can exceed those of other
+    /// directories.
     pub fn open_from(
         mut disk: D,
         identity: &Identity,
         options: LogOptions,
         least: u64,
     ) -> Result<(Recovered, Log<D>), OpenError> {
-        let Found { mut recovered, replaces, next, stable, remove } = judge(&mut disk, identity)?;
+        let Found { mut recovered, replaces, next, stable, remove } = validate(&mut disk, identity)?;
         recovered.incarnation = recovered.incarnation.max(least);
         if recovered.incarnation > 1 {
-            // Durable with the new incarnation, so before anybody can be told.
+            // This end becomes durable together with the new incarnation, and so before any peer hears of it.
             push_end(&mut recovered.ends, recovered.incarnation - 1, next - 1);
         }
         for name in disk.list()?.iter().filter(|name| name.ends_with(".tmp")) {
             disk.remove(name)?;
         }
         if is_new(&mut disk)? {
-            // Or a folder without its `node` file could not be told from one that was never finished.
+            // Write `node` first. Otherwise a lost `node` file would look like an interrupted initialization.
             claim(&mut disk, identity, 0, false)?;
         }
-        // What nothing calls stable was perhaps read from the system's cache, which after a failed sync takes it for
-        // written: it is written anew, with the segment's beginning.
+        // Records not known to be durable may have come from the page cache, which treats them as written after a
+        // failed fsync. Rewrite them at the start of the new segment.
         let unproven = recovered.records.len() - (next - 1 - stable) as usize;
         let mut log = Log::start(disk, identity, &recovered, replaces, stable + 1, options);
         let mut opening = log.batch();
@@ -140,13 +142,13 @@ impl<D: Disk> Log<D> {
             opening.push(*tick, &mut body.clone(), stable);
         }
         log.rotate(opening)?;
-        // Only now is it certain that the snapshot which covers these stays.
+        // Only now is the snapshot that covers these files certain to survive a crash.
         log.remove(&remove)?;
         Ok((recovered, log))
     }
 }
 
-fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError> {
+fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError> {
     let names = disk.list()?;
     let mut segments: Vec<u64> = names.iter().filter_map(|name| number(name, ".log")).collect();
     let mut snapshots: Vec<u64> = names.iter().filter_map(|name| number(name, ".snap")).collect();
@@ -176,7 +178,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
     }
     let base = base.unwrap_or(0);
 
-    // Leftovers before the snapshot: their removal was not durable yet. Any of them may be gone.
+    // Segments before the snapshot are leftovers whose removal was not yet durable. Any of them may be missing.
     let begin = segments.iter().rposition(|&first| first <= base + 1).unwrap_or(0);
     remove.extend(segments.drain(..begin).map(segment_name));
     let mut next = base + 1;
@@ -199,10 +201,10 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
         let Some(nonce) = format::segment(identity, &bytes, first) else {
             return Err(corrupt(0, "the segment's header is damaged"));
         };
-        // A segment is begun when all before it is stable.
+        // A segment is started only when all earlier records are durable.
         stable = stable.max(first - 1);
         let mut at = SEGMENT;
-        // It ends where the next one begins, whatever more it holds.
+        // A segment ends where the next one begins, even if it contains more records.
         while end != Some(next)
             && let Some(found) = record(nonce, &bytes[at..]).filter(|found| found.index == next)
         {
@@ -231,8 +233,8 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
         if next <= base {
             return Err(corrupt(at, "a record is damaged, and a snapshot shows that it was durable"));
         }
-        // Behind its last record the last segment may end in a mark that was never synced, in zeros, and in records of
-        // the segment that it was before.
+        // After its last record, the last segment may contain an unsynced mark, zeros, and records from before it was
+        // recycled.
         let mut torn = format::begins(nonce, &bytes[at..], next);
         let called_stable = |later: &format::Record<'_>| {
             torn |= later.index > next;
@@ -245,7 +247,7 @@ fn judge<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError>
             cut = Some(Cut { file: file.clone(), offset: at as u64 });
         }
     }
-    // Judged anew at each start: what the node made of its loss may be given up later with the records that say it.
+    // Recomputed at each start, because the records in which the node reacted to the loss may be rolled back later.
     let replaced = life.replaced && snapshot.is_none() && super::rebuild::change_nothing(&records);
     let incarnation = life.incarnation + 1;
     let ends = life.ends;

@@ -1,4 +1,4 @@
-//! From a log to a node, also to one of another version of the program.
+//! Rebuilds a node's state from its WAL, which another version of the program may have written.
 
 use super::Recovered;
 use super::catalog::{Catalog, Missed, Translation};
@@ -12,26 +12,27 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
-/// Moves a tick's durable changes to the record of a round: a macro-step is recovered whole or not at all.
+/// Moves a tick's durable changes into the round's record, so that a macro-step is recovered atomically.
 pub fn push_tick(record: &mut Vec<u8>, changes: &mut Vec<u8>) {
     let len = u32::try_from(changes.len()).expect("a tick's durable changes are less than 4 GB");
     record.extend_from_slice(&len.to_le_bytes());
     hand_over(changes, record);
 }
 
-/// What a record says beside the changes of ticks, under speculative durability.
+/// Metadata that a record carries under speculative durability, in addition to the changes of ticks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
-    /// What the state after it rests on, of other nodes.
+    /// The dependencies of the resulting state on other nodes.
     On(Points),
-    /// So many records right before this one are void.
+    /// This number of records directly before this one were rolled back.
     Void(u64),
-    /// Where the incarnations of another node have ended: its name, which earlier versions left out, and what is said of its log. It counts in
-    /// a void record, too. Under the node's own name: how far the arbiter has vouched for this log.
+    /// Where another node's incarnations ended: its name (empty in the old encoding), and the encoded state of its WAL.
+    /// The note is valid even in a rolled-back record. With the node's own name, it says how far the arbiter has
+    /// acknowledged this WAL.
     Ends(String, Vec<u8>),
 }
 
-/// Stands where the length of a tick's changes would.
+/// Marks a note, in the position of a tick's length prefix.
 const NOTE: u32 = u32::MAX;
 
 /// Adds a note to a record.
@@ -77,7 +78,7 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
     }))
 }
 
-/// A record, taken apart: where the durable changes of its ticks are, and what it rests on.
+/// A parsed record: the byte ranges of its ticks' changes, and its dependencies.
 #[derive(Default)]
 struct Parts {
     ticks: Vec<Range<usize>>,
@@ -85,10 +86,10 @@ struct Parts {
     void: bool,
 }
 
-/// What the notes [`Note::Ends`] say, in order.
+/// The contents of the [`Note::Ends`] notes, in order.
 type Heard = Vec<(String, Vec<u8>)>;
 
-/// All records without those that are void, which have become empty ones, and the ends of other nodes.
+/// Parses all records, and collects their [`Note::Ends`]. Rolled-back records become empty.
 fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
     let (mut all, mut ends): (Vec<Parts>, _) = (Vec::with_capacity(records.len()), Vec::new());
     for (_, record) in records {
@@ -113,34 +114,36 @@ fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
     Ok((all, ends))
 }
 
-/// How many records are certain. What rests on nothing makes sure of all before it: sets of points grow until others say that theirs are stable.
+/// The length of the committed prefix. A record without dependencies commits all earlier ones, because a dependency is
+/// dropped only once it is durable.
 fn certain(records: &[Parts]) -> usize {
     records.iter().rposition(|parts| parts.on.is_empty() && !parts.void).map_or(0, |last| last + 1)
 }
 
-/// Whether these records have only notes, and changes that are void.
+/// Whether these records contain only notes and rolled-back changes.
 pub(super) fn change_nothing(records: &[(u64, Vec<u8>)]) -> bool {
     parts(records).is_ok_and(|(all, _)| all.iter().flat_map(|parts| &parts.ticks).all(|tick| tick.is_empty()))
 }
 
-/// A recovered state as one that may still be undone in part, since it rests on what others may have lost.
+/// A recovered state, split into a committed part and records that may still be rolled back.
 pub struct Past {
-    /// The node as it certainly was. It has not begun.
+    /// The node in its last committed state, before `begin`.
     pub node: Box<dyn Node>,
-    /// The records after that, up to the last one: the durable changes of each tick, and what the state then rests on.
+    /// All later records: the durable changes of each tick, and the dependencies of the resulting state.
     pub records: Vec<(Vec<Vec<u8>>, Points)>,
-    /// What it has heard or decided of other nodes ([`Note::Ends`]).
+    /// The incarnation ends of other nodes that this node learned or decided ([`Note::Ends`]).
     pub ends: Heard,
 }
 
-/// Why a node cannot start from what was logged.
+/// Why a node cannot start from its WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RebuildError {
-    /// The program does not understand it.
+    /// The program cannot decode the WAL.
     Unreadable(WireError),
-    /// Another version of the program wrote it, whose tables do not become those of this one: one text for each problem.
+    /// Another version of the program wrote the WAL, and its tables are incompatible. Has one message per problem.
     Changed(Vec<String>),
-    /// It rests on what other nodes may have lost, and they are not asked.
+    /// The WAL depends on records that other nodes may have lost, and the node does not speculate, so it cannot ask
+    /// them.
     Uncertain,
 }
 
@@ -170,19 +173,19 @@ impl fmt::Display for RebuildError {
 impl std::error::Error for RebuildError {}
 
 impl Recovered {
-    /// Whether its last records rest on what other nodes may have lost.
+    /// Whether the last records depend on records that other nodes may have lost.
     pub fn is_uncertain(&self) -> bool {
         parts(&self.records).is_ok_and(|(all, _)| certain(&all) < all.len())
     }
 
-    /// Whether any of its records rests on other nodes, which it names by their numbers.
+    /// Whether any record depends on other nodes, which it identifies by node index.
     pub fn names_others(&self) -> bool {
         let has_points = |one| parts(one).is_ok_and(|(all, _)| all.iter().any(|parts| !parts.on.is_empty()));
         self.records.chunks(1).any(has_points)
     }
 
-    /// Brings a fresh node to this state. Gives what another version of the program wrote and this one has no place for, one
-    /// text for each relation or column.
+    /// Loads this state into a new node. Returns a message for each stored relation or column that this version of the
+    /// program drops.
     pub fn rebuild(
         self,
         protocol: &dyn Protocol,
@@ -192,7 +195,7 @@ impl Recovered {
         Ok(self.replay(protocol, role, node, false)?.0)
     }
 
-    /// The same under speculative durability: gives also what of it may still be undone.
+    /// Like [`Recovered::rebuild`], for speculative durability. Also returns the part that may still be rolled back.
     pub fn rebuild_past(
         self,
         protocol: &dyn Protocol,
@@ -212,7 +215,7 @@ impl Recovered {
     ) -> Result<(Vec<String>, Option<Past>), RebuildError> {
         let catalog = Catalog::of(protocol, role);
         let (same, logged) = (catalog.encode(), protocol.logged());
-        // What is declared, or what a fresh node begins with: a variable's first value.
+        // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
         let firsts = |name: &str, column: usize| {
             let relation = logged.iter().find(|l| l.role == role && l.name == name)?;
             let rows = node.rows(name).unwrap_or_default();
@@ -224,7 +227,7 @@ impl Recovered {
         };
         let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
         for (at, (from, written)) in self.catalogs.iter().enumerate() {
-            // A version that was refused has left its catalog, and nothing that is read by it.
+            // A version that failed to start leaves a catalog that applies to no data.
             let until = self.catalogs.get(at + 1).map_or(self.records.len(), |next| next.0);
             if *from >= until && (at > 0 || self.snapshot.is_none()) {
                 continue;
@@ -259,7 +262,7 @@ impl Recovered {
         }
         let certainly = |node: &dyn Node| Past { node: node.fork(), records: Vec::new(), ends: ends.clone() };
         let mut past = (speculates && certain == 0).then(|| certainly(node));
-        // Each record is freed in its turn: what the next ones add can have its memory.
+        // Free each record after its replay, so that later rows can reuse its memory.
         for (at, (parts, (_, record))) in records.into_iter().zip(self.records).enumerate() {
             let translation = translations.iter().rev().find(|(from, _)| *from <= at);
             let mut ticks = Vec::new();

@@ -1,23 +1,22 @@
-//! Snapshots, written beside the log while it goes on.
+//! Writes snapshots in the background while the WAL continues.
 
 use super::format::{self, Sum, number, snapshot_name, spare_name};
 use super::write::{SPARES, SYNC_BYTES};
 use super::{Identity, Log};
 use crate::disk::{Disk, DiskError};
 
-/// A snapshot, until it is whole and durable.
+/// The name of a snapshot file until it is complete and durable.
 const TEMPORARY: &str = "snapshot.tmp";
 
-/// An image of the durable state, on its way to the disk. If it does not get there nothing is lost: the records that it
-/// was to replace are there.
+/// A snapshot in progress. If it fails, nothing is lost, because the records that it would replace still exist.
 #[derive(Debug)]
 pub struct Snapshot {
     identity: Identity,
     last: u64,
     tick: u64,
-    /// The newest segment that holds a later record, or will: all before it go.
+    /// The segment that holds or will hold the first record after the snapshot. All earlier segments become obsolete.
     first: u64,
-    /// Those of them that are kept for the log to write over, and their lengths.
+    /// The obsolete segments to recycle, with their lengths.
     spares: Vec<(u64, u64)>,
 }
 
@@ -27,21 +26,22 @@ impl Snapshot {
         let first = segments.filter(|first| *first <= last + 1).max().unwrap_or(0);
         let wanted = if log.options.reserve_bytes > 0 { SPARES - log.spares.len() } else { 0 };
         let covered = log.previous.iter().filter(|(other, _)| *other < first);
-        // Not one that had an image in it.
+        // Do not recycle oversized segments, such as one that held a state machine snapshot.
         let covered = covered
             .filter(|(_, length)| *length <= 2 * log.options.segment_bytes + log.options.reserve_bytes);
         let spares = covered.take(wanted).copied().collect();
         Snapshot { identity: log.identity.clone(), last, tick, first, spares }
     }
 
-    /// Writes the image as its pieces are made, then removes what it replaces. Gives its length. At most one snapshot of a log may be under way.
+    /// Writes the state as `image` produces its chunks, then removes the obsolete files. Returns the state's length. A
+    /// WAL may have at most one snapshot in progress.
     pub fn write<D: Disk>(
         &self,
         disk: &mut D,
         image: impl FnOnce(&mut dyn FnMut(&[u8])),
     ) -> Result<u64, DiskError> {
         let written = self.write_file(disk, image);
-        // What there is of it may be what fills the disk.
+        // The partial file may be what filled the disk.
         let length = written.inspect_err(|_| drop(disk.remove(TEMPORARY)))?;
         disk.rename(TEMPORARY, &snapshot_name(self.last))?;
         disk.sync_dir()?;

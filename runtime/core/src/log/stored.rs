@@ -1,4 +1,4 @@
-//! A snapshot as it was read. Its pieces are freed while a node takes them over, so the state is not in memory twice.
+//! A snapshot read from disk. Its chunks are freed as a node loads them, so the state is not in memory twice.
 
 use crate::code::read_log;
 use crate::data::Bytes;
@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::wire::{Reader, WireError};
 use std::collections::VecDeque;
 
-/// Bytes in pieces, none of them empty, which are used up from the front.
+/// A queue of non-empty byte chunks, consumed from the front.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stored(pub(super) VecDeque<Bytes>);
 
@@ -23,19 +23,19 @@ impl From<Vec<u8>> for Stored {
 }
 
 impl Stored {
-    /// How many bytes there are.
+    /// The total length in bytes.
     pub fn length(&self) -> usize {
         self.0.iter().map(|piece| piece.len()).sum()
     }
 
-    /// All of them in one piece.
+    /// Concatenates the chunks.
     pub fn whole(self) -> Vec<u8> {
         let mut whole = Vec::with_capacity(self.length());
         self.0.into_iter().for_each(|piece| whole.extend_from_slice(&piece));
         whole
     }
 
-    /// The first n bytes, or all if there are fewer.
+    /// Takes the first `n` bytes, or all if there are fewer.
     pub(super) fn take(&mut self, n: usize) -> Vec<u8> {
         let mut taken = Vec::new();
         while let Some(piece) = self.piece(n - taken.len()) {
@@ -44,7 +44,7 @@ impl Stored {
         taken
     }
 
-    /// The first piece, or so much of it.
+    /// Takes the first chunk, or its first `most` bytes.
     fn piece(&mut self, most: usize) -> Option<Bytes> {
         let first = self.0.front_mut().filter(|_| most > 0)?;
         if first.len() <= most {
@@ -55,8 +55,8 @@ impl Stored {
         Some(head)
     }
 
-    /// Replays it into a node that leaves the reader in front of an entry which it cannot read. Entries with the tags `images` are those
-    /// of machines, and go to [`Node::load_part`].
+    /// Replays the snapshot into `node`, whose `replay` must leave the reader at the start of an entry that it cannot
+    /// decode. Entries with a tag in `images` are state machine snapshots, and go to [`Node::load_part`].
     pub fn replay(mut self, node: &mut dyn Node, images: &[u64]) -> Result<(), WireError> {
         while let Some(piece) = self.0.pop_front() {
             let mut input = Reader::new(&piece);
@@ -74,7 +74,7 @@ impl Stored {
                 self.piece(entry.len() - input.rest().len());
                 self.image(node, tag, next, length)?;
             } else {
-                // At least twice as much, so that a long entry is not begun again and again.
+                // At least double the buffer, so that a long entry is not parsed from its start many times.
                 let longer = self.take(entry.len() + following.max(entry.len()));
                 self.0.push_front(longer.into());
             }

@@ -1,16 +1,16 @@
-//! The running log: group commit, rotation.
+//! Writes to an open WAL: group commit and segment rotation.
 
 use super::format::{self, Kind, Life, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
 use crate::session::points::{WHOLE, push_end};
 
-/// Sizes.
+/// Size limits of WAL segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogOptions {
-    /// A segment that has reached this many bytes is followed by another.
+    /// The size in bytes at which a new segment is started.
     pub segment_bytes: u64,
-    /// A segment is lengthened by up to this many bytes of zeros ahead of its records; 0: never.
+    /// The maximum number of zero bytes to preallocate ahead of the records. 0 disables preallocation.
     pub reserve_bytes: u64,
 }
 
@@ -20,19 +20,20 @@ impl Default for LogOptions {
     }
 }
 
-/// What a segment is lengthened by at first, bytes; later by as much as it has.
+/// The size of a segment's first preallocation, in bytes. Later ones double the segment.
 const FIRST_RESERVE: u64 = 64 << 10;
-/// For longer groups, writing zeros first costs more than lengthening the file does.
+/// For longer groups, preallocation costs more than extending the file does.
 const LONG_GROUP: usize = 256 << 10;
-/// Segments that are needed no more and are kept to be written over: about as many as come between two snapshots. Writing over them
-/// takes half the writes, and does not wait for the file system's journal.
+/// How many obsolete segments are kept for recycling: about as many as fill between two snapshots. Recycling halves the
+/// writes, and does not wait for the file system's journal.
 pub(super) const SPARES: usize = 8;
-/// What is longer, as an image is, is synced part by part: other logs on the same disk wait for all that it was given before.
+/// Longer writes, such as snapshots, are fsynced in parts of this size, because other WALs on the same disk wait for
+/// all earlier writes.
 pub(super) const SYNC_BYTES: usize = 8 << 20;
-/// A new segment, until it is durable with what it begins with.
+/// The name of a new segment until its initial contents are durable.
 const NEW: &str = "segment.tmp";
 
-/// An open log: the only writer of its folder, but for snapshots.
+/// An open WAL. Apart from snapshots, it is the only writer of its data directory.
 #[derive(Debug)]
 pub struct Log<D> {
     disk: D,
@@ -43,15 +44,15 @@ pub struct Log<D> {
     segment: String,
     first: u64,
     size: u64,
-    /// The segment's length: beyond it a write lengthens the file.
+    /// The segment's file length. A write beyond it extends the file.
     reserved: u64,
-    /// The segments before this one in the same life: their first records and their lengths.
+    /// The earlier segments of this incarnation: the first record and the length of each.
     pub(super) previous: Vec<(u64, u64)>,
-    /// The spare segments: the first records that they had, and their lengths.
+    /// The segments kept for recycling: the former first record and the length of each.
     pub(super) spares: Vec<(u64, u64)>,
     next: u64,
     since_snapshot: u64,
-    /// What the last mark said: the number of the next record.
+    /// The value of `next` when the last mark was written.
     marked: u64,
     failed: Option<DiskError>,
 }
@@ -70,7 +71,7 @@ pub(super) fn write_node_file<D: Disk>(
 }
 
 impl<D: Disk> Log<D> {
-    /// A log that has no segment yet, and whose first record will be `next`.
+    /// A WAL that has no segment yet, and whose first record will be `next`.
     pub(super) fn start(
         mut disk: D,
         identity: &Identity,
@@ -107,7 +108,7 @@ impl<D: Disk> Log<D> {
     pub fn batch(&self) -> Batch {
         Batch::new(self.nonce, self.next)
     }
-    /// The last record that is stable: all that were written are.
+    /// The last durable record. All committed batches are durable.
     pub fn stable(&self) -> u64 {
         self.next - 1
     }
@@ -119,13 +120,13 @@ impl<D: Disk> Log<D> {
     pub(super) fn first(&self) -> u64 {
         self.first
     }
-    /// Another handle on the folder, for [`Snapshot::write`].
+    /// Another handle to the data directory, for [`Snapshot::write`].
     pub fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         self.disk.beside()
     }
 
-    /// Begins a new segment with these records in it. It gets its name once it is durable, so that one with a name is whole,
-    /// and so are those before it.
+    /// Starts a new segment with the records in `opening`. It gets its name only once it is durable, so a named segment
+    /// and all earlier ones are complete.
     pub(super) fn rotate(&mut self, mut opening: Batch) -> Result<(), DiskError> {
         let (first, next) = (opening.next() - opening.records(), opening.next());
         let stable = first - 1;
@@ -146,7 +147,7 @@ impl<D: Disk> Log<D> {
         self.disk.sync(&file)?;
         self.disk.rename(&file, &name)?;
         self.disk.sync_dir()?;
-        // From here on the segment is missed if it is gone.
+        // From here on, recovery detects the loss of this segment.
         self.life.segment = first;
         write_node_file(&mut self.disk, &self.identity, &self.life)?;
         if self.first > 0 {
@@ -158,13 +159,12 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Removes files that are needed no more.
+    /// Removes obsolete files.
     pub(super) fn remove(&mut self, names: &[String]) -> Result<(), DiskError> {
         names.iter().try_for_each(|name| self.disk.remove(name))
     }
 
-    /// Writes a batch and syncs it: one write and one sync for however many ticks. Gives the last stable
-    /// record.
+    /// Group commit: writes and fsyncs a batch of any number of ticks. Returns the last durable record.
     pub fn commit(&mut self, batch: &Batch) -> Result<u64, LogError> {
         self.guard(|log| log.write(batch))?;
         Ok(self.stable())
@@ -193,7 +193,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes behind what the segment holds.
+    /// Writes after the segment's last record.
     fn append(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
         self.disk.write(&self.segment, self.size, bytes)?;
         self.size += bytes.len() as u64;
@@ -201,31 +201,31 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Lengthens the segment unless it has room for a mark. A sync of bytes that lie within the file's length writes
-    /// just them; one that makes the file longer also waits for the file system's journal, which all nodes of a
-    /// machine share.
+    /// Preallocates space unless the segment has room for a mark. An fsync within the file's length writes only the
+    /// data. One that extends the file also waits for the file system's journal, which all nodes of a machine share.
     fn reserve(&mut self) -> Result<(), DiskError> {
         if self.size + format::RECORD as u64 <= self.reserved {
             return Ok(());
         }
         let ahead = self.size.max(FIRST_RESERVE).min(self.options.reserve_bytes);
-        // Linux caches a file in pieces as long as its first writes, and each later write and sync goes through a whole piece.
+        // Write in small pieces: Linux sizes a file's page cache units by its first writes, and each later write and
+        // fsync processes a whole unit.
         let zeros = vec![0; ahead.min(FIRST_RESERVE) as usize];
         let write = |at: u64| {
             self.disk.write(&self.segment, self.size + at, &zeros[..FIRST_RESERVE.min(ahead - at) as usize])
         };
         match (0..ahead.max(1)).step_by(FIRST_RESERVE as usize).try_for_each(write) {
             Ok(()) => self.reserved = self.size + ahead,
-            // What little room is left is for records.
+            // Leave the remaining space for records.
             Err(error) if error.kind == DiskErrorKind::Full => self.options.reserve_bytes = 0,
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// Says on the disk that all records so far are stable, so that damage to the last group is not taken for a torn
-    /// tail. Meant for the time after a commit was reported; not synced, since the next commit does that. If it
-    /// fails, so will the next commit.
+    /// Writes a mark that all records so far are durable, so that damage to the last group is not mistaken for a torn
+    /// tail. Call it after a commit was reported. The mark is not fsynced until the next commit. If it fails, so does
+    /// that commit.
     pub fn mark(&mut self) {
         if self.marked == self.next {
             return;
@@ -237,12 +237,12 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Keeps the durable state after all records so far, and forgets the records.
+    /// Saves `image` as the state after all records so far, and discards those records.
     pub fn snapshot(&mut self, tick: u64, image: &[u8]) -> Result<(), LogError> {
         self.snapshot_at(self.stable(), tick, image)
     }
 
-    /// The same for the state after an earlier record: later ones stay.
+    /// Like [`Log::snapshot`], for the state after record `last`. Later records are kept.
     pub fn snapshot_at(&mut self, last: u64, tick: u64, image: &[u8]) -> Result<(), LogError> {
         let snapshot = self.begin_snapshot(last, tick);
         self.guard(|log| snapshot.write(&mut log.disk, |put| put(image)).map(drop))?;
@@ -250,30 +250,33 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Begins a snapshot of the state after a stable record. [`Snapshot::write`] does the work, beside the log.
+    /// Starts a snapshot of the state after the durable record `last`. [`Snapshot::write`] does the work in the
+    /// background.
     pub fn begin_snapshot(&mut self, last: u64, tick: u64) -> Snapshot {
         assert!(last <= self.stable(), "an image holds what is stable");
         self.since_snapshot = 0;
         Snapshot::new(self, last, tick)
     }
 
-    /// Takes over what a snapshot that was written has left.
+    /// Completes a written snapshot, and takes over the segments that it left for recycling.
     pub fn end_snapshot(&mut self, snapshot: Snapshot) {
         self.previous.retain(|(first, _)| *first >= snapshot.first());
         self.spares.extend(snapshot.into_spares());
     }
 
-    /// Gives up all records after this one, of which the node learns that others have gone on without them: as if they had never been
-    /// written. Nothing more is written in this life. If it is interrupted, some of them may be there at the next start, whose ends then differ from the others' again.
+    /// Discards all records after `last`, because the node was fenced there and the others continued without them. This
+    /// incarnation must write nothing more. If this is interrupted, some of the records may remain, and the next start
+    /// again finds that its ends differ from its peers'.
     pub fn end_at(&mut self, last: u64) -> Result<(), LogError> {
         self.guard(|log| {
-            // What a snapshot holds cannot be given up. A node with nothing to lose may be told an end that another folder had.
+            // Records in a snapshot cannot be discarded. A node without durable state may be told an end from another
+            // data directory.
             let names = log.disk.list()?;
             let stays = names.iter().filter_map(|name| format::number(name, ".snap")).fold(last, u64::max);
             if stays < log.next - 1 {
                 log.truncate(stays)?;
             }
-            // Last, since ends that agree with the others' say that nothing is left to give up.
+            // Update the ends last, because ends that match the peers' mean that nothing is left to discard.
             let own = log.life.ends.iter_mut().filter(|(_, record)| *record != WHOLE);
             own.for_each(|(_, record)| *record = last.min(*record));
             write_node_file(&mut log.disk, &log.identity, &log.life)
@@ -286,18 +289,19 @@ impl<D: Disk> Log<D> {
         let stay = later.iter().position(|&first| first > last).unwrap_or(later.len());
         self.life.segment = later[..stay].last().copied().unwrap_or(0);
         write_node_file(&mut self.disk, &self.identity, &self.life)?;
-        // The last one first, each for certain: recovery misses one between two others.
+        // Remove the newest segment first, and make each removal durable, because recovery rejects a gap between
+        // segments.
         for first in later.drain(stay..).rev() {
             self.disk.remove(&segment_name(first))?;
             self.disk.sync_dir()?;
         }
-        // What is still behind that record does not count once a segment begins there.
+        // Recovery ignores the records after `last` once a new segment begins there.
         self.next = last + 1;
         self.rotate(self.batch())
     }
 
-    /// Says that this life ends at a record that the arbiter has vouched for, behind which there is nothing that counts. No decision of the
-    /// arbiter's can take anything from it then.
+    /// Records that this incarnation ends at `last`, which the arbiter has acknowledged, and after which no record
+    /// matters. No fencing decision can then remove any of its records.
     pub fn settle(&mut self, last: u64) -> Result<(), LogError> {
         self.guard(|log| {
             push_end(&mut log.life.ends, log.life.incarnation, last);
@@ -305,18 +309,18 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Whether the folder is still there ([`Disk::check`]).
+    /// Checks that the data directory still exists ([`Disk::check`]).
     pub fn check(&mut self) -> Result<(), LogError> {
         self.guard(|log| log.disk.check())
     }
 
-    /// Ends the log in good order: says on the disk, for certain, that all its records are stable.
+    /// Closes the WAL gracefully: writes and fsyncs a mark that all its records are durable.
     pub fn close(mut self) -> Result<(), LogError> {
         self.mark();
         self.guard(|log| log.disk.sync(&log.segment))
     }
 
-    /// After one failure nothing more is tried.
+    /// Runs `act`, unless an earlier operation has failed. The first error is permanent.
     fn guard(&mut self, act: impl FnOnce(&mut Self) -> Result<(), DiskError>) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(LogError::Disk(error.clone()));

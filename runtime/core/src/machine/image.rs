@@ -1,4 +1,4 @@
-//! A machine's image as a value whose bytes are made when they are read.
+//! A state machine's snapshot as a column value, whose bytes are produced lazily.
 
 use super::Pieces;
 use crate::data::{Bytes, Data, Schema, StableHasher};
@@ -9,7 +9,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
-/// What `kv.image` gives: a byte string like that of `kv.saved`, to be read from front to back. Sending or logging it makes all of it.
+/// The value of `kv.image`: a lazy snapshot with the same bytes as `kv.saved`, meant to be read sequentially. Sending
+/// or logging it materializes all of it.
 #[derive(Clone)]
 pub struct Image {
     length: usize,
@@ -22,7 +23,7 @@ trait Read: Send {
 
 struct Cursor<P> {
     all: P,
-    /// The piece that was read last, where it begins, and those behind it.
+    /// The chunk that was read last. `begin` is its offset, and `rest` yields the later chunks.
     piece: Bytes,
     begin: usize,
     rest: P,
@@ -54,19 +55,19 @@ impl<P: Pieces> Read for Cursor<P> {
 }
 
 impl Image {
-    /// The image that [`Machine::pieces`](super::Machine::pieces) are.
+    /// Wraps the result of [`Machine::pieces`](super::Machine::pieces).
     pub fn new((length, pieces): (usize, impl Pieces)) -> Image {
         Image { length, cursor: Arc::new(Mutex::new(Cursor::new(pieces))) }
     }
-    /// How many bytes it has.
+    /// The length in bytes.
     pub fn len(&self) -> usize {
         self.length
     }
-    /// Whether it has none.
+    /// Whether the snapshot is empty.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
-    /// At most so many bytes from a place on. A place before the one that was read last costs as much as reading up to there.
+    /// Reads at most `most` bytes from the offset `at`. Seeking backwards restarts from the beginning.
     pub fn read(&self, at: u64, most: u64) -> Bytes {
         let at = at.min(self.length as u64);
         let length = most.min(self.length as u64 - at);
@@ -83,7 +84,7 @@ impl From<Bytes> for Image {
     }
 }
 
-// Tables compare and hash their rows at every change.
+// Tables compare and hash their rows at every change, so avoid reading the bytes where possible.
 impl Ord for Image {
     fn cmp(&self, other: &Image) -> Ordering {
         if Arc::ptr_eq(&self.cursor, &other.cursor) {
@@ -144,7 +145,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     #[test]
-    fn it_is_its_bytes_in_whatever_order_they_are_read() {
+    fn reads_in_any_order_return_the_right_bytes() {
         let image = Image::new((7, ["ab", "", "c", "defg"].map(Bytes::from).into_iter()));
         for (at, most) in (0..200).map(|n| (n * 4 % 9, n % 10)) {
             let expected = &b"abcdefg"[at.min(7)..(at + most).min(7)];

@@ -1,13 +1,14 @@
-//! Meeting the other side: the same incarnation as last time, or another.
+//! Resumes or restarts a stream after a handshake, depending on the peer's incarnation. Also tracks eviction.
 
 use super::hello::Refusal;
 use super::stream::Stream;
 use std::time::Duration;
 
-/// Connects a stream with the incarnation that the other side is. `boot` is the incarnation that the stream
-/// was with, `theirs` the one that it is; `knows_us` says whether their account is of our incarnation, and
-/// `received` how much of our stream they have. False if the two accounts contradict each other: then the
-/// connection must be closed.
+/// Binds `stream` to the peer's current incarnation. Returns false if the two sides' states contradict each other; the
+/// connection must then be closed.
+///
+/// `boot` is the boot id that the stream was bound to, and `theirs` the peer's current one. `knows_us` says whether the
+/// peer's state refers to our incarnation, and `received` how much of our stream it has.
 #[must_use]
 pub fn attach(
     boot: &mut Option<u64>,
@@ -20,7 +21,7 @@ pub fn attach(
         if knows_us {
             return stream.resume(received);
         }
-        // It never got our side of the handshake, so it has had nothing; or it forgot us.
+        // Either the peer never got our side of the handshake, and so has received nothing, or it has forgotten us.
         if stream.untouched() {
             return stream.resume(0);
         }
@@ -30,32 +31,32 @@ pub fn attach(
     stream.resume(if knows_us { received } else { 0 })
 }
 
-/// Whether a receiver was given up: see the [module](super).
+/// The eviction state of a receiver. See the [module documentation](super).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fate {
-    /// When something was last dropped, if nobody has been told.
+    /// When frames were last dropped, if no incarnation of the receiver has been told yet.
     dropped: Option<Duration>,
-    /// The incarnation that has missed something.
+    /// The boot id of the incarnation that missed frames.
     refused: Option<u64>,
-    /// The one that may have, and when that was dropped.
+    /// An incarnation that may have missed frames, and when they were dropped.
     suspect: Option<(u64, Duration)>,
 }
 
 impl Fate {
-    /// Gives a receiver up and drops what waits for it. `connected` is its incarnation, if it is connected
-    /// (and can be told at once).
+    /// Evicts a receiver and drops its queued frames. `connected` is its boot id if it is connected, and so can be told
+    /// immediately.
     pub fn give_up(&mut self, stream: &mut Stream, connected: Option<u64>, now: Duration) {
         stream.drop_outgoing();
         self.dropped = connected.is_none().then_some(now);
         self.refused = connected.or(self.refused);
     }
 
-    /// Whether the receiver has to start anew. `known` is the incarnation that was met last.
+    /// Whether the receiver is evicted and must restart. `known` is the boot id of the incarnation that was met last.
     pub fn is_given_up(&self, known: Option<u64>) -> bool {
         self.dropped.is_some() || self.refused.is_some() && self.refused == known
     }
 
-    /// Decides on an incarnation that wants to connect.
+    /// Admits or rejects an incarnation that wants to connect.
     pub fn admit(&mut self, known: Option<u64>, theirs: u64) -> Result<(), Refusal> {
         match self.dropped.take() {
             Some(_) if known == Some(theirs) => self.refused = known,
@@ -65,7 +66,8 @@ impl Fate {
         if self.refused == Some(theirs) { Err(Refusal::GivenUp) } else { Ok(()) }
     }
 
-    /// What an incarnation that was admitted has to be told before any message: it alone knows whether it was alive at a drop.
+    /// The notice that an admitted incarnation must get before any message. Only that incarnation knows whether it was
+    /// running at the time of the drop.
     pub fn notice(&self, theirs: u64, now: Duration) -> Option<Refusal> {
         let (_, at) = self.suspect.filter(|(boot, _)| *boot == theirs)?;
         Some(Refusal::Dropped { ago_ms: now.saturating_sub(at).as_millis() as u64 })

@@ -1,67 +1,69 @@
-//! The directory: which nodes there are, and where, while a deployment serves.
+//! The membership directory: which member slots (*seats*) have a node, and at which address.
 //!
-//! The layout numbers the seats of a deployment once and for all. Who sits there may change: a node joins at a seat that was
-//! empty, leaves, or moves to another machine. Every change has a version of its own for each seat, and the newest counts. So it does
-//! not matter in which order, by which way or how often changes arrive: all who have heard of the same ones agree.
+//! The layout fixes the numbers of the slots. At run time a node may join an empty slot, leave, or move to another
+//! machine. Each slot has a version, and the newest entry wins. So nodes that have received the same changes agree,
+//! whatever the order, path or duplication of those changes.
 //!
-//! A version is the time of its change, or one more than the version before if that is more (a hybrid logical clock, Kulkarni et al. 2014).
-//! A count would not do: a change that only one node heard of before it went down would compete with a later one that the others made without it.
+//! A version is the time of the change, or the previous version plus one if that is greater (a hybrid logical clock,
+//! Kulkarni et al. 2014). A counter would not work: a change that reached only one node before it went down would
+//! compete with a later change that the others made without it.
 //!
-//! It has one form, text, on the wire, on disks and for tools: a line for each seat that was ever changed, with its number, version,
-//! first incarnation, address or `-`, and where logs ended of nodes that had the seat, if others may rest on them.
+//! The same text format is used on the wire, on disk and by tools. It has a line for each slot that was ever changed:
+//! its number, version, first valid incarnation, address or `-`, and the WAL ends of its former nodes if others may
+//! depend on them.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-/// What is known of a seat.
+/// The state of one member slot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Entry {
-    /// Grows with each change. 0: nobody has changed it, the deployment file says so.
+    /// Increases with each change. 0 means that the entry comes from the deployment file.
     pub version: u64,
-    /// Incarnations before this one are over: the node left, or moved.
+    /// The first valid incarnation. Earlier ones ended when the node left or moved.
     pub since: u64,
-    /// Where its node listens; `None` if it has none.
+    /// The address of the slot's node, or `None` if the slot is empty.
     pub address: Option<SocketAddr>,
-    /// Where the log ended of who has left, if others may rest on it ([`Known::ends`](super::points::Known::ends)).
+    /// The WAL ends of the node that left, if others may depend on them ([`Known::ends`](super::points::Known::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
-/// What is known of all seats. Of those without an entry, the deployment file tells where their nodes are.
+/// The state of all member slots. A slot without an entry is as in the deployment file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directory {
     entries: BTreeMap<u32, Entry>,
 }
 
 impl Directory {
-    /// A directory in which these seats are empty from the beginning.
+    /// A directory in which the slots `seats` are initially empty.
     pub fn without(seats: impl IntoIterator<Item = u32>) -> Directory {
         let empty = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
         Directory { entries: seats.into_iter().map(|seat| (seat, empty.clone())).collect() }
     }
 
-    /// What is known of a seat, unless it is as in the deployment file.
+    /// The entry of a slot, or `None` if the slot is as in the deployment file.
     pub fn entry(&self, seat: u32) -> Option<Entry> {
         self.entries.get(&seat).cloned()
     }
 
-    /// Whether a seat is empty.
+    /// Whether a slot is empty.
     pub fn is_absent(&self, seat: u32) -> bool {
         self.entry(seat).is_some_and(|entry| entry.address.is_none())
     }
 
-    /// Where a node has moved; `None` if it is where the deployment file says, or nowhere.
+    /// The address of a node that has joined or moved. `None` if the slot is empty, or as in the deployment file.
     pub fn address(&self, seat: u32) -> Option<SocketAddr> {
         self.entry(seat)?.address
     }
 
-    /// The version of a seat; 0 if it was never changed.
+    /// The version of a slot, or 0 if it was never changed.
     pub fn version(&self, seat: u32) -> u64 {
         self.entries.get(&seat).map_or(0, |entry| entry.version)
     }
 
-    /// The first incarnation that may have the seat.
+    /// The first incarnation that may occupy the slot.
     pub fn since(&self, seat: u32) -> u64 {
         self.entry(seat).map_or(0, |entry| entry.since)
     }
@@ -73,8 +75,9 @@ impl Directory {
         }
     }
 
-    /// Changes a seat. `incarnation` is the last that was met there: if the seat had a node, that one's time is over. Its
-    /// first one is in any case, also if whoever decides has not met it: so an empty folder is not taken for the node's.
+    /// Changes a slot. If the slot had a node, this invalidates its incarnations up to `incarnation`, the last one
+    /// seen. Incarnation 1 is invalidated even if the caller never saw it, so that an empty data directory is not
+    /// accepted as the node's.
     pub fn set(&mut self, seat: u32, address: Option<SocketAddr>, incarnation: u64, clock_ms: u64) {
         let nobody = Entry { version: 0, since: 0, address: None, ends: Vec::new() };
         let old = self.entry(seat).unwrap_or(nobody);
@@ -83,19 +86,19 @@ impl Directory {
         self.entries.insert(seat, Entry { version, since, address, ends: old.ends });
     }
 
-    /// The same for a node that leaves, whose log ended there.
+    /// Like [`Directory::set`], for a node that leaves. `ends` says where its WAL ended.
     pub fn leave(&mut self, seat: u32, incarnation: u64, ends: Vec<(u64, u64)>, clock_ms: u64) {
         self.set(seat, None, incarnation, clock_ms);
         self.entries.entry(seat).and_modify(|entry| entry.ends = ends);
     }
 
-    /// Takes over what another directory knows better, and gives the seats that this changes.
+    /// Merges in the newer entries of `other`, and returns the slots that changed.
     pub fn merge(&mut self, other: &Directory) -> Vec<u32> {
         let mut changed = Vec::new();
         for (&seat, theirs) in &other.entries {
             let ours = self.entries.get(&seat);
             let mut newest = ours.map_or(theirs, |ours| ours.max(theirs)).clone();
-            // A later change may come without them: those of whoever has left last count.
+            // A newer entry may lack the ends. Keep those of the node that left last.
             let ends = ours.into_iter().chain([theirs]).map(|entry| &entry.ends);
             newest.ends = ends.max_by_key(|&ends| (ends.last(), ends)).cloned().unwrap_or_default();
             if ours != Some(&newest) {
@@ -106,20 +109,21 @@ impl Directory {
         changed
     }
 
-    /// Without what only the deployment file says, of which others have their own.
+    /// Only the changed slots. Omits entries from the deployment file, since every node has its own.
     pub fn changes(&self) -> Directory {
         let entries = self.entries.iter().filter(|(_, entry)| entry.version > 0);
         Directory { entries: entries.map(|(&seat, entry)| (seat, entry.clone())).collect() }
     }
 
-    /// What was changed of one seat, for handshakes: without the ends, which have no bound, and follow when two have met.
+    /// The change to one slot, for handshakes. Omits the ends, which are unbounded and follow after the handshake.
     pub fn change_of(&self, seat: u32) -> Directory {
         let entry = self.entry(seat).filter(|entry| entry.version > 0);
         let entry = entry.map(|entry| Entry { ends: Vec::new(), ..entry });
         Directory { entries: entry.map(|entry| (seat, entry)).into_iter().collect() }
     }
 
-    /// What a node says of its own seat when it greets. That it has left must not get known without the ends, so that waits until they have met.
+    /// The entry for a node's own slot in its handshake. A departure must not become known without its ends, so it is
+    /// sent only after the handshake.
     pub fn greeting(&self, seat: u32) -> Directory {
         match self.entries.get(&seat) {
             Some(Entry { address: None, ends, .. }) if !ends.is_empty() => Directory::default(),
@@ -127,12 +131,12 @@ impl Directory {
         }
     }
 
-    /// Whether it says nothing.
+    /// Whether the directory has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Reads bytes from the wire; `None` if they are malformed, or about a seat that is not among so many.
+    /// Decodes the wire form. Returns `None` if it is malformed, or has a slot number of `seats` or more.
     pub fn decode(bytes: &[u8], seats: u32) -> Option<Directory> {
         let directory: Directory = std::str::from_utf8(bytes).ok()?.parse().ok()?;
         directory.entries.keys().all(|&seat| seat < seats).then_some(directory)
@@ -153,7 +157,7 @@ impl fmt::Display for Directory {
     }
 }
 
-/// A line that is none of a directory.
+/// The error for a line that is not a valid directory entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NoEntry(pub String);
 
@@ -197,7 +201,7 @@ mod tests {
         Some(SocketAddr::from(([10, 0, 0, 7], port)))
     }
 
-    /// Three changes, in two of which somebody else decided at the same time.
+    /// A base directory and three concurrent changes, two of which affect the same slot.
     fn changes() -> Vec<Directory> {
         let mut base = Directory::without([3]);
         base.set(3, at(1), 0, 0);
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greeting_takes_no_ends_away() {
+    fn a_handshake_does_not_erase_wal_ends() {
         let mut missed = Directory::default();
         missed.leave(1, 3, vec![(3, 7)], 0);
         let mut later = missed.clone();
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_follows_those_that_it_knows_whatever_the_clock_says() {
+    fn a_change_supersedes_known_ones_even_if_the_clock_is_behind() {
         let mut first = Directory::default();
         first.set(1, at(2), 1, 9000);
         let mut second = first.clone();
@@ -250,18 +254,18 @@ mod tests {
     }
 
     #[test]
-    fn a_seat_that_was_empty_is_anybodys() {
+    fn a_slot_that_was_never_filled_accepts_any_incarnation() {
         let mut directory = Directory::without([2]);
         assert!(directory.is_absent(2) && directory.changes().is_empty());
         directory.set(2, at(1), 0, 0);
         assert_eq!((directory.since(2), directory.address(2)), (0, at(1)));
         directory.set(2, None, 4, 0);
         directory.set(2, at(3), 0, 0);
-        assert_eq!((directory.since(2), directory.address(2)), (5, at(3)), "not that of whoever left");
+        assert_eq!((directory.since(2), directory.address(2)), (5, at(3)), "excludes the node that left");
     }
 
     #[test]
-    fn its_text_says_all() {
+    fn the_text_format_round_trips() {
         for directory in changes() {
             assert_eq!(directory.to_string().parse(), Ok(directory.clone()));
             let bytes = directory.to_string().into_bytes();

@@ -1,45 +1,48 @@
-//! Whether a node has come back with all that it had.
+//! Detects a node that restarts with a truncated or outdated WAL.
 //!
-//! No node can tell that of its own folder: an empty one looks like the first, a copy like the original, half a log like one that a crash
-//! has cut short. Others can. Every frame says how far its sender's log is stable, and the receiver remembers that ([`Life`]). Every greeting
-//! says how far the log of its sender goes ([`Extent`]). Who comes with less is refused, however often it tries.
+//! A node cannot detect this itself: an empty data directory looks like a first start, a copy like the original, and
+//! half a WAL like one that a crash truncated. Its peers can. Every frame carries the sender's durable position, which
+//! the receiver remembers ([`Life`]). Every handshake carries the end of the sender's WAL ([`Extent`]). A node that
+//! returns with less than a peer remembers is rejected, however often it retries.
 //!
-//! A node that has heard too little may take a wrong folder all the same. It must not refuse the right one afterwards: so who comes with more
-//! is taken, whatever the number of its start.
+//! A peer that knows too little may still accept a wrong directory, and must not reject the right one afterwards. So a
+//! node with a longer WAL is accepted, whatever its incarnation number.
 
 use super::points::{WHOLE, last_lost};
 
-/// How far a node's log goes: records are numbered through all lives of a folder. The default is that of a node with nothing to lose.
+/// A position in a node's WAL. Record numbers continue across the incarnations of a data directory. The default value
+/// stands for a node without durable state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Extent {
-    /// The first incarnation after the last decision that the node begins anew; 1 if there was none.
+    /// The first incarnation after the node was last allowed to start with empty state, or 1 if it never was.
     pub epoch: u64,
     /// The last record.
     pub record: u64,
 }
 
 impl Extent {
-    /// Of a log with these [ends](super::points::Known::ends) of earlier lives, before the next one writes.
+    /// The end of a WAL whose earlier incarnations have these [ends](super::points::Known::ends), before the next one
+    /// writes.
     pub fn of(ends: &[(u64, u64)]) -> Extent {
         let record = ends.last().map(|(_, record)| *record).filter(|record| *record != WHOLE);
         Extent { epoch: last_lost(ends) + 1, record: record.unwrap_or(0) }
     }
 
-    /// Whether something is missing that the other has, if both are of a folder.
+    /// Whether this WAL lacks records that `other` has. False unless both have durable state.
     pub fn lacks(self, other: Extent) -> bool {
         self.epoch > 0 && other.epoch > 0 && self < other
     }
 }
 
-/// One start of another node, as far as it was seen.
+/// What is known of one incarnation of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Life {
-    /// Which one it is; 0 if none was met.
+    /// The incarnation number, or 0 if the peer was never met.
     pub incarnation: u64,
-    /// What tells it from a start with the same number in another folder.
+    /// The boot id, which distinguishes incarnations with the same number from different data directories.
     pub boot: u64,
-    /// The version of its seat in the directory when it was met.
+    /// The version of the peer's member slot in the directory when it was met.
     pub seat: u64,
-    /// What its log, in this life or an earlier one, was said to have for certain.
+    /// The durable position that the peer has reported, in this incarnation or an earlier one.
     pub stable: Extent,
 }

@@ -1,9 +1,8 @@
-//! Frames: what travels over a connection.
+//! The wire format of frames, the units sent over a connection.
 //!
-//! A frame is a header, room for a dependency header, and a payload. Sequenced frames belong to a stream and
-//! are resent until acknowledged; the others concern the connection only. Every header carries the
-//! acknowledgement of what came the other way, and whether the sender is under pressure, so that busy
-//! connections need no frames for either.
+//! A frame is a header, an optional dependency header, and a payload. Sequenced frames belong to a stream and are
+//! resent until acknowledged; the others concern only the connection. Every header piggybacks the acknowledgement for
+//! the opposite direction and the sender's backpressure flag, so a busy connection needs no extra frames for them.
 //!
 //! ```text
 //!  0  length of what follows the header   u32
@@ -14,18 +13,21 @@
 //!  8  position in the stream, from 1      u64
 //! 16  acknowledged up to                  u64
 //! 24  checksum of all but itself          u32
-//! 28  length of the dependency header     u16    bytes right behind the header; skipped by who does not know them
+//! 28  length of the dependency header     u16    it follows the header; receivers skip parts that they do not know
 //! 30  partition                           u16    reserved: 0
-//! 32  a stable record of the sender's log u64    between nodes; see `extent`
+//! 32  the sender's durable WAL position   u64    between nodes; see `extent`
 //! ```
 //!
-//! The dependency header is empty, or says what the frame [came of](Cause): 1, trace (u128), span (u64); then, or only, on which
-//! [log records](super::points) it rests: 2, the sender's last one (u64), and those of others.
+//! The dependency header has two optional parts, in this order:
+//! - the [`Cause`] of a traced frame: the byte 1, trace (u128), span (u64);
+//! - the [WAL records](super::points) that the frame depends on: the byte 2, the sender's last record (u64), and the
+//!   records of other nodes.
 //!
-//! What is longer than a frame may be travels in several of one stream: all but the last say that more follows.
+//! A payload that exceeds the frame limit is split over several frames of one stream. All but the last have the flag
+//! "more follows".
 //!
-//! Integers are little-endian. The checksum is not TCP's business alone: it also finds our own faults, in a
-//! buffer that outlives its connection.
+//! Integers are little-endian. The checksum goes beyond TCP's: it also catches our own bugs in stream buffers, which
+//! outlive their connections.
 
 use crate::data::Bytes;
 use std::fmt;
@@ -36,39 +38,41 @@ pub const VERSION: u8 = 2;
 /// Bytes of a header.
 pub const HEADER: usize = 40;
 
-/// What a frame holds.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// The dialling side introduces itself.
+    /// The dialling side's handshake.
     Hello = 1,
-    /// The accepting side agrees.
+    /// The accepting side completes the handshake.
     Welcome = 2,
     /// The accepting side refuses, and closes.
     Reject = 3,
-    /// Acknowledgement, pressure, heartbeat. A node's may have a payload: its clock, or a confirmation for the restart barrier.
+    /// A heartbeat, with the acknowledgement and the backpressure flag. Between nodes it may have a payload: a clock
+    /// reading, or a confirmation for the restart barrier.
     Beat = 4,
     /// A batch of messages between nodes. Sequenced.
     Messages = 5,
     /// Requests of a client. Sequenced.
     Requests = 6,
-    /// Answers to a client. Sequenced.
+    /// Responses to a client. Sequenced.
     Replies = 7,
-    /// A question to the driver: counters, tables.
+    /// A tool's query to the driver, such as for counters or tables.
     Ask = 8,
-    /// Its answer.
+    /// The response to `Ask`.
     Tell = 9,
-    /// The sender closes in good order.
+    /// The sender closes the connection gracefully.
     Bye = 10,
-    /// How far the sender's log is stable ([`Known`](super::points::Known)).
+    /// The durable position of the sender's WAL ([`Known`](super::points::Known)).
     Stable = 11,
-    /// What a node knows of the [directory](super::directory), if anything in it was ever changed.
+    /// The sender's membership [directory](super::directory). Sent only if it has ever changed.
     Directory = 12,
-    /// A client that speculates asks whether what it rests on is certain, and is told ([`Barrier`](super::points::Barrier)).
+    /// A speculative client's query whether its dependencies are committed, or the response
+    /// ([`Barrier`](super::points::Barrier)).
     Barrier = 13,
-    /// On which [log records](super::points) a node rests: whoever knows what has become of them says so.
+    /// The [WAL records](super::points) that the sender depends on. A receiver that knows their status reports it.
     Wait = 14,
-    /// How far the sender's log is on its disk, for the arbiter, who vouches for that with a word about the sender's log.
+    /// Reports the sender's durable position to the arbiter (the fencing coordinator), which acknowledges it.
     Report = 15,
 }
 
@@ -90,35 +94,37 @@ impl Kind {
 /// A frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What it holds.
+    /// The frame's type.
     pub kind: Kind,
-    /// The sender takes no requests for now.
+    /// Backpressure: the sender currently accepts no requests.
     pub pressed: bool,
-    /// The payload goes on in the stream's next frame.
+    /// The payload continues in the stream's next frame.
     pub more: bool,
     /// Position in the stream, from 1; 0 for frames that are not sequenced.
     pub seq: u64,
-    /// All frames of the other direction up to this one have arrived. Of a greeting: [its number](Header::greeting).
+    /// The cumulative acknowledgement for the opposite direction. In a `Hello`, the
+    /// [handshake number](Header::greeting).
     pub ack: u64,
-    /// The sender's log is stable up to this record, at least, when the frame leaves.
+    /// When the frame leaves, the sender's WAL is durable at least up to this record.
     pub stable: u64,
 }
 
 impl Header {
-    /// Of a frame that belongs to no stream.
+    /// The header of an unsequenced frame.
     pub fn side(kind: Kind) -> Header {
         Header { kind, pressed: false, more: false, seq: 0, ack: 0, stable: 0 }
     }
 
-    /// Of a sender's next greeting, which is counted. The system may deliver one long after its connection was given up, and after later
-    /// ones: what it says of the stream is no longer true then. Tools, and versions that do not count, say 0.
+    /// The header of the sender's next `Hello`, numbered by incrementing `count`. The network may deliver a `Hello`
+    /// long after its connection was abandoned, and after later ones; the number shows that its stream position is
+    /// stale. Tools, and versions that do not number handshakes, send 0.
     pub fn greeting(count: &mut u64) -> Header {
         *count += 1;
         Header { ack: *count, ..Header::side(Kind::Hello) }
     }
 }
 
-/// Why bytes are no frame.
+/// Why bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameError {
     /// Another version of the format, or no frame at all.
@@ -129,11 +135,11 @@ pub enum FrameError {
     Oversized(usize),
     /// The checksum is wrong.
     Checksum,
-    /// A number where there should be none, none where there should be one, or one too far on.
+    /// The sequence number is unexpected, missing, or too far ahead.
     Sequence,
     /// A dependency header longer than its frame.
     Dependencies,
-    /// A record of TLS.
+    /// The bytes are a TLS record.
     Encrypted,
 }
 
@@ -154,21 +160,21 @@ impl fmt::Display for FrameError {
 }
 impl std::error::Error for FrameError {}
 
-/// What a frame came of: a request that is traced.
+/// The tracing context of a frame that results from a traced request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// The trace: the session and the number that the request had first.
+    /// The trace id: the request's session and original number.
     pub trace: u128,
     /// The step that sent the frame; 0 if the client did.
     pub span: u64,
 }
 
 impl Cause {
-    /// Bytes that it takes in a frame.
+    /// The encoded length in bytes.
     pub const LEN: usize = 25;
     const KIND: u8 = 1;
 
-    /// Of a whole frame.
+    /// Reads the cause from a complete frame, if it has one.
     #[inline]
     pub fn of(frame: &[u8]) -> Option<Cause> {
         let head = frame.get(HEADER..HEADER + Cause::LEN)?;
@@ -177,7 +183,7 @@ impl Cause {
         known.then_some(Cause { trace: u128::from_le_bytes(trace), span: u64::from_le_bytes(span) })
     }
 
-    /// The beginning of a dependency header.
+    /// The encoding, which starts a dependency header.
     pub fn bytes(self) -> [u8; Cause::LEN] {
         let mut bytes = [Cause::KIND; Cause::LEN];
         bytes[1..17].copy_from_slice(&self.trace.to_le_bytes());
@@ -191,7 +197,7 @@ fn dependencies(frame: &[u8]) -> usize {
     usize::from(u16::from_le_bytes([frame[28], frame[29]]))
 }
 
-/// Reserves a header at the end of `out`, with a dependency header behind it.
+/// Reserves a header at the end of `out`, and appends the dependency header. Returns the frame's offset.
 pub fn begin(out: &mut Vec<u8>, dependencies: &[u8]) -> usize {
     let start = out.len();
     out.resize(start + HEADER, 0);
@@ -201,7 +207,7 @@ pub fn begin(out: &mut Vec<u8>, dependencies: &[u8]) -> usize {
     start
 }
 
-/// The last bytes of a frame, where they are long. They stay in their own memory, and are summed once for all frames that end with them.
+/// A long suffix of a frame. It is shared instead of copied, and checksummed once for all frames that end with it.
 #[derive(Clone, Debug)]
 pub struct Tail {
     bytes: Bytes,
@@ -209,17 +215,17 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// Fewer bytes are cheaper to copy.
+    /// The minimum length of a tail. Shorter data is cheaper to copy.
     pub const LEAST: usize = 32 << 10;
 
-    /// Sums them.
+    /// Wraps `bytes`, and computes their checksum.
     pub fn new(bytes: Bytes) -> Tail {
         let mut sum = crc32fast::Hasher::new();
         sum.update(&bytes);
         Tail { bytes, sum }
     }
 
-    /// What it was made of.
+    /// The tail's bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -230,7 +236,7 @@ pub fn finish(out: &mut [u8], start: usize, header: Header) {
     finish_with(&mut out[start..], None, header);
 }
 
-/// Fills in the header of a frame that may go on in a tail.
+/// Fills in the header of a frame that may continue in `tail`.
 pub(super) fn finish_with(frame: &mut [u8], tail: Option<&Tail>, header: Header) {
     let len = frame.len() - HEADER + tail.map_or(0, |tail| tail.bytes.len());
     let len = u32::try_from(len).expect("a frame is less than 4 GB");
@@ -250,7 +256,7 @@ fn seal(frame: &mut [u8], tail: Option<&Tail>) {
 }
 
 fn checksum(frame: &[u8], tail: Option<&Tail>) -> u32 {
-    // A new one asks what the processor can do, which for a short frame takes half as long as the sum.
+    // Creating a hasher detects CPU features, which takes half as long as checksumming a short frame.
     static NEW: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
     let mut hasher = NEW.clone();
     hasher.update(&frame[..24]);
@@ -268,23 +274,23 @@ pub fn push(out: &mut Vec<u8>, header: Header, payload: &[u8]) {
     finish(out, start, header);
 }
 
-/// How many bytes the frame at the beginning of `bytes` says that it takes, once [`parse`] can judge that.
+/// The total length that the frame at the start of `bytes` declares, once its header is complete.
 pub(crate) fn length(bytes: &[u8]) -> Option<usize> {
     Some(HEADER.saturating_add(u32::from_le_bytes(*bytes.get(..HEADER)?.first_chunk()?) as usize))
 }
 
-/// A frame's header and payload, and how many bytes it took.
+/// A frame's header and payload, and its total length.
 pub type Parsed<'a> = (Header, &'a [u8], usize);
 
-/// Takes one frame from the beginning of `bytes`: header, payload, bytes used; `None` if it is not whole.
-/// Judges the header as soon as it is there, so that a lie about the length costs no memory.
+/// Parses the frame at the start of `bytes`, or returns `None` if it is incomplete. Validates the header as soon as it
+/// has arrived, so that a bogus length costs no memory.
 pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameError> {
-    // The first bytes of an alert and of a greeting of TLS. Such a frame would have flags that there are not, or be a
-    // `Hello` of 64 KB.
+    // These are the first bytes of a TLS alert and of a TLS handshake. Read as a frame, they would have undefined
+    // flags, or be a `Hello` of 64 KB.
     if let [0x15, 3, _, 0, 2, _, 10..=255, ..] | [0x16, 3, 1..=4, _, _, 1, 0, ..] = bytes {
         return Err(FrameError::Encrypted);
     }
-    // The first bytes already tell strangers from friends.
+    // Reject other protocols without waiting for a whole header.
     if let Some(&version) = bytes.get(4)
         && version != VERSION
     {
@@ -314,7 +320,7 @@ pub fn parse(bytes: &[u8], limit: usize) -> Result<Option<Parsed<'_>>, FrameErro
     Ok(Some((header, &frame[HEADER + dependencies..], HEADER + len)))
 }
 
-/// Whether the payload of the frame at the beginning of `bytes` goes on in the next one.
+/// Whether the payload of the frame at the start of `bytes` continues in the next frame.
 pub(super) fn goes_on(bytes: &[u8]) -> bool {
     bytes[6] & 2 == 2
 }

@@ -1,7 +1,7 @@
-//! Handshakes: who is there, whether the two programs understand each other, and how far each stream is.
+//! The handshake: identifies both sides, checks that their programs are compatible, and exchanges stream positions.
 //!
-//! The dialling side sends a [`Hello`]; the accepting side answers with a [`Welcome`], or with a reason and
-//! closes. Two different programs, two layouts, or a client of another deployment never get further.
+//! The dialling side sends a [`Hello`]. The accepting side responds with a [`Welcome`], or with a [`Refusal`] and
+//! closes. Incompatible programs, different layouts, and clients of another deployment are refused here.
 
 use super::directory::Directory;
 use super::extent::Extent;
@@ -9,10 +9,10 @@ use super::version::{Version, is_name};
 use crate::wire::Reader;
 use std::fmt;
 
-/// Who dials.
+/// The identity of the dialling side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// A node, by its dense number.
+    /// A node, by its index.
     Node(u32),
     /// A client, by its session.
     Client(u64),
@@ -20,49 +20,50 @@ pub enum Who {
     Tool,
 }
 
-/// The dialling side's introduction.
+/// The dialling side's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The deployment's id, which strangers do not know; 0 if it has none.
+    /// The deployment's id, which outsiders do not know, or 0 if it has none.
     pub deployment: u64,
-    /// Its program.
+    /// The sender's program version.
     pub version: Version,
     /// Hash of the layout.
     pub layout: u64,
-    /// Of a node: [`Config::durability`](crate::host::Config::durability). Else 0.
+    /// A node's [`Config::durability`](crate::host::Config::durability). 0 for clients and tools.
     pub durability: u64,
-    /// Of a node: the [`address_hash`] of where it takes itself to be. Else 0.
+    /// The [`address_hash`] of the address that a node believes it has. 0 for clients and tools.
     pub at: u64,
-    /// Of a node that has joined or moved: its own entry in the directory. Who missed that would refuse it, or look for it elsewhere.
+    /// The directory entry of a node that has joined or moved. A peer that missed the change would refuse the node, or
+    /// dial the wrong address.
     pub seat: Directory,
-    /// Of a node: how far its log goes.
+    /// The end of a node's WAL.
     pub extent: Extent,
-    /// Who says so.
+    /// The sender.
     pub from: Who,
-    /// The node that it means to reach.
+    /// The index of the node that the sender wants to reach.
     pub to: u32,
-    /// Which start of the node this is: later ones have larger numbers. 0 for clients and tools.
+    /// A node's incarnation number, which increases with each start. 0 for clients and tools.
     pub incarnation: u64,
-    /// A number that no other incarnation of the sender has.
+    /// The boot id: a number that no other incarnation of the sender has.
     pub boot: u64,
-    /// The incarnation that its stream is with, 0 for none yet, and how much of it has arrived.
+    /// The boot id of the receiver that the sender's stream is bound to, or 0 if there is none yet.
     pub peer_boot: u64,
     /// How many frames of that stream have arrived.
     pub received: u64,
 }
 
-/// The accepting side's answer.
+/// The accepting side's handshake response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// Which start of the accepting node this is.
+    /// The incarnation number of the accepting node.
     pub incarnation: u64,
-    /// A number that no other incarnation of the accepting node has.
+    /// The boot id: a number that no other incarnation of the accepting node has.
     pub boot: u64,
-    /// The incarnation that it takes the dialling side to be.
+    /// The boot id that the accepting node has for the dialling side.
     pub peer_boot: u64,
-    /// How many frames of that one's stream have arrived.
+    /// How many frames have arrived from that incarnation of the dialling side.
     pub received: u64,
-    /// For a node: how far the log of the accepting one goes.
+    /// The end of the accepting node's WAL. Sent only to nodes.
     pub extent: Extent,
 }
 
@@ -71,59 +72,61 @@ pub struct Welcome {
 pub enum Refusal {
     /// The other side runs another program, or another version of it.
     Fingerprint {
-        /// Ours.
+        /// This side's fingerprint.
         expected: u64,
-        /// Theirs.
+        /// The other side's fingerprint.
         found: u64,
     },
-    /// Another version may take part, but the two do not agree on a message or a request.
+    /// The versions are declared compatible, but disagree on a message or a request.
     Message {
-        /// Its name.
+        /// The name of that message or request.
         name: String,
     },
     /// The other side has another number of instances or partitions.
     Layout,
     /// The address belongs to another node.
     Seat {
-        /// The node that was meant.
+        /// The intended node.
         meant: u32,
-        /// The node that it is.
+        /// The node at that address.
         is: u32,
     },
-    /// The other side fell so far behind that messages to it were dropped: it must start anew.
+    /// The refused node was evicted: it fell so far behind that messages to it were dropped. It must restart.
     GivenUp,
-    /// The same, unless it has begun since: then they were lost with the life before. The connection stays.
+    /// Like `GivenUp`, unless the node started after the drop, so that the messages were lost with its previous
+    /// incarnation. The connection stays open.
     Dropped {
-        /// So long ago at least; not 0.
+        /// A lower bound on the time since the drop. Never 0.
         ago_ms: u64,
     },
-    /// Bytes that are no introduction.
+    /// The handshake could not be decoded.
     Malformed,
     /// The node is about to stop or reset, or is not yet open to clients.
     Stopping,
     /// The other side belongs to another deployment.
     Deployment,
-    /// A later start of the same node is known, or a longer log.
+    /// A later incarnation of the same node is known, or a longer WAL.
     Superseded,
     /// Another process serves as this node, and is connected.
     Double,
-    /// The node has as many connections as it may have.
+    /// The node has reached its connection limit.
     Full,
-    /// The certificate is not that of whom the greeting speaks for.
+    /// The certificate does not belong to the identity that the handshake claims.
     Right(Who),
-    /// The two would not mean the same by *certain*.
+    /// The two nodes have different durability settings, so they would disagree on what is committed.
     Durability,
-    /// The deployment has no such node now.
+    /// The node is not a member of the deployment.
     Absent,
-    /// The deployment has the node at another address now.
+    /// The node has moved to another address.
     Moved,
-    /// The client's session was forgotten: what it had asked may have been done or not.
+    /// The client's session has expired. Its open requests may or may not have been executed.
     Forgotten,
-    /// No fault: what the greeting says of its seat was taken over, and of the two nodes the higher one dials next.
+    /// Not an error: the directory entry in the handshake was adopted. The node with the higher index dials next.
     Noted,
-    /// The two share fate, and only one of them has given up its state.
+    /// The two nodes share fate, and only one of them was replaced.
     ReplacedAlone,
-    /// The two share fate, and the other side has met an earlier life of this one: it must start anew.
+    /// The two nodes share fate, and the other side has met an earlier incarnation of this one. The other side must
+    /// restart.
     Outlived,
 }
 
@@ -247,7 +250,7 @@ impl Hello {
             self.received,
         ]);
         self.version.encode(&mut bytes);
-        // So greetings of clients are those of earlier versions.
+        // The rest is optional, so that a client's handshake stays readable for nodes that do not know these fields.
         let more = [self.durability, self.at, self.extent.epoch, self.extent.record];
         if more != [0; 4] || !self.seat.is_empty() {
             bytes.extend(words(&more));
@@ -346,7 +349,7 @@ impl Refusal {
         words(&[code, a, b])
     }
 
-    /// Reads the wire form; what cannot be read is `Malformed`.
+    /// Reads the wire form. Input that cannot be decoded gives `Malformed`.
     pub fn decode(bytes: &[u8]) -> Refusal {
         if let Some((head, name)) = bytes.split_at_checked(24)
             && unwords(head) == Some([12, 0, 0])
@@ -355,7 +358,7 @@ impl Refusal {
             return Refusal::Message { name: name.to_string() };
         }
         match unwords(bytes) {
-            // Seen from here, what the other side expected is what it has.
+            // Swap the two, because the sender's `expected` is its own fingerprint.
             Some([1, expected, found]) => Refusal::Fingerprint { expected: found, found: expected },
             Some([2, ..]) => Refusal::Layout,
             Some([3, meant, is]) => Refusal::Seat { meant: meant as u32, is: is as u32 },

@@ -1,23 +1,24 @@
-//! What a state or a frame rests on beside the log of its own node: records of other nodes that may still be lost.
+//! Dependency tracking for speculative durability. A *point* names a WAL record of another node that may still be lost.
 //!
-//! A point names the incarnation, since a node that lost records numbers new ones like them. So two sets can be united without
-//! asking what is lost already: whoever hears later where an incarnation ended finds it in the set.
+//! A point includes the incarnation, because a node that lost records reuses their numbers. Two sets can therefore be
+//! merged without knowing what is already lost: a node that later learns where an incarnation ended still finds the
+//! affected points in the set.
 
 use super::frame::{Cause, HEADER};
 use crate::wire::{Reader, WireError, put_varint};
 
-/// A log record: who rests on it is lost with it.
+/// Names one WAL record. A state that depends on the record is rolled back if the record is lost.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Point {
-    /// Whose record.
+    /// The node that wrote the record.
     pub node: u32,
-    /// Which start of that node wrote it.
+    /// The incarnation that wrote the record.
     pub incarnation: u64,
-    /// Its number.
+    /// The record number.
     pub record: u64,
 }
 
-/// A set of points, with the last record of each incarnation: it rests on all before, too.
+/// A set of dependencies. It keeps only the last record of each incarnation, which implies all earlier ones.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Points(Vec<Point>);
 
@@ -42,7 +43,7 @@ impl Points {
         other.0.iter().for_each(|&point| self.add(point));
     }
 
-    /// Its points, by node and incarnation.
+    /// The points, sorted by node and incarnation.
     pub fn iter(&self) -> impl Iterator<Item = &Point> {
         self.0.iter()
     }
@@ -52,23 +53,23 @@ impl Points {
         self.0.retain(keep);
     }
 
-    /// Whether whoever rests on these rests on a point, too.
+    /// Whether a dependency on this set implies one on `point`.
     pub fn cover(&self, point: &Point) -> bool {
         let same = |other: &&Point| (other.node, other.incarnation) == (point.node, point.incarnation);
         self.0.iter().find(same).is_some_and(|other| other.record >= point.record)
     }
 
-    /// How many there are.
+    /// The number of points.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Appends them.
+    /// Appends the wire form.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(self.0.len() as u64, out);
         for point in &self.0 {
@@ -78,7 +79,7 @@ impl Points {
         }
     }
 
-    /// Reads them.
+    /// Reads the wire form.
     pub fn decode(input: &mut Reader<'_>) -> Result<Points, WireError> {
         let mut points = Points::default();
         for _ in 0..input.length()? {
@@ -93,10 +94,10 @@ impl Points {
 
 /// The longest dependency header that a frame may have.
 pub const MOST_HEAD: usize = u16::MAX as usize;
-/// In a dependency header: the sender's last record, a word, and what it rests on beside it.
+/// The tag of the dependency header's part that holds the sender's last record (8 bytes) and its points.
 const KIND: u8 = 2;
 
-/// Appends what a frame's sender rests on to a dependency header. Its own last record is filled in when the frame is closed
+/// Appends the sender's dependencies to a dependency header. Its own last record is filled in when the frame is closed
 /// ([`set_record`]).
 pub fn push_head(points: &Points, head: &mut Vec<u8>) {
     head.push(KIND);
@@ -104,60 +105,63 @@ pub fn push_head(points: &Points, head: &mut Vec<u8>) {
     points.encode(head);
 }
 
-/// Where that part begins in a frame's dependency header, if it has one.
+/// The byte range of that part in `frame`, without its tag, if the frame has one.
 fn place(frame: &[u8]) -> Option<std::ops::Range<usize>> {
     let end = HEADER + usize::from(u16::from_le_bytes([*frame.get(28)?, *frame.get(29)?]));
     let begin = HEADER + Cause::of(frame).map_or(0, |_| Cause::LEN);
     (begin + 9 <= end && *frame.get(begin)? == KIND).then_some(begin + 1..end)
 }
 
-/// Says which record of its sender a frame rests on, if it has room for that.
+/// Sets the record of its sender that a frame depends on, if the frame has such a field.
 pub fn set_record(frame: &mut [u8], record: u64) {
     if let Some(place) = place(frame) {
         frame[place.start..place.start + 8].copy_from_slice(&record.to_le_bytes());
     }
 }
 
-/// What a whole frame rests on: the last record of its sender, and points of others. Nothing, if it does not say.
+/// The dependencies of a complete frame: its sender's last record, and points of other nodes. Empty if the frame lists
+/// none.
 pub fn of(frame: &[u8]) -> Result<(u64, Points), WireError> {
     let Some(place) = place(frame) else { return Ok((0, Points::default())) };
     let mut input = Reader::new(frame.get(place).ok_or(WireError::Truncated)?);
     Ok((u64::from_le_bytes(input.array()?), Points::decode(&mut input)?))
 }
 
-/// What a node says of its log.
+/// What is known of a node's WAL: its durable position, and where its earlier incarnations ended.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Known {
-    /// Which start of the node it is about; 0 if nothing is known.
+    /// The node's latest known incarnation, or 0 if nothing is known.
     pub incarnation: u64,
-    /// Its last record that is stable.
+    /// The last durable record.
     pub stable: u64,
-    /// Where earlier incarnations ended: all up to one, and after the one before in this list, at this record. In order.
+    /// Where earlier incarnations ended, as sorted pairs `(upto, record)`. The incarnations after the previous pair's
+    /// `upto`, up to this `upto`, ended at `record`.
     pub ends: Vec<(u64, u64)>,
 }
 
-/// The end of incarnations whose folder is lost: all that they wrote counts. Clients were told what rests on some of it, and each node knows
-/// another part to have been stable. Under group commit others keep what they took from such a node, too.
+/// The end of incarnations whose data directory is lost: all their records count as durable. Clients have seen
+/// responses that depend on some of them, and each peer knows a different prefix to be durable. Under group commit,
+/// peers also keep what they received from such a node.
 pub const WHOLE: u64 = u64::MAX;
 
-/// The last incarnation among these [ends](Known::ends) whose folder is lost; 0 if none is.
+/// The last incarnation in these [ends](Known::ends) whose data directory is lost, or 0 if there is none.
 pub(super) fn last_lost(ends: &[(u64, u64)]) -> u64 {
     ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto)
 }
 
-/// What is known of a point; of several, the greatest counts.
+/// The status of a point. The status of a set of points is their maximum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verdict {
-    /// It is stable.
+    /// The record is committed.
     Certain,
-    /// Nobody knows yet.
+    /// The status is not known yet.
     Open,
-    /// It is gone.
+    /// The record is lost.
     Lost,
 }
 
 impl Known {
-    /// What this says of a record.
+    /// The status of `record` of `incarnation`.
     pub fn verdict(&self, incarnation: u64, record: u64) -> Verdict {
         if incarnation > self.incarnation {
             return Verdict::Open;
@@ -173,26 +177,26 @@ impl Known {
         self.ends.iter().find(|(upto, _)| *upto >= incarnation).map_or(0, |(_, record)| *record)
     }
 
-    /// Whether an earlier incarnation's folder is lost, so that nobody can say where it ended.
+    /// Whether an earlier incarnation's data directory is lost, so that its end is unknown.
     pub fn is_replaced(&self, incarnation: u64) -> bool {
         self.end(incarnation) == WHOLE
     }
 
-    /// Takes what the node says now. Whether an incarnation has ended that was not known to have.
+    /// Merges a newer statement about the node. Returns whether it reveals that an incarnation has ended.
     pub fn hear(&mut self, said: Known) -> bool {
         if said.incarnation < self.incarnation {
-            return false; // by a process that is out of date
+            return false; // the statement is from a stale process
         }
         let ended = said.incarnation > self.incarnation;
         if ended && said.incarnation > 1 && said.ends.is_empty() {
-            return false; // all of earlier ones would seem lost until their ends come
+            return false; // without the ends, all records of earlier incarnations would seem lost
         }
         self.stable = if ended { said.stable } else { self.stable.max(said.stable) };
         self.incarnation = said.incarnation;
-        // Ends are said once for each connection.
+        // Ends are sent only once per connection.
         if !said.ends.is_empty() {
             let mut heard = std::mem::replace(&mut self.ends, said.ends);
-            // What the node has forgotten with its folder stays as it was heard.
+            // Keep the ends that the node lost with its data directory.
             let gone = last_lost(&self.ends);
             heard.retain(|(upto, _)| *upto <= gone);
             self.follow(&heard);
@@ -200,7 +204,7 @@ impl Known {
         ended
     }
 
-    /// Where the log ended for others, if `own`, which the node says itself, takes it to have gone on.
+    /// The record at which others have ended the node's WAL, if the node's own view `own` has it continue beyond that.
     pub fn cuts(&self, own: &Known) -> Option<u64> {
         let goes_on = |(upto, record): &&(u64, u64)| {
             !own.is_replaced(*upto) && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
@@ -208,10 +212,10 @@ impl Known {
         self.ends.iter().filter(goes_on).map(|(_, record)| *record).min()
     }
 
-    /// Whoever had the seat before ended there, whatever the one that has it now says.
+    /// Adopts `left`, the ends of the member slot's previous node. They override what its current node says.
     pub fn follow(&mut self, left: &[(u64, u64)]) {
         let (Some(first), Some(last)) = (left.first(), left.last()) else { return };
-        // What that one had forgotten with a folder stays as it was heard.
+        // Keep the ends that the previous node had lost with a data directory.
         let earlier = self.ends.iter().filter(|end| first.1 == WHOLE && end.0 < first.0);
         let later = self.ends.iter().filter(|end| end.0 > last.0);
         self.ends = earlier.chain(left).chain(later).copied().collect();
@@ -240,12 +244,13 @@ impl Known {
     }
 }
 
-/// What a client that speculates asks a node: whether these points are certain. With number 0 it asks about none, and makes itself known.
+/// A speculative client's query whether some points are committed. Barrier 0 has no points, and announces that the
+/// client speculates.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Barrier {
-    /// The client's number for it.
+    /// The client's number for the barrier.
     pub number: u64,
-    /// What it rests on.
+    /// The client's dependencies.
     pub on: Points,
 }
 
@@ -264,15 +269,15 @@ impl Barrier {
         Ok(Barrier { number: input.varint()?, on: Points::decode(&mut input)? })
     }
 
-    /// The wire form of an answer. To number 0 it says whether what the node tells may still be lost; later, that something is which a request
-    /// of the client's rested on.
+    /// Encodes the response to a barrier. The first response for number 0 says whether the node speculates. A later one
+    /// says that a dependency of one of the client's requests is lost.
     pub fn answer(number: u64, verdict: Verdict) -> Vec<u8> {
         let mut out = vec![verdict as u8];
         put_varint(number, &mut out);
         out
     }
 
-    /// Reads an answer.
+    /// Decodes the response to a barrier.
     pub fn answered(bytes: &[u8]) -> Result<(u64, Verdict), WireError> {
         let mut input = Reader::new(bytes);
         let byte = input.byte()?;
@@ -281,8 +286,8 @@ impl Barrier {
     }
 }
 
-/// Adds the end of all incarnations up to one to a list of [`Known::ends`]. Nodes that keep dying before they write anything do not
-/// make it longer.
+/// Appends to [`Known::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a crash
+/// loop without writes does not grow the list.
 pub fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
     match ends.last_mut() {
         Some((last, same)) if *same == record => *last = upto.max(*last),
@@ -313,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_says_what_it_rests_on_with_and_without_a_trace() {
+    fn a_frame_carries_its_dependencies_with_and_without_a_trace() {
         let mut points = Points::default();
         points.add(point(3, 1, 12));
         for cause in [None, Some(Cause { trace: 5, span: 6 })] {
@@ -335,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_cut_off_learns_where() {
+    fn a_fenced_node_learns_where_its_wal_ends() {
         let cut = Known { incarnation: 4, stable: 10, ends: vec![(2, 5), (3, 10)] };
         let own = |incarnation, ends: &[(u64, u64)]| Known { incarnation, stable: 12, ends: ends.to_vec() };
         assert_eq!(cut.cuts(&own(3, &[(2, 5)])), Some(10), "it was only silent");
@@ -368,10 +373,10 @@ mod tests {
         let (certain, open, lost) = (Verdict::Certain, Verdict::Open, Verdict::Lost);
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, open, open]);
-        // What an old process still says counts for nothing.
+        // A statement from a stale process is ignored.
         assert!(!known.hear(Known { incarnation: 3, stable: 99, ends: Vec::new() }));
         assert_eq!(known.verdict(3, 16), lost);
-        // A lost folder changes no verdict, and what was open counts.
+        // A lost data directory changes no final verdict, and open records become committed.
         assert!(known.hear(Known { incarnation: 9, stable: 0, ends: vec![(8, WHOLE)] }));
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, certain, certain]);

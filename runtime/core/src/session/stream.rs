@@ -1,18 +1,17 @@
-//! Streams: one endpoint's side of a reliable exchange with another endpoint's incarnation.
+//! Streams: one end of a reliable, ordered exchange with one incarnation of a peer.
 //!
-//! Outgoing frames are written into the end of one contiguous buffer and leave its beginning when they are
-//! acknowledged, so that the steady path costs one copy and no allocation:
+//! Outgoing frames are appended to one contiguous buffer, and removed from its front once acknowledged. The steady
+//! state thus costs one copy and no allocation:
 //!
 //! ```text
 //!   acked ≤ written ≤ released ≤ end      (positions in everything ever sent)
 //! ```
 //!
-//! A frame may end with a [`Tail`], which has its positions but does not lie in the buffer.
+//! A frame may end with a [`Tail`], which occupies positions but is stored outside the buffer.
 //!
-//! Between *released* and *end* lie frames whose log records are not stable yet. When a connection breaks,
-//! `written` goes back to the first frame that the other side lacks. When the other side turns out to be a
-//! new incarnation, frames that its predecessor may have seen are dropped (a crash loses what was in
-//! flight) and the others are numbered anew.
+//! The frames between *released* and *end* wait for their WAL records to become durable. When a connection breaks,
+//! `written` rewinds to the first frame that the peer lacks. If the peer is a new incarnation, the frames that its
+//! predecessor may have seen are dropped (a crash loses messages in flight), and the others are renumbered.
 
 use super::frame::{self, Cause, Header, Kind, Tail};
 use super::points;
@@ -23,36 +22,36 @@ use std::collections::VecDeque;
 #[derive(Debug, Default)]
 pub struct Stream {
     buf: Vec<u8>,
-    /// How many bytes have left it.
+    /// How many bytes have been removed from the front of `buf`.
     base: u64,
-    /// Those of frames that are not acknowledged, and the bytes of all that there ever were.
+    /// The tails of unacknowledged frames. `tail_bytes` is the total length of all tails so far.
     tails: VecDeque<Placed>,
     tail_bytes: u64,
     acked: u64,
     written: u64,
-    /// The furthest that `written` ever was for this incarnation of the other side.
+    /// The maximum of `written` for the peer's current incarnation.
     touched: u64,
     released: u64,
     /// Closed frames that are not acknowledged: number and end.
     frames: VecDeque<(u64, u64)>,
     last_seq: u64,
     acked_seq: u64,
-    /// The last frame that left `frames` goes on in the first that is there.
+    /// Whether the first of `frames` continues the payload of a frame that was removed.
     within: bool,
     open: Option<(u64, Kind)>,
-    /// The dependency header of frames that are opened.
+    /// The dependency header for new frames.
     head: Vec<u8>,
-    /// The last log record that what they hold rests on.
+    /// The last WAL record that the contents of new frames depend on.
     record: u64,
-    /// The [`Header::stable`] of frames that are closed.
+    /// The [`Header::stable`] for frames that are closed from now on.
     pub(crate) stable: u64,
 
     received: u64,
-    /// What has arrived of a payload that takes several frames.
+    /// The received prefix of a payload that spans several frames.
     parts: Vec<u8>,
-    /// The acknowledgement that the other side was last given.
+    /// The last acknowledgement sent to the peer.
     told: u64,
-    /// Bytes received since then.
+    /// Bytes received after that acknowledgement.
     untold: usize,
 }
 
@@ -69,9 +68,9 @@ struct Placed {
 /// What to do with a sequenced frame that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Accept {
-    /// Take it.
+    /// The frame is new: process it.
     New,
-    /// It was taken before.
+    /// The frame was already processed.
     Duplicate,
     /// A frame before it is missing: the connection must be closed.
     Gap,
@@ -82,21 +81,21 @@ impl Stream {
         self.base + self.buf.len() as u64 + self.tail_bytes
     }
 
-    /// The first tail that ends behind a position.
+    /// The first tail that ends after `position`.
     #[inline]
     fn next_tail(&self, position: u64) -> Option<&Placed> {
         self.tails.back()?;
         self.tails.get(self.tails.partition_point(|placed| placed.end <= position))
     }
 
-    /// Where a position is in the buffer that is not within a tail.
+    /// The buffer index of `position`, which must not be inside a tail.
     #[inline]
     fn index(&self, position: u64) -> usize {
         let before = self.next_tail(position).map_or(self.tail_bytes, |placed| placed.before);
         (position - before - self.base) as usize
     }
 
-    /// The frame between two positions: what the buffer has of it, and the rest.
+    /// The frame between two positions: its part in the buffer, and its tail.
     #[inline]
     fn frame(&mut self, start: u64, end: u64) -> (&mut [u8], Option<&Tail>) {
         let own = self.index(start)..self.index(end);
@@ -110,7 +109,7 @@ impl Stream {
         self.open.zip(self.tails.back()).is_some_and(|((start, _), last)| last.start > start)
     }
 
-    /// Whether so many bytes can be added to the open frame, or to a new one if there is none, without it growing beyond `most`.
+    /// Whether `bytes` more bytes fit in the open frame, or in a new one if none is open, within the limit `most`.
     #[inline]
     pub fn has_room(&self, bytes: usize, most: usize) -> bool {
         self.open_len() + bytes <= most && !self.has_tail()
@@ -129,7 +128,7 @@ impl Stream {
         &mut self.buf
     }
 
-    /// Frames that are opened from now on come of this. Gives how many were closed for that.
+    /// Sets the tracing context for new frames. Returns how many frames this closed.
     #[inline]
     pub fn caused_by(&mut self, cause: Option<Cause>, pressed: bool) -> u64 {
         match cause {
@@ -138,10 +137,10 @@ impl Stream {
         }
     }
 
-    /// Frames that are opened from now on have this dependency header. Gives how many were closed for that.
+    /// Sets the dependency header for new frames. Returns how many frames this closed.
     #[inline]
     pub fn headed(&mut self, head: &[u8], pressed: bool) -> u64 {
-        // `memcmp` of nothing at an address that is none takes some processors a hundred nanoseconds.
+        // On some CPUs, a zero-length `memcmp` with a dangling pointer takes a hundred nanoseconds.
         if self.head.is_empty() && head.is_empty() || self.head == head {
             return 0;
         }
@@ -152,11 +151,10 @@ impl Stream {
         closed
     }
 
-    /// All that has not been released rests on this record of the node's log, whatever frames it lies in: a round is stable whole or not
-    /// at all.
+    /// Makes all unreleased frames depend on `record` of this node's WAL, since a round becomes durable atomically.
     pub fn rests_on(&mut self, record: u64) {
         self.record = record;
-        // Hardly ever has a round closed one.
+        // This loop is usually empty: a round rarely has closed a frame already.
         let first = self.frames.partition_point(|&(_, end)| end <= self.released);
         let mut start = first.checked_sub(1).map_or(self.acked, |last| self.frames[last].1);
         for at in first..self.frames.len() {
@@ -175,14 +173,14 @@ impl Stream {
         self.open.map_or(0, |(start, _)| (self.end() - start) as usize - head)
     }
 
-    /// Adds a message, in a frame of its own where the open one would grow beyond `most` bytes; one that is longer than
-    /// that takes several. Gives how many frames were closed.
+    /// Appends a message. Starts a new frame if the open one would exceed `most` bytes, and splits a longer message
+    /// over several. Returns how many frames were closed.
     #[inline(always)]
     pub fn put(&mut self, kind: Kind, message: &[u8], most: usize, pressed: bool) -> u64 {
         self.make_room(message.len(), most, pressed) + self.go_on(kind, message, most, pressed)
     }
 
-    /// Closes the open frame unless so many bytes fit into it. Gives how many were closed.
+    /// Closes the open frame unless `bytes` more bytes fit. Returns how many frames were closed.
     #[inline(always)]
     fn make_room(&mut self, bytes: usize, most: usize, pressed: bool) -> u64 {
         let fits = self.open_len() == 0 || self.has_room(bytes, most);
@@ -192,8 +190,8 @@ impl Stream {
         u64::from(!fits)
     }
 
-    /// Adds messages without a copy, each piece as the tail of a frame. None is longer than `most`, and the last ends a message. Gives how many
-    /// frames were closed.
+    /// Appends messages without copying, with each piece as the tail of a frame. No piece may exceed `most` bytes, and
+    /// the last must end a message. Returns how many frames were closed.
     pub fn put_shared(&mut self, kind: Kind, pieces: &[Tail], most: usize, pressed: bool) -> u64 {
         let mut closed = 0;
         for (at, piece) in pieces.iter().enumerate() {
@@ -211,7 +209,7 @@ impl Stream {
         closed
     }
 
-    /// Goes on with a message: what the open frame has no room for comes in further ones, which belong to it.
+    /// Continues a message. Bytes that do not fit in the open frame go into continuation frames.
     #[inline(always)]
     pub fn go_on(&mut self, kind: Kind, mut bytes: &[u8], most: usize, pressed: bool) -> u64 {
         let mut closed = 0;
@@ -256,23 +254,23 @@ impl Stream {
         self.end()
     }
 
-    /// Lets everything up to a mark leave.
+    /// Allows the frames up to `mark` to be sent.
     pub fn release(&mut self, mark: u64) {
         self.released = self.released.max(mark.min(self.end()));
     }
 
-    /// Lets everything leave.
+    /// Allows all frames to be sent.
     #[inline]
     pub fn release_all(&mut self) {
         self.released = self.mark();
     }
 
-    /// Whether closed frames wait until they may leave.
+    /// Whether any frames wait to be released.
     pub fn holds(&self) -> bool {
         self.released < self.end()
     }
 
-    /// Takes back the frames that were closed after a mark, unless they may leave already.
+    /// Removes the frames that were closed after `mark`, except those already released.
     pub fn withdraw(&mut self, mark: u64) {
         assert!(self.open.is_none(), "frames are closed before they are held");
         let mark = mark.max(self.released);
@@ -295,7 +293,7 @@ impl Stream {
         (self.released - self.written) as usize
     }
 
-    /// Those bytes, in pieces that are not empty.
+    /// The bytes that may be written now, as non-empty slices.
     #[inline]
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let mut at = self.written;
@@ -321,18 +319,18 @@ impl Stream {
         self.touched = self.touched.max(self.written);
     }
 
-    /// Bytes that are kept: not acknowledged or not even written.
+    /// The number of buffered bytes: unacknowledged, or not yet written.
     #[inline]
     pub fn queued(&self) -> usize {
         (self.end() - self.acked) as usize
     }
 
-    /// Of those, the ones that may leave.
+    /// The number of buffered bytes that are released.
     pub fn due(&self) -> usize {
         (self.released - self.acked) as usize
     }
 
-    /// Of those that are kept, the ones of the payload that is under way. However long it is, that does not make the other side slow.
+    /// The buffered bytes of the oldest payload in flight. Its length alone does not show that the peer is slow.
     pub fn under_way(&self) -> usize {
         let mut end = self.acked;
         for &(_, next) in &self.frames {
@@ -345,7 +343,7 @@ impl Stream {
         (end - self.acked) as usize
     }
 
-    /// Bytes that may leave and have to wait behind that payload: if they are many, the other side does not take them.
+    /// The released bytes that wait behind the oldest payload. A large number means that the peer is not receiving.
     pub fn overdue(&self) -> usize {
         self.due().saturating_sub(self.under_way())
     }
@@ -355,7 +353,7 @@ impl Stream {
         self.acked_seq
     }
 
-    /// Takes an acknowledgement; false if it is of a frame that was never sent.
+    /// Handles an acknowledgement. Returns false if it covers a frame that was never sent.
     pub fn acked(&mut self, seq: u64) -> bool {
         if seq > self.last_seq {
             return false;
@@ -385,7 +383,7 @@ impl Stream {
         let spent = self.index(self.acked);
         if spent == self.buf.len() {
             self.buf.clear();
-            // A burst's buffer is given back.
+            // Free the memory that a burst needed.
             if self.buf.capacity() > 1 << 20 {
                 self.buf.shrink_to(1 << 16);
             }
@@ -396,7 +394,7 @@ impl Stream {
         }
     }
 
-    /// A sequenced frame arrived.
+    /// Checks the sequence number of an arriving frame, and counts the frame if it is new.
     #[inline]
     pub fn accept(&mut self, seq: u64, bytes: usize) -> Accept {
         if seq <= self.received {
@@ -410,7 +408,7 @@ impl Stream {
         Accept::New
     }
 
-    /// The payload that a frame just accepted ends, if it ends one.
+    /// Reassembles payloads. Returns the complete payload if the frame just accepted is its last.
     pub fn whole<'a>(&mut self, header: &Header, payload: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         if !header.more && self.parts.is_empty() {
             return Some(Cow::Borrowed(payload));
@@ -419,7 +417,7 @@ impl Stream {
         (!header.more).then(|| Cow::Owned(std::mem::take(&mut self.parts)))
     }
 
-    /// Takes back [`Stream::accept`] of the last frame: it was malformed.
+    /// Undoes [`Stream::accept`] for the last frame, because it was malformed.
     pub fn unaccept(&mut self) {
         self.received -= 1;
     }
@@ -429,13 +427,13 @@ impl Stream {
         self.received
     }
 
-    /// Bytes received that the other side does not know to have arrived.
+    /// The number of bytes received but not yet acknowledged.
     #[inline]
     pub fn untold(&self) -> usize {
         if self.told == self.received { 0 } else { self.untold.max(1) }
     }
 
-    /// The header of a frame without payload that says how far this side is.
+    /// The header of a heartbeat, which acknowledges all frames received.
     pub fn beat(&mut self, pressed: bool) -> Header {
         self.tell();
         Header { kind: Kind::Beat, pressed, more: false, seq: 0, ack: self.received, stable: 0 }
@@ -446,10 +444,11 @@ impl Stream {
         self.received == 0 && self.acked_seq == 0
     }
 
-    /// A new connection to the same incarnation, which has everything up to `seq`; false if that cannot be.
+    /// Resumes on a new connection to the same incarnation, which has all frames up to `seq`. Returns false if that is
+    /// impossible.
     #[must_use]
     pub fn resume(&mut self, seq: u64) -> bool {
-        // Nobody can have a frame that was not wholly written once.
+        // The peer cannot have a frame that was never completely written.
         let known = self.frames.iter().take_while(|&&(first, _)| first <= seq).last();
         let unseen = known.is_some_and(|&(_, end)| end > self.touched);
         if seq > self.last_seq || seq < self.acked_seq || unseen {
@@ -466,10 +465,10 @@ impl Stream {
         true
     }
 
-    /// The other side is a new incarnation.
+    /// Resets the stream for a new incarnation of the peer.
     pub fn restart(&mut self) {
         assert!(self.open.is_none(), "handshakes happen between rounds");
-        // Frames of which a byte was written may have arrived; and nobody can use the rest of a payload.
+        // Drop partly written frames too, since they may have arrived, and the useless remainder of a split payload.
         while !self.frames.is_empty() && (self.acked < self.touched || self.within) {
             self.forget_first();
         }
@@ -495,8 +494,8 @@ impl Stream {
         self.compact();
     }
 
-    /// Drops everything unsent and unacknowledged. What the other side sends still counts, so that the next
-    /// handshake's accounts agree.
+    /// Drops all unsent and unacknowledged frames. Keeps the receive position, so that both sides agree in the next
+    /// handshake.
     pub fn drop_outgoing(&mut self) {
         (self.open, self.within) = (None, false);
         let end = self.end();
@@ -507,7 +506,7 @@ impl Stream {
         self.compact();
     }
 
-    /// Forgets both directions: for clients, who would rather know than wait.
+    /// Resets both directions. For clients, which report an error instead of waiting.
     pub fn clear(&mut self) {
         self.drop_outgoing();
         self.restart();
@@ -528,7 +527,7 @@ mod tests {
         stream.pieces().flatten().copied().collect()
     }
 
-    /// Hands all that is unwritten over, and gives the payloads that are new to the receiver.
+    /// Transfers all unwritten bytes, and returns the payloads that are new to the receiver.
     fn pump(from: &mut Stream, to: &mut Stream) -> Vec<String> {
         let bytes = bytes(from);
         from.wrote(bytes.len());
@@ -577,9 +576,9 @@ mod tests {
         assert_eq!(a.queued(), 0);
     }
 
-    /// What was closed while the round went on is lost with the rest of it.
+    /// A frame that was closed in the middle of a round must be lost together with the rest of the round.
     #[test]
-    fn all_frames_of_a_round_rest_on_its_record() {
+    fn all_frames_of_a_round_depend_on_its_record() {
         let (mut stream, mut head) = (Stream::default(), Vec::new());
         points::push_head(&points::Points::default(), &mut head);
         stream.headed(&head, false);
@@ -596,7 +595,7 @@ mod tests {
         assert_eq!(records, [7; 4]);
     }
 
-    /// What is too long for a frame goes on in the next; a successor never gets the rest of it.
+    /// A new incarnation of the peer must never get the remainder of a split payload.
     #[test]
     fn a_long_payload_takes_several_frames() {
         let (mut a, mut b) = (Stream::default(), Stream::default());
@@ -620,7 +619,7 @@ mod tests {
         a.wrote(bytes.len());
         assert!(a.acked(5));
 
-        // The other side ends while the first part is on its way.
+        // The peer crashes while the first part is in flight.
         long(&mut a);
         send(&mut a, "next");
         let head = frame::HEADER + 5;
@@ -628,7 +627,7 @@ mod tests {
         a.restart();
         assert_eq!(pump(&mut a, &mut Stream::default()), ["!", "next"]);
         assert!(a.acked(2));
-        // Or when it has said that it has the first part, and nothing else was written.
+        // The peer crashes after it has acknowledged the first part, and nothing else was written.
         long(&mut a);
         send(&mut a, "next");
         a.wrote(head + frame::HEADER + 8);
@@ -638,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_what_lies_behind_the_payload_under_way() {
+    fn overdue_bytes_exclude_the_oldest_payload() {
         let mut stream = Stream::default();
         stream.put(Kind::Messages, &[7; 100], 8, false);
         stream.close(false);
@@ -653,7 +652,7 @@ mod tests {
         assert_eq!((stream.queued(), stream.overdue()), (frame::HEADER + 4, 0));
     }
 
-    /// What is taken back was never there: the next frame has its number.
+    /// The next frame reuses the sequence number of a withdrawn one.
     #[test]
     fn held_frames_can_be_taken_back() {
         let (mut a, mut b) = (Stream::default(), Stream::default());
@@ -678,16 +677,16 @@ mod tests {
         assert_eq!((a.queued(), pump(&mut a, &mut b).len()), (0, 0));
     }
 
-    /// Two streams go through the same; one copies all, the other only some.
+    /// Applies the same operations to two streams. One copies every message, and the other uses tails for some.
     #[test]
     fn tails_are_written_as_copies_would_be() {
-        let (mut dice, mut head) = (crate::store::tests::Dice::new(3), Vec::new());
+        let (mut rng, mut head) = (crate::store::tests::Dice::new(3), Vec::new());
         points::push_head(&points::Points::default(), &mut head);
         let mut both = [Stream::default(), Stream::default()];
         both.iter_mut().for_each(|stream| _ = stream.headed(&head, false));
         let (mut marks, most) = (vec![0], 500);
         for step in 0..20_000 {
-            let (what, n) = (dice.below(16), dice.below(1200) as usize + 1);
+            let (what, n) = (rng.below(16), rng.below(1200) as usize + 1);
             let message = Vec::from_iter((0..n).map(|at| (at + step) as u8));
             let mark = marks[marks.len() - 1 - n % marks.len().min(3)];
             for (shares, stream) in [false, true].into_iter().zip(&mut both) {

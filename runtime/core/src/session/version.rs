@@ -1,26 +1,26 @@
-//! Versions of a program: which of them may serve together.
+//! Decides which versions of a program may run together.
 //!
-//! Equal programs always may. Two different ones may for the time of an upgrade, if the deployment of one of them names the
-//! other, and if they agree on everything that the two sides say to each other.
+//! Identical programs always may. Two different ones may during an upgrade, if the deployment of one lists the other as
+//! compatible, and they agree on all messages and requests that they exchange.
 
 use super::hello::{Refusal, Who};
 use crate::data::Schema;
 use crate::node::{MessageInfo, Protocol, RequestInfo};
 use crate::wire::{Reader, put_varint};
 
-/// Bytes of names and hashes that a greeting has room for, of messages and of requests.
+/// The room in a handshake for the names and hashes of messages, and again for those of requests, in bytes.
 const ROOM: usize = 1500;
 
-/// What a program is to others.
+/// A program's version, as sent in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Version {
     /// The protocol's fingerprint.
     pub fingerprint: u64,
-    /// Fingerprints of other versions that the deployment lets take part.
+    /// The fingerprints of other versions that the deployment declares compatible.
     pub compatible: Vec<u64>,
-    /// What nodes say to each other; none of a client.
+    /// The messages between nodes. Empty for a client.
     pub messages: Vec<Exchanged>,
-    /// What clients ask for.
+    /// The client requests.
     pub requests: Vec<Exchanged>,
 }
 
@@ -29,15 +29,15 @@ pub struct Version {
 pub struct Exchanged {
     /// Its name.
     pub name: String,
-    /// A hash of all that two sides have to agree on.
+    /// A hash of everything about it that both sides must agree on.
     pub hash: u64,
 }
 
 impl Version {
-    /// What a program is as a node, a client or a tool, which only asks questions.
+    /// The version of `protocol` for a node, a client or a tool. A tool has neither messages nor requests.
     pub fn new(protocol: &dyn Protocol, who: Who) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
-        // Who is who, and how something is delivered and routed, is part of the agreement. Of that the text knows all.
+        // Roles, delivery and routing must agree too. The declaration's text covers them all.
         let say = |word: &str, name: &str, rest: String, types: Vec<&Schema>| {
             let declared = declaration(protocol.text(), &format!("{word} {name}("));
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
@@ -48,7 +48,7 @@ impl Version {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
                 say("message", m.name, format!("{} {}", m.tag, m.role), types)
             };
-            // What calls bring does not come from another node, nor that a client has gone.
+            // Call results and `gone` notices do not come from other nodes.
             let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
             let outside: Vec<u16> =
                 answers.chain(protocol.requests().iter().filter_map(|r| r.gone)).collect();
@@ -69,9 +69,9 @@ impl Version {
         version
     }
 
-    /// Whether a node of this version may talk with somebody.
+    /// Checks whether a node of this version may talk to `who`, which has the version `other`.
     pub fn admits(&self, other: &Version, who: Who) -> Result<(), Refusal> {
-        // What tools ask for says itself what it is: `status` shows nodes of all versions.
+        // Responses to tools are self-describing, so `status` can show nodes of any version.
         if self.fingerprint == other.fingerprint || who == Who::Tool {
             return Ok(());
         }
@@ -82,12 +82,12 @@ impl Version {
         }
         let unknown = |to: &[Exchanged], of: &[Exchanged]| of.iter().find(|one| !to.contains(one)).cloned();
         let differs = match who {
-            // They send each other whatever there is.
+            // Nodes may send each other any message.
             Who::Node(_) => {
                 let (ours, theirs) = (&self.messages, &other.messages);
                 unknown(ours, theirs).or_else(|| unknown(theirs, ours))
             }
-            // It asks only for what it knows.
+            // A client sends only the requests that it knows.
             _ => unknown(&self.requests, &other.requests),
         };
         match differs {
@@ -119,7 +119,8 @@ impl Version {
     }
 }
 
-/// So many that a greeting has room for them: if they are more, one stands for all, and nobody is told which one differs.
+/// Fits a list into a handshake. A list that is too long becomes one combined hash, which cannot show which item
+/// differs.
 fn bounded(all: Vec<Exchanged>) -> Vec<Exchanged> {
     if all.iter().map(|one| one.name.len() + 10).sum::<usize>() <= ROOM {
         return all;
@@ -136,7 +137,7 @@ impl Exchanged {
     }
 }
 
-/// Whether a stranger's bytes may be shown as the name of something.
+/// Whether untrusted text is safe to display as a name.
 pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
@@ -145,7 +146,7 @@ fn word(input: &mut Reader<'_>) -> Option<u64> {
     input.array().ok().map(u64::from_le_bytes)
 }
 
-/// The statement of a canonical text that begins so; its further lines are indented.
+/// The statement of the canonical text that starts with `begins`, including its indented continuation lines.
 fn declaration(text: &str, begins: &str) -> String {
     let mut lines = text.lines().skip_while(|line| !line.starts_with(begins));
     let first = lines.next().unwrap_or_default();
@@ -169,12 +170,12 @@ mod tests {
         let old = version(1, &[("vote", 10)], &[("commit", 20)]);
         let (node, client) = (Who::Node(3), Who::Client(7));
         assert_eq!(old.admits(&old, node), Ok(()));
-        // Another request is none of the nodes' business.
+        // An additional request does not matter between nodes.
         let mut new = version(2, &[("vote", 10)], &[("commit", 20), ("abort", 30)]);
         assert_eq!(old.admits(&new, node), Err(Refusal::Fingerprint { expected: 1, found: 2 }));
         assert_eq!(old.admits(&new, Who::Tool), Ok(()));
         new.compatible = vec![1];
-        // Whoever is new knows of the old one, whichever dials.
+        // It is enough that the new version lists the old one, whichever side dials.
         assert_eq!((old.admits(&new, node), new.admits(&old, node)), (Ok(()), Ok(())));
         let differs = |name: &str| Err(Refusal::Message { name: name.into() });
         assert_eq!((new.admits(&old, client), old.admits(&new, client)), (Ok(()), differs("abort")));

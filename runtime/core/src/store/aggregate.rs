@@ -1,11 +1,12 @@
-//! Aggregated views: a state per group, from which the group's row follows.
+//! Aggregated views: each group has an accumulator, from which its row is computed. *Settling* a group recomputes that
+//! row.
 
 use super::map::Map;
 use std::hash::Hash;
 
 #[derive(Clone, Debug)]
 struct Slot<A, O> {
-    /// Combinations of matched rows in the group: none, no row.
+    /// The number of rule matches in the group. With none, the group has no row.
     support: i64,
     state: A,
     /// The row as it was settled last.
@@ -17,7 +18,7 @@ struct Slot<A, O> {
 #[derive(Debug)]
 pub struct Aggregated<G, A, O> {
     groups: Map<G, Slot<A, O>>,
-    /// Without plain columns there is one group at most, which is here instead.
+    /// Without plain columns there is at most one group, which is stored here instead.
     only: Option<(G, Slot<A, O>)>,
     dirty: Vec<G>,
     visible: usize,
@@ -32,7 +33,7 @@ impl<G, A, O> Default for Aggregated<G, A, O> {
 }
 
 impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<G, A, O> {
-    /// A group's accumulators, to add a combination of matched rows (`sign` 1) or retract one (−1).
+    /// A group's accumulators, for adding a rule match (`sign` 1) or retracting one (−1).
     #[inline]
     pub fn change(&mut self, group: G, sign: i64) -> &mut A {
         let dirty = &mut self.dirty;
@@ -66,7 +67,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
             self.dirty = groups;
         }
     }
-    /// Settles a group; `value` computes its row, if it has one. Gives the old and the new row where they differ.
+    /// Settles a group, whose row `value` computes. Returns the old and the new row if they differ.
     #[inline]
     pub fn settle(
         &mut self,
@@ -98,7 +99,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     pub fn get(&self, group: &G) -> Option<&O> {
         self.only.as_ref().map(|only| &only.1).or_else(|| self.groups.get(group))?.shown.as_ref()
     }
-    /// All rows as settled last, in an order that means nothing.
+    /// All rows as last settled, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&G, &O)> {
         let only = self.only.iter().map(|(group, slot)| (group, slot));
         only.chain(self.groups.iter()).filter_map(|(group, slot)| Some((group, slot.shown.as_ref()?)))
@@ -113,7 +114,7 @@ impl<G: Hash + Eq + Clone, A: Default + Clone, O: Clone + PartialEq> Aggregated<
     pub fn is_empty(&self) -> bool {
         self.visible == 0
     }
-    /// Forgets everything.
+    /// Removes all groups.
     pub fn clear(&mut self) {
         self.groups.clear();
         self.only = None;

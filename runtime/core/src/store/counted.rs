@@ -1,7 +1,7 @@
-//! Views by derivation counts.
+//! Views that are maintained by counting derivations.
 //!
-//! Rules add and retract derivations at any time; rows appear and disappear only when the view is settled,
-//! which the tick does in the order of the views. In between, readers see the view as it was settled last.
+//! Rules add and retract derivations at any time, but rows appear and disappear only when the view is *settled*. A tick
+//! settles its views in order. In between, readers see the view as it was last settled.
 
 use super::map::Map;
 use std::hash::Hash;
@@ -79,7 +79,7 @@ impl<R: Hash + Eq + Clone> Counted<R> {
     pub fn is_lost(&self, row: &R) -> bool {
         self.rows.get(row).is_some_and(|count| count.visible && count.derivations == 0)
     }
-    /// After [`Counted::take`]: the row need not be settled now, it keeps its state.
+    /// Marks a row from [`Counted::take`] as clean without settling it, so it keeps its visibility.
     #[inline]
     pub fn keep(&mut self, row: &R) {
         if let Some(count) = self.rows.get_mut(row) {
@@ -113,7 +113,7 @@ impl<R: Hash + Eq + Clone> Counted<R> {
     pub fn contains(&self, row: &R) -> bool {
         self.rows.get(row).is_some_and(|count| count.visible)
     }
-    /// The rows of the view as it was settled last, in an order that means nothing.
+    /// The rows of the view as last settled, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = &R> {
         self.rows.iter().filter(|(_, count)| count.visible).map(|(row, _)| row)
     }
@@ -127,7 +127,7 @@ impl<R: Hash + Eq + Clone> Counted<R> {
     pub fn is_empty(&self) -> bool {
         self.visible == 0
     }
-    /// Forgets everything.
+    /// Removes all rows.
     pub fn clear(&mut self) {
         self.rows.clear();
         self.lost.clear();
@@ -144,14 +144,14 @@ mod tests {
 
     #[test]
     fn shows_what_has_derivations() {
-        let mut dice = Dice::new(5);
+        let mut rng = Dice::new(5);
         let mut view = Counted::<(u64,)>::default();
         let (mut counts, mut shown) = (BTreeMap::<u64, i64>::new(), BTreeSet::new());
         for _ in 0..5_000 {
-            for _ in 0..dice.below(6) {
-                let row = dice.below(20);
+            for _ in 0..rng.below(6) {
+                let row = rng.below(20);
                 let count = counts.entry(row).or_default();
-                let change = if *count > 0 && dice.below(2) == 0 { -1 } else { 1 };
+                let change = if *count > 0 && rng.below(2) == 0 { -1 } else { 1 };
                 *count += change;
                 view.add((row,), change);
             }

@@ -1,4 +1,5 @@
-//! Rows as values, for tools and the verifier. Generated code only names the columns: the rest is compiled once.
+//! Type-erased access to rows, for tools and the verifier. Generated code only lists the columns; the rest is compiled
+//! once.
 
 use crate::data::Data;
 use crate::value::Value;
@@ -61,7 +62,7 @@ impl Traced {
     }
 }
 
-/// Some of a relation's rows.
+/// A page of a relation's rows, being collected.
 pub struct Page {
     skip: usize,
     most: usize,
@@ -69,7 +70,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// Whether the next row comes before the page.
+    /// Skips the next row if it comes before the page, and returns whether it did.
     pub fn skips(&mut self) -> bool {
         self.skip.checked_sub(1).map(|left| self.skip = left).is_some()
     }
@@ -84,7 +85,8 @@ impl Page {
     }
 }
 
-/// Fills a page with rows of the relation that has this place in a list of names; false if the node does not keep them.
+/// Fills a page with rows of the relation at this index in a list of names. Returns false if the node does not keep
+/// them.
 pub type Scan<'a> = &'a dyn Fn(usize, &mut Page) -> bool;
 
 /// See [`crate::node::Node::some_rows`].

@@ -1,20 +1,20 @@
-//! Events of one tick.
+//! Containers for the events of one tick.
 
 use super::map::hash_of;
 use super::positions::{FEW, Positions};
 use hashbrown::HashTable;
 use std::hash::{Hash, Hasher};
 
-/// Events that several derivations may give: each is kept once. Events that cannot be derived twice are
-/// plain vectors.
+/// A deduplicating set, for events that may be derived more than once. Other events use plain vectors.
 ///
-/// Most ticks have events from one rule only, which often cannot repeat itself: those are appended without
-/// a look, and hashed only when another rule adds to them. Nor are rows hashed as long as each is greater than the one before.
+/// In most ticks all events come from one rule, which often cannot produce duplicates. Such rows are appended
+/// unchecked, and hashed only when another rule adds to the set. Rows are also not hashed while they arrive in
+/// ascending order.
 #[derive(Debug)]
 pub struct EventSet<R> {
     rows: Vec<R>,
     index: Positions,
-    /// The rule that gave all rows, none of them twice.
+    /// The rule that produced all rows, if there is one and it cannot produce duplicates.
     only: Option<u32>,
     /// How many rows at the beginning are known to ascend.
     ascending: usize,
@@ -22,7 +22,7 @@ pub struct EventSet<R> {
 
 super::clone_container!(EventSet<R> { [rows], index, only, ascending });
 
-/// The numbers that a row begins with, as its hash has them: an id without its route.
+/// Captures the leading integers that a row feeds to its hash. For an id, they exclude the route.
 #[derive(Default)]
 struct Lead {
     words: [u64; 3],
@@ -50,7 +50,8 @@ impl Hasher for Lead {
     }
 }
 
-/// An order of all rows in which ids ascend as they are drawn. Their own begins with the route, which scatters.
+/// Whether `first` precedes `second` in a total order in which ids ascend as they are generated. The `Ord` of `Id`
+/// compares the route first, which is scattered.
 #[inline(always)]
 fn ascend<R: Hash + Ord>(first: &R, second: &R) -> bool {
     let lead = |row: &R| {
@@ -69,7 +70,7 @@ impl<R> Default for EventSet<R> {
 }
 
 impl<R: Hash + Ord> EventSet<R> {
-    /// With room for so many rows.
+    /// An empty set with capacity for `rows` rows.
     pub fn with_capacity(rows: usize) -> Self {
         EventSet { rows: Vec::with_capacity(rows), ..Self::default() }
     }
@@ -119,7 +120,7 @@ impl<R: Hash + Ord> EventSet<R> {
         self.index.catch_up(self.rows.len(), &|&at| hash_of(&self.rows[at as usize]));
         self.index.find(hash_of(row), |&at| self.rows[at as usize] == *row).is_some()
     }
-    /// Adds an event of a rule that gives none twice; false if it was there.
+    /// Adds an event from `rule`, which produces no duplicates. Returns false if the event was already present.
     #[inline]
     pub fn insert_distinct(&mut self, rule: u32, row: R) -> bool {
         if self.rows.is_empty() {
@@ -150,7 +151,7 @@ impl<R: Hash + Ord> EventSet<R> {
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
-    /// Forgets all, keeping memory.
+    /// Removes all events, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
         self.index.clear();
@@ -218,7 +219,7 @@ impl<P: Hash + Eq> EventIndex<P> {
         std::iter::successors(first, |&at| Some(self.next[at as usize]).filter(|&at| at != END))
             .map(|at| at as usize)
     }
-    /// Forgets all, keeping memory.
+    /// Empties the index, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
         self.first.clear();
@@ -233,7 +234,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn ids_in_the_order_of_their_draws_are_not_hashed() {
+    fn ids_in_generation_order_are_not_hashed() {
         let row =
             |serial: u64| (7u32, crate::id::Id { route: (serial * 37 % 64) as u32, node: 1, serial }, true);
         let mut set: EventSet<_> = (0..100).map(row).collect();
@@ -243,20 +244,20 @@ mod tests {
 
     #[test]
     fn each_event_once_and_found_by_prefix() {
-        let mut dice = Dice::new(11);
+        let mut rng = Dice::new(11);
         let (mut set, mut index) = (EventSet::<(u64, u64)>::default(), EventIndex::<(u64,)>::default());
         for _ in 0..500 {
             let mut twin = BTreeSet::new();
-            // A rule that does not repeat itself, then others; or others at once.
-            let distinct = dice.below(40) * dice.below(2);
+            // Either a rule without duplicates comes first, or other rules insert from the start.
+            let distinct = rng.below(40) * rng.below(2);
             for n in 0..distinct {
                 assert!(set.insert_distinct(3, (n, 7)) && twin.insert((n, 7)));
             }
-            for n in 0..dice.below(2) * 20 {
+            for n in 0..rng.below(2) * 20 {
                 assert_eq!(set.insert((n, 5)), twin.insert((n, 5)));
             }
-            for _ in 0..dice.below(60) {
-                let row = (dice.below(6), dice.below(8));
+            for _ in 0..rng.below(60) {
+                let row = (rng.below(6), rng.below(8));
                 assert_eq!(set.insert(row), twin.insert(row));
             }
             assert_eq!(set.insert_distinct(3, (100, 7)), twin.insert((100, 7)));

@@ -1,4 +1,4 @@
-//! Accumulators of aggregates. Those of views take retractions; events only ever add.
+//! Accumulators for aggregates. Those of views support retraction; those of events only add.
 
 use super::multi::SmallSet;
 use super::range::{Integer, RangeSet};
@@ -7,18 +7,18 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hash;
 
-/// How far from its ends the run of a [`Bag`] is searched and shifted.
+/// Within this distance of its ends, the run of a [`Bag`] is shifted to insert or remove a value.
 const NEAR: usize = 64;
 
-/// A multiset in order: `min`, `max`, `min(b => v)`, `max(b => v)`, `collect`.
+/// An ordered multiset, for `min`, `max`, `min(b => v)`, `max(b => v)` and `collect`.
 ///
-/// What is counted up and forgotten in order (slots, rounds, times) comes and goes near the ends, where a row of
-/// values costs a tenth of a tree; what comes elsewhere is kept in a tree.
+/// Values that increase and are removed in order (slots, rounds, times) change only near the ends. They are kept in a
+/// sorted deque, the *run*, at a tenth of the cost of a tree. Other values are kept in a tree.
 #[derive(Clone, Debug)]
 pub struct Bag<T> {
-    /// In order, with multiplicities. Where one is zero the value is not there; never at the ends.
+    /// Sorted values with their multiplicities. Multiplicity zero is a tombstone, which is never at an end.
     run: VecDeque<(T, i64)>,
-    /// Zeros in the run: at most half of it.
+    /// The number of tombstones, at most half of the run.
     zeros: usize,
     /// Values that are not in the run, with multiplicities that are not zero.
     rest: BTreeMap<T, i64>,
@@ -31,7 +31,7 @@ impl<T> Default for Bag<T> {
 }
 
 impl<T: Ord + Clone> Bag<T> {
-    /// Adds `sign` times x.
+    /// Adds `x` with multiplicity `sign`.
     pub fn add(&mut self, x: T, sign: i64) {
         let len = self.run.len();
         let place = if self.run.back().is_some_and(|last| last.0 < x) {
@@ -59,7 +59,7 @@ impl<T: Ord + Clone> Bag<T> {
             Err(at) => self.add_absent(at, x, sign),
         }
     }
-    /// Where x is in this part of the run, or would be.
+    /// Binary search for `x` in `from..to` of the run.
     fn search(&self, x: &T, from: usize, to: usize) -> Result<usize, usize> {
         let (mut low, mut high) = (from, to);
         while low < high {
@@ -68,7 +68,7 @@ impl<T: Ord + Clone> Bag<T> {
         }
         if low < self.run.len() && self.run[low].0 == *x { Ok(low) } else { Err(low) }
     }
-    /// Adds what is not in the run, where it would be at `at`.
+    /// Adds a value that is not in the run. `at` is its sorted position there.
     fn add_absent(&mut self, at: usize, x: T, sign: i64) {
         let near = at <= NEAR || at + NEAR >= self.run.len();
         match if near && self.rest.is_empty() { None } else { Some(self.rest.entry(x.clone())) } {
@@ -82,7 +82,7 @@ impl<T: Ord + Clone> Bag<T> {
             _ => self.run.insert(at, (x, sign)),
         }
     }
-    /// Takes a value out whose multiplicity has become zero: at once near the ends, otherwise some time.
+    /// Removes a value whose multiplicity has become zero: immediately near the ends, and lazily elsewhere.
     fn drop_zero(&mut self, at: usize) {
         if at <= NEAR || at + NEAR >= self.run.len() {
             self.run.remove(at);
@@ -102,29 +102,29 @@ impl<T: Ord + Clone> Bag<T> {
             self.zeros = 0;
         }
     }
-    /// The least.
+    /// The minimum.
     pub fn min(&self) -> Option<&T> {
         let (run, rest) = (self.run.front().map(|e| &e.0), self.rest.first_key_value().map(|e| e.0));
         if run.is_some() && rest.is_some() { run.min(rest) } else { run.or(rest) }
     }
-    /// The greatest.
+    /// The maximum.
     pub fn max(&self) -> Option<&T> {
         let (run, rest) = (self.run.back().map(|e| &e.0), self.rest.last_key_value().map(|e| e.0));
         run.max(rest)
     }
-    /// A copy of the least.
+    /// A clone of the minimum.
     pub fn least(&self) -> Option<T> {
         self.min().cloned()
     }
-    /// A copy of the greatest.
+    /// A clone of the maximum.
     pub fn greatest(&self) -> Option<T> {
         self.max().cloned()
     }
-    /// How many different ones there are.
+    /// The number of distinct values.
     pub fn distinct(&self) -> u64 {
         (self.run.len() - self.zeros + self.rest.len()) as u64
     }
-    /// Different ones, with how often each is there, in order.
+    /// The distinct values with their multiplicities, in order.
     fn iter(&self) -> impl Iterator<Item = (&T, i64)> {
         let mut run = self.run.iter().filter(|(_, n)| *n != 0).map(|(x, n)| (x, *n)).peekable();
         let mut rest = self.rest.iter().map(|(x, n)| (x, *n)).peekable();
@@ -134,26 +134,26 @@ impl<T: Ord + Clone> Bag<T> {
             (None, _) => rest.next(),
         })
     }
-    /// Different ones, in order.
+    /// The distinct values, in order.
     pub fn keys(&self) -> impl Iterator<Item = &T> {
         self.iter().map(|(x, _)| x)
     }
-    /// All in order, with repetitions.
+    /// All values in order, including duplicates.
     pub fn collect(&self) -> Vec<T> {
         self.iter().flat_map(|(x, n)| (0..n).map(|_| x.clone())).collect()
     }
 }
 
-/// A multiset of numbers, of which the least and the greatest are asked for. Slots that lie densely share a word, whatever the order in
-/// which they come: from several partitions, say, which a [`Bag`] would keep one by one in its tree.
+/// A bitmap multiset of integers, for `min` and `max`. Dense numbers share a word in whatever order they arrive. A
+/// [`Bag`] would put each into its tree if they came out of order, as slots from several partitions do.
 #[derive(Clone, Debug, Default)]
 pub struct Ends {
-    /// Which numbers are there, by sixty-fours, from the word `first` on. No word at an end is 0.
+    /// A bitmap of 64 numbers per word, starting at word `first`. The words at the ends are never 0.
     run: VecDeque<u64>,
     first: u64,
-    /// Words that were far from the run when they came; none is 0. A number is in one of the two.
+    /// Nonzero words that were far from the run when they were added. Each number is either here or in the run.
     rest: BTreeMap<u64, u64>,
-    /// How often, where that is not once.
+    /// The multiplicities other than 1.
     times: BTreeMap<u64, i64>,
 }
 
@@ -161,7 +161,7 @@ impl Ends {
     /// The most words in the run.
     const LONGEST: u64 = 1 << 12;
 
-    /// Adds `sign` times x.
+    /// Adds `x` with multiplicity `sign`.
     #[inline]
     pub fn add(&mut self, x: u64, sign: i64) {
         let bit = 1 << (x % 64);
@@ -195,13 +195,13 @@ impl Ends {
             self.times.insert(x, times);
         }
     }
-    /// Lets the run grow up to a word, if that is near; says whether it has it then.
+    /// Extends the run to the word `at`, if that is near. Returns whether the run then contains the word.
     fn reach(&mut self, at: u64) -> bool {
         if self.run.is_empty() {
             self.first = at;
         }
         let end = self.first + self.run.len() as u64;
-        // The run is bounded, since numbers may leave from its middle, where their words stay.
+        // Bound the run, because words in its middle stay allocated after their numbers are removed.
         let room = Ends::LONGEST.saturating_sub(self.run.len() as u64).min(NEAR as u64);
         if at + room < self.first || at >= end + room {
             return false;
@@ -211,13 +211,13 @@ impl Ends {
         self.first = self.first.min(at);
         true
     }
-    /// The least.
+    /// The minimum.
     pub fn least(&self) -> Option<u64> {
         let words =
             self.run.front().map(|word| (&self.first, word)).into_iter().chain(self.rest.first_key_value());
         words.map(|(at, word)| at * 64 + u64::from(word.trailing_zeros())).min()
     }
-    /// The greatest.
+    /// The maximum.
     pub fn greatest(&self) -> Option<u64> {
         let run = self.run.back().map(|word| (self.first + self.run.len() as u64 - 1, *word));
         let words = run.into_iter().chain(self.rest.last_key_value().map(|(at, word)| (*at, *word)));
@@ -225,17 +225,17 @@ impl Ends {
     }
 }
 
-/// `min(b => v)` on a bag of pairs: the v of the least b, of those the least.
+/// `min(b => v)` on a bag of pairs: the `v` of the least `b`, and the least such `v` on a tie.
 pub fn min_by<B: Ord + Clone, V: Ord + Clone>(bag: &Bag<(B, V)>) -> Option<V> {
     bag.min().map(|e| e.1.clone())
 }
 
-/// `max(b => v)` on a bag of pairs: the v of the greatest b, of those the greatest.
+/// `max(b => v)` on a bag of pairs: the `v` of the greatest `b`, and the greatest such `v` on a tie.
 pub fn max_by<B: Ord + Clone, V: Ord + Clone>(bag: &Bag<(B, V)>) -> Option<V> {
     bag.max().map(|e| e.1.clone())
 }
 
-/// `count(x)`: different x, with multiplicities so that retractions are exact.
+/// `count(x)`: the distinct values, with multiplicities so that retractions are exact.
 #[derive(Clone, Debug)]
 pub struct Distinct<T>(SmallSet<T>);
 
@@ -246,12 +246,12 @@ impl<T> Default for Distinct<T> {
 }
 
 impl<T: Hash + Eq + Clone> Distinct<T> {
-    /// Adds `sign` times x.
+    /// Adds `x` with multiplicity `sign`.
     #[inline]
     pub fn add(&mut self, x: T, sign: i64) {
         self.0.add(x, sign);
     }
-    /// How many different ones there are.
+    /// The number of distinct values.
     #[inline]
     pub fn count(&self) -> u64 {
         self.0.len() as u64
@@ -262,7 +262,8 @@ impl<T: Hash + Eq + Clone> Distinct<T> {
 #[derive(Clone, Debug)]
 pub struct Gaps<T> {
     set: RangeSet<T>,
-    /// How much more often a number was added than `set` says; less than 0 for what was retracted before it was.
+    /// Each number's multiplicity beyond its presence in `set`. It is negative if a retraction came before its
+    /// addition.
     more: BTreeMap<T, i64>,
 }
 
@@ -273,7 +274,7 @@ impl<T> Default for Gaps<T> {
 }
 
 impl<T: Integer> Gaps<T> {
-    /// Adds n `sign` times. A retraction may come before what it takes back.
+    /// Adds `n` with multiplicity `sign`. A retraction may come before the addition that it cancels.
     pub fn add(&mut self, n: T, sign: i64) {
         let more = self.more.remove(&n).unwrap_or(0) + sign;
         let more = match more.signum() {
@@ -291,25 +292,25 @@ impl<T: Integer> Gaps<T> {
     }
 }
 
-/// The place of x in the order of `choose(x)`: least hash first, then least x.
+/// The sort key of `x` for `choose(x)`, which picks the least key, and then the least `x`.
 pub fn lot<T: Data>(seed: u64, x: &T) -> u64 {
     let mut hasher = StableHasher::new(seed);
     x.stable_hash(&mut hasher);
     hasher.finish()
 }
 
-/// `choose(x)` over a bag: the one whose lot is drawn.
+/// `choose(x)` over a bag: the value with the least [`lot`].
 pub fn choose<T: Data>(bag: &Bag<T>, seed: u64) -> Option<T> {
     bag.keys().min_by_key(|x| (lot(seed, *x), *x)).cloned()
 }
 
 /// Numbers that can be summed up.
 pub trait Summand: Copy + Default {
-    /// The sum modulo the type's size, and how often that was passed: upwards 1, downwards -1.
+    /// The wrapping sum, and the direction of the wrap: 1 upwards, -1 downwards, or 0.
     fn plus(self, x: Self) -> (Self, i64);
-    /// The difference in the same way.
+    /// The wrapping difference, and the direction of the wrap.
     fn minus(self, x: Self) -> (Self, i64);
-    /// Adds `x` `times` times, and panics on overflow. Kept for programs of release 9982fdd5.
+    /// Adds `x` `times` times, and panics on overflow. Code generated by release 9982fdd5 needs this.
     #[doc(hidden)]
     fn add_times(&mut self, x: Self, times: i64) {
         for _ in 0..times.unsigned_abs() {
@@ -339,17 +340,17 @@ macro_rules! summands {
 }
 summands!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128);
 
-/// `sum(n)`, whatever its size: a sum beyond its type has no value, and gets one again when enough is taken back.
+/// An exact `sum(n)`. While the sum overflows its type it has no result, but retractions can bring it back into range.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Total<T> {
     /// The sum modulo the type's size.
     sum: T,
-    /// How many times that size is missing.
+    /// The net number of wraps.
     over: i64,
 }
 
 impl<T: Summand> Total<T> {
-    /// Adds x so many times.
+    /// Adds `x` with multiplicity `times`.
     #[inline]
     pub fn add(&mut self, x: T, times: i64) {
         for _ in 0..times.unsigned_abs() {
@@ -357,14 +358,14 @@ impl<T: Summand> Total<T> {
             (self.sum, self.over) = (sum, self.over + over);
         }
     }
-    /// The sum, if its type holds it.
+    /// The sum, or `None` if it overflows its type.
     #[inline]
     pub fn get(&self) -> Option<T> {
         (self.over == 0).then_some(self.sum)
     }
 }
 
-/// `min(x)` of something that is never taken back.
+/// `min(x)` without retractions.
 #[inline]
 pub fn keep_min<T: Ord>(into: &mut Option<T>, x: T) {
     if into.as_ref().is_none_or(|best| x < *best) {
@@ -372,7 +373,7 @@ pub fn keep_min<T: Ord>(into: &mut Option<T>, x: T) {
     }
 }
 
-/// `max(x)` of something that is never taken back.
+/// `max(x)` without retractions.
 #[inline]
 pub fn keep_max<T: Ord>(into: &mut Option<T>, x: T) {
     if into.as_ref().is_none_or(|best| x > *best) {
@@ -400,7 +401,7 @@ pub fn merge_min<T: Ord + Clone>(into: &mut T, with: &T) -> bool {
     shrinks
 }
 
-/// `sum(n)`, which panics on overflow. Kept for programs of release 9982fdd5.
+/// `sum(n)`, which panics on overflow. Code generated by release 9982fdd5 calls this.
 #[doc(hidden)]
 pub fn sum<T: Summand>(into: &mut T, x: T, sign: i64) {
     into.add_times(x, sign);
@@ -413,10 +414,11 @@ mod tests {
 
     #[test]
     fn ends_are_those_of_a_bag() {
-        let mut dice = Dice::new(17);
+        let mut rng = Dice::new(17);
         let (mut ends, mut bag, mut added) = (Ends::default(), Bag::<u64>::default(), Vec::new());
         for step in 0..60_000 {
-            // Within few words; then on both sides of what is near the run; then counting up, past numbers that stay.
+            // Three phases: within a few words; around the limit of the run's reach; counting up past numbers that
+            // stay.
             let (stride, from) = [(21, 0), (1500, 0), (40, step * 30)][step as usize / 20_000];
             if step == 40_000 {
                 for x in (from..).step_by(3000).take(4) {
@@ -424,12 +426,12 @@ mod tests {
                     bag.add(x, 1);
                 }
             }
-            let (x, sign) = match dice.below(12) < added.len() as u64 {
-                true => added.swap_remove(dice.below(added.len() as u64) as usize),
+            let (x, sign) = match rng.below(12) < added.len() as u64 {
+                true => added.swap_remove(rng.below(added.len() as u64) as usize),
                 false => {
                     // Retractions may come first.
-                    let x = (from + dice.below(9) * stride).wrapping_sub(64);
-                    let sign = [1, 1, 1, 1, 1, 1, 2, -1][dice.below(8) as usize];
+                    let x = (from + rng.below(9) * stride).wrapping_sub(64);
+                    let sign = [1, 1, 1, 1, 1, 1, 2, -1][rng.below(8) as usize];
                     added.push((x, -sign));
                     (x, sign)
                 }
@@ -443,13 +445,13 @@ mod tests {
 
     #[test]
     fn accumulators_follow_a_multiset() {
-        let mut dice = Dice::new(13);
+        let mut rng = Dice::new(13);
         let (mut bag, mut distinct, mut gaps) =
             (Bag::<u64>::default(), Distinct::<u64>::default(), Gaps::<u64>::default());
         let mut twin = Vec::new();
         for _ in 0..20_000 {
-            let x = dice.below(25);
-            let sign = if dice.below(2) == 0 && twin.contains(&x) { -1 } else { 1 };
+            let x = rng.below(25);
+            let sign = if rng.below(2) == 0 && twin.contains(&x) { -1 } else { 1 };
             match sign {
                 1 => twin.push(x),
                 _ => drop(twin.swap_remove(twin.iter().position(|y| *y == x).expect("it is there"))),
@@ -477,9 +479,9 @@ mod tests {
     fn sums_may_pass_the_ends_of_their_type() {
         let (mut total, mut signed) = (Total::<u8>::default(), Total::<i8>::default());
         let (mut exact, mut exact_signed) = (0i64, 0i64);
-        let mut dice = Dice::new(5);
+        let mut rng = Dice::new(5);
         for _ in 0..5_000 {
-            let (x, times) = (dice.below(256) as u8, dice.below(3) as i64 - 1);
+            let (x, times) = (rng.below(256) as u8, rng.below(3) as i64 - 1);
             total.add(x, times);
             exact += i64::from(x) * times;
             assert_eq!(total.get(), u8::try_from(exact).ok());
@@ -489,11 +491,11 @@ mod tests {
         }
     }
 
-    /// Values that come nearly in order and go in order, as slots do, and some from anywhere.
+    /// Most values are added nearly in order and removed in order, as slots are. Some are random.
     #[test]
     fn a_bag_of_many_follows_a_multiset() {
         for anywhere in [0, 5, 50] {
-            let mut dice = Dice::new(anywhere);
+            let mut rng = Dice::new(anywhere);
             let (mut bag, mut twin) = (Bag::<u64>::default(), BTreeMap::<u64, i64>::new());
             let add = |bag: &mut Bag<u64>, twin: &mut BTreeMap<u64, i64>, x: u64, sign: i64| {
                 bag.add(x, sign);
@@ -506,14 +508,14 @@ mod tests {
             let mut in_tree = 0;
             for step in 0..12_000 {
                 let front = 1000 + step;
-                let x = match dice.below(100) < anywhere {
-                    true => dice.below(front + 500),
-                    false => front - dice.below(8),
+                let x = match rng.below(100) < anywhere {
+                    true => rng.below(front + 500),
+                    false => front - rng.below(8),
                 };
                 add(&mut bag, &mut twin, x, 1);
-                let goes = match dice.below(100) < anywhere {
+                let goes = match rng.below(100) < anywhere {
                     // From the middle, too.
-                    true => twin.keys().nth(dice.below(twin.len() as u64) as usize).copied(),
+                    true => twin.keys().nth(rng.below(twin.len() as u64) as usize).copied(),
                     false => twin.keys().next().copied().filter(|x| *x + 400 < front),
                 };
                 if let Some(x) = goes {

@@ -1,4 +1,4 @@
-//! Groups of an aggregated event: filled within a tick, read once, forgotten.
+//! The groups of an aggregated event. They are filled within a tick, read once, and cleared.
 
 use super::map::hash_of;
 use super::positions::Positions;
@@ -34,7 +34,7 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
             None => &mut self.groups.push_mut((group, A::default())).1,
         }
     }
-    /// The accumulator of a group that was made.
+    /// The accumulator of a group, if the group exists.
     pub fn get(&self, group: &G) -> Option<&A> {
         let groups = &self.groups;
         let at = self.index.find(hash_of(group), |&at| groups[at as usize].0 == *group)?;
@@ -49,7 +49,7 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
-    /// Forgets all, keeping memory.
+    /// Removes all groups, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
         super::clear(&mut self.groups);

@@ -1,10 +1,10 @@
-//! Tables with one kind of key in one map: what a program looks up together lies together.
+//! A *joint map* stores several tables with the same key type in one map, so that rows which are looked up together are
+//! adjacent in memory.
 //!
-//! An entry holds, for one key, what each of the tables has under it; it is there while any of them has
-//! something. Each table is reached through a door that offers what a container of
-//! its own would: [`Single`] and [`SingleMut`] for [`Map`], [`Several`] and [`SeveralMut`] for
-//! [`Multi`](super::Multi), [`Spans`] and [`SpansMut`] for [`Ranges`](super::Ranges), [`Split`] and [`SplitMut`] for
-//! a map whose keys begin with the joint key.
+//! An entry holds each table's rows for one key, and exists while any table has such a row. Each table has an accessor
+//! with the interface of a standalone container: [`Single`] and [`SingleMut`] for [`Map`], [`Several`] and
+//! [`SeveralMut`] for [`Multi`](super::Multi), [`Spans`] and [`SpansMut`] for [`Ranges`](super::Ranges), and [`Split`]
+//! and [`SplitMut`] for a map whose keys begin with the joint key.
 
 #[cfg(doc)]
 use super::map::Map;
@@ -16,9 +16,9 @@ use std::hash::Hash;
 
 mod slots;
 
-/// What one table has under a key.
+/// The rows of one table under one key.
 pub trait Part: Default + Clone {
-    /// Whether that is nothing.
+    /// Whether there are no rows.
     fn is_nothing(&self) -> bool;
 }
 
@@ -47,19 +47,19 @@ impl<S: Clone, V: Clone> Part for Pairs<S, V> {
     }
 }
 
-/// What all tables have under a key: a tuple of [`Part`]s.
+/// The rows of all tables under one key: a tuple of [`Part`]s.
 pub trait Parts: Default + Clone {
-    /// Whether none has anything.
+    /// Whether all parts are empty.
     fn is_nothing(&self) -> bool;
 }
 
-/// One of the [`Parts`].
+/// Access to the `N`th of the [`Parts`].
 pub trait Has<const N: usize>: Parts {
     /// Its type.
     type Part: Part;
     /// The part.
     fn part(&self) -> &Self::Part;
-    /// The part, to be changed.
+    /// The part, mutably.
     fn part_mut(&mut self) -> &mut Self::Part;
 }
 
@@ -104,11 +104,12 @@ mod tuples {
 /// How many tables a joint map holds at most.
 pub const MOST: usize = 6;
 
-/// The tables.
+/// A joint map. `E` is a tuple with a [`Part`] for each table.
 #[derive(Clone, Debug)]
 pub struct Joint<K, E> {
     slots: Slots<K, E>,
-    /// By table, under how many keys it has something. Tables for rare cases are empty, and asked all the time.
+    /// For each table, the number of keys with rows. This is a fast path: tables for rare cases are usually empty, but
+    /// probed often.
     keys: [u32; MOST],
 }
 
@@ -130,7 +131,8 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     fn spot<const N: usize>(&self, key: &K) -> Option<usize> {
         if self.keys[N] == 0 { None } else { self.slots.spot(key) }
     }
-    /// A part into which something is about to be put.
+    /// Returns table `N`'s part for `key`, and creates the entry if necessary. The caller must leave the part
+    /// non-empty.
     #[inline(always)]
     fn make<const N: usize>(&mut self, key: K) -> &mut E::Part
     where
@@ -141,7 +143,7 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
         self.keys[N] += u32::from(part.is_nothing());
         part
     }
-    /// Takes something out of a part; an entry of which nothing is left goes.
+    /// Applies the removal `take` to a part, and frees the entry if it becomes empty.
     #[inline(always)]
     fn take<const N: usize, R>(&mut self, key: &K, take: impl FnOnce(&mut E::Part) -> R) -> Option<R>
     where
@@ -159,7 +161,7 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
         }
         Some(taken)
     }
-    /// All entries, and free ones, which have nothing.
+    /// All entries, including free slots, which are empty.
     fn iter(&self) -> impl Iterator<Item = (&K, &E)> {
         self.slots.iter()
     }
@@ -168,46 +170,46 @@ impl<K: Hash + Eq + Clone, E: Parts> Joint<K, E> {
     fn warm(&self, key: &K) -> usize {
         self.slots.warm(key).map_or(0, |entry| usize::from(entry.is_nothing()))
     }
-    /// Under how many keys a table has rows.
+    /// The number of keys under which table `N` has rows.
     pub fn keys<const N: usize>(&self) -> usize {
         self.keys[N] as usize
     }
-    /// A table with at most one row under a key.
+    /// Accesses table `N`, which has at most one row per key.
     #[inline(always)]
     pub fn single<const N: usize>(&self) -> Single<'_, K, E, N> {
         Single(self)
     }
-    /// The same, to be changed.
+    /// The mutable form of [`Joint::single`].
     #[inline(always)]
     pub fn single_mut<const N: usize>(&mut self) -> SingleMut<'_, K, E, N> {
         SingleMut(self)
     }
-    /// A table with any rows under a key.
+    /// Accesses table `N`, which has any number of rows per key.
     #[inline(always)]
     pub fn several<const N: usize>(&self) -> Several<'_, K, E, N> {
         Several(self)
     }
-    /// The same, to be changed.
+    /// The mutable form of [`Joint::several`].
     #[inline(always)]
     pub fn several_mut<const N: usize>(&mut self) -> SeveralMut<'_, K, E, N> {
         SeveralMut(self)
     }
-    /// A table with integers under a key.
+    /// Accesses table `N`, which has a set of integers per key.
     #[inline(always)]
     pub fn spans<const N: usize>(&self) -> Spans<'_, K, E, N> {
         Spans(self)
     }
-    /// The same, to be changed.
+    /// The mutable form of [`Joint::spans`].
     #[inline(always)]
     pub fn spans_mut<const N: usize>(&mut self) -> SpansMut<'_, K, E, N> {
         SpansMut(self)
     }
-    /// A table whose keys begin with the joint one.
+    /// Accesses table `N`, whose keys begin with the joint key.
     #[inline(always)]
     pub fn split<const N: usize>(&self) -> Split<'_, K, E, N> {
         Split(self)
     }
-    /// The same, to be changed.
+    /// The mutable form of [`Joint::split`].
     #[inline(always)]
     pub fn split_mut<const N: usize>(&mut self) -> SplitMut<'_, K, E, N> {
         SplitMut(self)
@@ -265,7 +267,7 @@ impl<'a, K: Hash + Eq + Clone, V: Clone + 'a, E: Has<N, Part = Option<V>>, const
     pub fn iter(self) -> impl Iterator<Item = (&'a K, &'a V)> {
         self.0.iter().filter_map(|(k, e)| Some((k, e.part().as_ref()?)))
     }
-    /// How many rows there are; counts them.
+    /// Counts the rows, by scanning the map.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
         self.iter().count()
@@ -331,7 +333,7 @@ impl<'a, K: Hash + Eq + Clone, S: Hash + Eq + Clone + 'a, E: Has<N, Part = Group
     pub fn iter(self) -> impl Iterator<Item = (&'a K, &'a S)> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |s| (k, s)))
     }
-    /// How many rows there are; counts them.
+    /// Counts the rows, by scanning the map.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
         self.0.iter().map(|(_, e)| e.part().len()).sum()
@@ -396,7 +398,7 @@ impl<'a, K: Hash + Eq + Clone, T: Integer + 'a, E: Has<N, Part = RangeSet<T>>, c
     pub fn iter(self) -> impl Iterator<Item = (&'a K, (T,))> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |n| (k, (n,))))
     }
-    /// How many rows there are; counts them.
+    /// Counts the rows, by scanning the map.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
         self.0.iter().map(|(_, e)| e.part().len()).sum()
@@ -432,13 +434,13 @@ impl<K: Hash + Eq + Clone, T: Integer, E: Has<N, Part = RangeSet<T>>, const N: u
     }
 }
 
-/// A tuple that is a shorter one and a tail.
+/// A tuple that splits into a prefix `K` and a suffix `S`.
 pub trait Splits<K, S> {
-    /// Its beginning.
+    /// The prefix.
     fn head(&self) -> K;
-    /// Its end.
+    /// The suffix.
     fn tail(&self) -> S;
-    /// Puts it together.
+    /// Joins a prefix and a suffix.
     fn join(head: &K, tail: &S) -> Self;
 }
 
@@ -467,7 +469,7 @@ splits!(A 0; B 1 0 C 2 1 D 3 2);
 splits!(A 0 B 1; C 2 0 D 3 1);
 splits!(A 0 B 1 C 2; D 3 0);
 
-/// The longest tuple that [`Splits`] is about.
+/// The longest tuple that implements [`Splits`].
 pub const LONGEST: usize = 4;
 
 impl<
@@ -508,7 +510,7 @@ impl<
     pub fn iter<P: Splits<K, S>>(self) -> impl Iterator<Item = (P, &'a V)> + use<'a, K, S, V, E, N, P> {
         self.0.iter().flat_map(|(k, e)| e.part().iter().map(move |(s, v)| (P::join(k, s), v)))
     }
-    /// How many rows there are; counts them.
+    /// Counts the rows, by scanning the map.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(self) -> usize {
         self.0.iter().map(|(_, e)| e.part().len()).sum()

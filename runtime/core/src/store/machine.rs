@@ -1,4 +1,4 @@
-//! Runs a machine: slots in order, each once, early ones kept.
+//! Drives a state machine: applies each slot once and in order, and buffers commands that arrive early.
 
 use crate::code::{PUT, log};
 use crate::data::{Bytes, Data};
@@ -7,35 +7,37 @@ use crate::wire::put_varint;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Slots from the next one on for which a place is kept in a row.
+/// How many slots, from the next one on, are buffered in a deque.
 const WINDOW: u64 = 4096;
 
-/// A machine with its next slot and the commands that came early.
+/// A state machine with its next slot and its buffered commands.
 #[derive(Clone, Debug, Default)]
 pub struct Runner<M: Machine> {
     machine: M,
     next: u64,
-    /// Commands for `next` and the slots that follow it, as far as one of them has come: nearly all come a little out
-    /// of order only. Shorter than [`WINDOW`].
+    /// Buffered commands from slot `next` on, for at most [`WINDOW`] slots. Nearly all commands arrive only slightly
+    /// out of order.
     window: VecDeque<Option<M::Command>>,
-    /// Commands behind the window.
+    /// Buffered commands beyond the window.
     early: BTreeMap<u64, M::Command>,
     coming: Option<Box<Coming<M>>>,
 }
 
-/// A row of `kv.part`: the slot that an image leads to, its length, a place in it, and bytes from there on.
+/// A row of `kv.part`, which is one chunk of a snapshot: the next slot after the snapshot, its total length, the
+/// chunk's offset, and the chunk.
 pub type Part = (u64, u64, u64, Bytes);
 
-/// An image of which the first parts have come.
+/// A snapshot that is partly received.
 #[derive(Clone, Debug, Default)]
 struct Coming<M> {
     next: u64,
     length: u64,
     machine: M,
-    /// How many bytes the machine has taken, and those behind them.
+    /// How many bytes the state machine has consumed. `rest` holds the received bytes after them.
     taken: usize,
     rest: Vec<u8>,
-    /// How many it left last time. It is asked again when there are twice as many, so that a long row is not begun again and again.
+    /// How many bytes the last `load_some` left. The next call waits for twice as many, so that a long row is not
+    /// parsed from its start many times.
     left: usize,
 }
 
@@ -45,7 +47,7 @@ impl<M> Coming<M> {
     }
 }
 
-/// Gives a snapshot what `out` holds, and then a byte string of this length.
+/// Passes the contents of `out` to `put`, followed by `pieces` as one byte string of `length` bytes.
 fn put_pieces(
     length: usize,
     pieces: impl Iterator<Item = Bytes>,
@@ -56,16 +58,16 @@ fn put_pieces(
     put(out);
     out.clear();
     let given: usize = pieces.inspect(|piece| put(piece)).map(|piece| piece.len()).sum();
-    // Or the log would be replaced by what nobody can read.
+    // Otherwise an unreadable snapshot would replace the WAL.
     assert_eq!(given, length, "the pieces of a machine's image have the length that it says, or has taken");
 }
 
-/// Why a command is not taken.
+/// Why a command is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unfed {
-    /// Its slot waits already with another one.
+    /// A different command is already buffered for the slot.
     Conflict,
-    /// See [`Machine::knows`].
+    /// Only a later version of the state machine can execute the command. See [`Machine::knows`].
     Later,
 }
 
@@ -78,7 +80,7 @@ impl<M: Machine> Runner<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
-    /// Takes a command.
+    /// Buffers a command for `slot`.
     #[inline]
     pub fn feed(&mut self, slot: u64, command: M::Command) -> Result<(), Unfed> {
         if !M::knows(&command) {
@@ -86,7 +88,7 @@ impl<M: Machine> Runner<M> {
         }
         self.keep(slot, command).then_some(()).ok_or(Unfed::Conflict)
     }
-    /// False if the slot waits already with another command.
+    /// Returns false if a different command is already buffered for the slot.
     fn keep(&mut self, slot: u64, command: M::Command) -> bool {
         let Some(ahead) = slot.checked_sub(self.next) else { return true };
         if ahead >= WINDOW {
@@ -112,7 +114,7 @@ impl<M: Machine> Runner<M> {
             }
         }
     }
-    /// Takes into the window what the next slot has brought near.
+    /// Moves buffered commands from `early` into the window, as far as it now reaches.
     fn advance(&mut self) {
         while let Some(entry) = self.early.first_entry()
             && *entry.key() < self.next + WINDOW
@@ -121,12 +123,12 @@ impl<M: Machine> Runner<M> {
             self.keep(slot, command);
         }
     }
-    /// Whether a command for a slot waits for earlier ones.
+    /// Whether a command for `slot` is buffered.
     pub fn waits(&self, slot: u64) -> bool {
         let ahead = slot.checked_sub(self.next).and_then(|ahead| self.window.get(ahead as usize));
         ahead.is_some_and(Option::is_some) || self.early.contains_key(&slot)
     }
-    /// Applies what has become contiguous.
+    /// Applies the buffered commands up to the first missing slot.
     pub fn run(&mut self, mut done: impl FnMut(u64, M::Output)) {
         loop {
             if !self.early.is_empty() {
@@ -139,29 +141,29 @@ impl<M: Machine> Runner<M> {
         }
         self.coming.take_if(|coming| coming.next <= self.next);
     }
-    /// What a command gives that changes nothing: see [`Machine::ask`].
+    /// Executes a read-only command. See [`Machine::ask`].
     pub fn ask(&self, command: &M::Command) -> Option<M::Output> {
         self.machine.ask(command)
     }
-    /// The machine's image, to go with [`Runner::next`].
+    /// A snapshot of the state before slot [`Runner::next`].
     pub fn save(&self) -> Bytes {
         self.machine.save()
     }
-    /// The same, made as it is read.
+    /// Like [`Runner::save`], but produces the bytes lazily.
     pub fn image(&self) -> Image {
         Image::new(self.machine.pieces())
     }
-    /// Gives a snapshot what `out` holds, and then the next slot and the image, as a log record has them.
+    /// Passes the contents of `out` to `put`, followed by the next slot and the snapshot, encoded as in a WAL record.
     pub fn snapshot(&self, out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
         let (length, pieces) = self.machine.pieces();
         self.next.encode(out);
         put_pieces(length, pieces, out, put);
     }
-    /// The length of the image whose parts are coming; 0 if none is.
+    /// The total length of the snapshot that is being received, or 0 if there is none.
     pub fn coming(&self) -> u64 {
         self.coming.as_ref().map_or(0, |coming| coming.length)
     }
-    /// Gives a snapshot the parts that have come, as one entry with this tag.
+    /// Passes the partly received snapshot to `put`, as one entry with this `tag`.
     pub fn snapshot_parts(&self, tag: u64, out: &mut Vec<u8>, put: &mut dyn FnMut(&[u8])) {
         let Some(coming) = &self.coming else { return };
         log(out, tag, PUT);
@@ -170,13 +172,14 @@ impl<M: Machine> Runner<M> {
         let rest = coming.rest.chunks(PIECE).map(Bytes::copy_from_slice);
         put_pieces(coming.have() as usize, taken.chain(rest), out, put);
     }
-    /// Whether a part begins an image that is progress, or goes on with the one that is coming.
+    /// Whether a chunk starts a snapshot that is ahead of the state machine, or continues the one being received.
     pub fn wants(&self, &(next, length, at, _): &Part) -> bool {
         let goes_on =
             self.coming.as_ref().is_some_and(|c| (c.next, c.length, c.have()) == (next, length, at));
         next > self.next && (at == 0 || goes_on)
     }
-    /// Takes a part, if it wants it, and jumps forward with the last one. False if they are not an image.
+    /// Loads a chunk if [`Runner::wants`] it, and installs the snapshot after its last chunk. Returns false if the
+    /// snapshot is invalid.
     pub fn load_part(&mut self, part: &Part) -> bool {
         if !self.wants(part) {
             return true;
@@ -199,7 +202,7 @@ impl<M: Machine> Runner<M> {
         self.coming = Some(coming);
         true
     }
-    /// Jumps forward to an image; ignored if it is no progress. False if it is not an image.
+    /// Installs a snapshot, unless it is not ahead of the state machine. Returns false if the snapshot is invalid.
     pub fn load(&mut self, next: u64, image: &[u8]) -> bool {
         next <= self.next || self.jump(next, M::load(image))
     }
@@ -213,7 +216,7 @@ impl<M: Machine> Runner<M> {
         self.advance();
         true
     }
-    /// Commands that wait, by slot.
+    /// The buffered commands, in slot order.
     pub fn early(&self) -> impl Iterator<Item = (u64, &M::Command)> {
         let window = (self.next..).zip(&self.window);
         let window = window.filter_map(|(slot, command)| Some((slot, command.as_ref()?)));

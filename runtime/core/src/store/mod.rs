@@ -1,11 +1,11 @@
 //! Containers that compiled roles keep their state in.
 //!
-//! All are deterministic but for the order of rows (see [`keep_secret`]), none grows by a stall that depends on its size,
-//! and none allocates for each row while groups are small. What is public here is called by generated code; nothing
-//! else should need it.
+//! All are deterministic except for the order of rows (see [`keep_secret`]). None pauses to grow for a time that
+//! depends on its size, and none allocates per row while groups are small. The public items are meant only for
+//! generated code.
 //!
-//! A protocol instantiates them for a hundred types of rows, and that is most of its build time. So what does not depend on
-//! the type stands in functions without parameters of type, and one closure serves all callers of a generic function.
+//! A protocol instantiates the containers for about a hundred row types, which is most of its build time. So code that
+//! does not depend on the type is in non-generic functions, and all callers of a generic function share one closure.
 
 #[doc(hidden)]
 pub mod aggregate;
@@ -72,7 +72,7 @@ pub use words::keep_secret;
 /// A few rows, without an allocation up to two.
 pub type Few<R> = smallvec::SmallVec<[R; 2]>;
 
-/// Empties a list of a tick. Most are empty already: the code that drops rows is kept out of the way.
+/// Clears a per-tick list. Most are already empty, so the code that drops rows is not inlined.
 #[inline(always)]
 pub fn clear<R>(rows: &mut Vec<R>) {
     #[inline(never)]

@@ -1,4 +1,4 @@
-//! Net changes of a relation since some moment: what `new` and `old` read, and what timers go by.
+//! The net changes of a relation since some point in time. `new`, `old` and timers read them.
 
 use super::event::EventIndex;
 use super::map::hash_of;
@@ -16,7 +16,8 @@ pub struct Net<R> {
     index: Positions,
     /// Positions of the rows whose first change was to disappear.
     gone: Vec<usize>,
-    /// For some columns: places in `gone` by the hash of those.
+    /// Indexes for [`Net::disappeared_with`]: for each set of columns, the positions in `gone` by the hash of those
+    /// columns.
     by: Vec<(&'static [usize], EventIndex<u64>)>,
     /// Whether a row ever disappeared.
     lost: bool,
@@ -75,7 +76,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
     pub fn sign(&mut self, row: &R) -> i8 {
         self.find(row).map_or(0, |at| self.rows[at].1)
     }
-    /// How many entries there are, also those that changed back: the bound for [`Net::entry`].
+    /// The number of entries, including rows that changed back. It is the bound for [`Net::entry`].
     #[inline]
     pub fn entries(&self) -> usize {
         self.rows.len()
@@ -95,7 +96,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
     pub fn disappeared(&self) -> impl Iterator<Item = &R> {
         self.gone.iter().map(|&at| &self.rows[at]).filter(|r| r.1 < 0).map(|r| &r.0)
     }
-    /// Those of them that have a key in some columns, and perhaps a few others: `old` asks at every look-up.
+    /// The disappeared rows that have `key` in `columns`, and possibly a few others. `old` calls this for every lookup.
     #[inline]
     pub fn disappeared_with<K: Hash>(
         &mut self,
@@ -109,7 +110,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
         };
         few.chain(many).map(|at| &self.rows[self.gone[at]]).filter(|r| r.1 < 0).map(|r| &r.0)
     }
-    /// Places in `gone` of the rows whose columns have a hash.
+    /// The positions in `gone` of the rows whose `columns` have this `hash`.
     fn gone_with(&mut self, columns: &'static [usize], hash: u64, of: &dyn Fn(&R) -> u64) -> Vec<usize> {
         let index = match self.by.iter().position(|by| by.0 == columns) {
             Some(at) => &mut self.by[at].1,
@@ -118,7 +119,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
         self.gone[index.len()..].iter().for_each(|&at| index.push(of(&self.rows[at].0)));
         index.group(&hash).collect()
     }
-    /// Forgets the rows that disappeared: from here on they were not there.
+    /// Drops the disappeared rows, as if they had never been in the relation.
     pub fn forget_disappeared(&mut self) {
         if self.lost && self.rows.iter().any(|r| r.1 < 0) {
             let rows = std::mem::take(self).rows;
@@ -130,7 +131,7 @@ impl<R: Hash + Eq + Clone> Net<R> {
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
-    /// Forgets everything, keeping memory.
+    /// Removes all changes, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
         self.index.clear();
@@ -150,14 +151,14 @@ mod tests {
 
     #[test]
     fn is_the_difference_of_two_sets() {
-        let mut dice = Dice::new(9);
+        let mut rng = Dice::new(9);
         let mut now = BTreeSet::new();
         let mut net = Net::<(u64,)>::default();
         for _ in 0..3_000 {
             let before = now.clone();
-            let span = [5, 40][dice.below(2) as usize];
-            for _ in 0..dice.below(30) {
-                let row = (dice.below(span),);
+            let span = [5, 40][rng.below(2) as usize];
+            for _ in 0..rng.below(30) {
+                let row = (rng.below(span),);
                 if now.insert(row) {
                     net.plus(&row);
                 } else {

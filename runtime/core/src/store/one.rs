@@ -21,12 +21,12 @@ impl<S> One<S> {
     pub fn contains(&self, _: &()) -> bool {
         self.0.is_some()
     }
-    /// Puts a row in and returns the one before.
+    /// Sets the row, and returns the previous one.
     #[inline]
     pub fn insert(&mut self, _: (), row: S) -> Option<S> {
         self.0.replace(row)
     }
-    /// Puts a row in unless there is one, which is returned then.
+    /// Sets the row if there is none. Otherwise returns the existing row.
     #[inline]
     pub fn try_insert(&mut self, _: (), row: S) -> Option<&S> {
         if self.0.is_some() {
@@ -35,7 +35,7 @@ impl<S> One<S> {
         self.0 = Some(row);
         None
     }
-    /// Takes the row out.
+    /// Removes and returns the row.
     #[inline]
     pub fn remove(&mut self, _: &()) -> Option<S> {
         self.0.take()
@@ -53,7 +53,7 @@ impl<S> One<S> {
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
-    /// Takes the row out.
+    /// Removes the row.
     pub fn clear(&mut self) {
         self.0 = None;
     }

@@ -1,12 +1,12 @@
 //! A small map: the rows of a table under one key of a [`Joint`](super::Joint).
 //!
-//! Rows are not in place, since a key whose tables have none would have room for them, too. Emptied maps keep their memory, and the slots of
-//! a joint map are taken again with it, so that keys that come and go allocate nothing.
+//! Rows are not stored inline, because every entry would then reserve room for them. An emptied map keeps its memory,
+//! and a joint map reuses it with the slot, so inserting and removing keys allocates nothing.
 
 use super::map::Map;
 use std::hash::Hash;
 
-/// Rows that are searched one by one.
+/// The maximum number of rows that are searched linearly.
 const FEW: usize = 12;
 
 /// Values by key.
@@ -25,7 +25,7 @@ impl<S, V> Default for Pairs<S, V> {
 }
 
 impl<S, V> Pairs<S, V> {
-    /// How many there are.
+    /// The number of rows.
     #[inline(always)]
     pub fn len(&self) -> usize {
         match self {
@@ -38,7 +38,7 @@ impl<S, V> Pairs<S, V> {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// All, in an order that means nothing.
+    /// All rows, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&S, &V)> {
         let (few, many) = match self {
             Pairs::Few(rows) => (Some(rows), None),
@@ -58,7 +58,7 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
             Pairs::Many(rows) => rows.get(key),
         }
     }
-    /// Puts a value, made only then, under a key unless there is one, which is returned then.
+    /// Inserts the result of `make` if the key is absent. Otherwise returns the existing value.
     #[inline(always)]
     pub fn try_insert_with(&mut self, key: S, make: impl FnOnce() -> V) -> Option<&V> {
         if let Pairs::Few(rows) = self
@@ -78,7 +78,7 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
             Pairs::Many(rows) => rows.try_insert_with(key, make),
         }
     }
-    /// Puts a value under a key and returns the one before.
+    /// Inserts a value, and returns the previous one.
     #[inline(always)]
     pub fn insert(&mut self, key: S, value: V) -> Option<V> {
         match self {
@@ -92,7 +92,7 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
             Pairs::Many(rows) => rows.insert(key, value),
         }
     }
-    /// Takes a row out.
+    /// Removes a row, and returns its value.
     #[inline(always)]
     pub fn remove(&mut self, key: &S) -> Option<V> {
         match self {
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn behaves_as_a_btree_map() {
         for (seed, keys) in [(1, 4), (2, 12), (3, 40)] {
-            let mut dice = Dice::new(seed);
+            let mut rng = Dice::new(seed);
             let (mut pairs, mut twin) = (Pairs::<u64, u64>::default(), BTreeMap::new());
             for step in 0..5000 {
-                let key = dice.below(keys);
-                match dice.below(5) {
+                let key = rng.below(keys);
+                match rng.below(5) {
                     0 => assert_eq!(pairs.insert(key, step), twin.insert(key, step)),
                     1 | 2 => {
                         let there = pairs.try_insert_with(key, || step).copied();

@@ -1,4 +1,4 @@
-//! Changes of a view whose rows never have two derivations, summed up until the view is released.
+//! Accumulates the pending changes of a view whose rows never have more than one derivation.
 
 use super::map::hash_of;
 use super::positions::{FEW, HashAt};
@@ -6,7 +6,7 @@ use hashbrown::HashTable;
 use smallvec::{SmallVec, smallvec};
 use std::hash::Hash;
 
-/// Accumulated derivations, where each row in the end gained one, lost one, or neither.
+/// Added and retracted derivations. The net change of each row is +1, −1 or 0.
 #[derive(Debug)]
 pub struct Pending<R> {
     plus: Vec<R>,
@@ -28,7 +28,8 @@ impl<R: Hash + Eq + Clone> Pending<R> {
         debug_assert!(derivations.abs() == 1, "a change is one derivation");
         if derivations < 0 {
             self.minus.push(row);
-        // A count that grows beyond a quorum retracts the row and derives it again at once: that need not be searched for later.
+        // A count that grows beyond a quorum retracts the row and immediately derives it again. Cancelling here avoids
+        // a search later.
         } else if self.minus.pop_if(|last| *last == row).is_none() {
             self.plus.push(row);
         }
@@ -70,15 +71,16 @@ impl<R: Hash + Eq + Clone> Pending<R> {
             self.plus = gained;
         }
     }
-    /// Forgets everything.
+    /// Removes all changes.
     pub fn clear(&mut self) {
         self.plus.clear();
         self.minus.clear();
     }
 }
 
-/// Of `all` changes the first `plus` add a derivation, and the others retract one. Says which to keep: of equal rows that do
-/// not cancel, the first on the side that prevails, so that the order stays that of derivation.
+/// Decides which of `all` changes survive cancellation. The first `plus` add a derivation, and the others retract one.
+/// Among equal rows that do not cancel, it keeps the first with the prevailing sign, which preserves the derivation
+/// order.
 fn kept(
     plus: usize,
     all: usize,
@@ -107,14 +109,14 @@ mod tests {
 
     #[test]
     fn sums_up_to_the_difference() {
-        let mut dice = Dice::new(21);
+        let mut rng = Dice::new(21);
         let (mut pending, mut now) = (Pending::<(u64,)>::default(), BTreeSet::new());
         for _ in 0..2_000 {
             let before = now.clone();
-            for _ in 0..dice.below(12) {
-                let row = (dice.below(8),);
+            for _ in 0..rng.below(12) {
+                let row = (rng.below(8),);
                 // The retraction may come before the derivation, as pipelines of several atoms give them.
-                if now.contains(&row) && dice.below(3) == 0 {
+                if now.contains(&row) && rng.below(3) == 0 {
                     pending.add(row, 1);
                     pending.add(row, -1);
                 } else if now.insert(row) {

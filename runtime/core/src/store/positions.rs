@@ -1,25 +1,25 @@
-//! Finding rows in a list by their hash.
+//! A hash index over the positions of a list's rows.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-/// The hash of the row at a position. Behind a pointer, so that growing is compiled once and not for each type of row.
+/// Hashes the row at a position. It is a trait object, so that the growth code is compiled once for all row types.
 pub type HashAt<'a> = &'a dyn Fn(&u32) -> u64;
 
-/// The positions of a list's first rows. The list only grows, until both are cleared.
+/// Indexes a prefix of a list. The list is append-only, until both are cleared.
 #[derive(Clone, Debug, Default)]
 pub struct Positions(HashTable<u32>);
 
-/// Up to this many rows are better searched one by one.
+/// Up to this many rows, a linear search is faster.
 pub const FEW: usize = 8;
 
 impl Positions {
-    /// How many rows it knows.
+    /// The number of indexed rows.
     #[inline]
     pub fn len(&self) -> usize {
         self.0.len()
     }
-    /// Adds the rows that it lacks of a list with so many.
+    /// Extends the index to the first `rows` rows of the list.
     #[inline]
     pub fn catch_up(&mut self, rows: usize, hash_at: HashAt<'_>) {
         for at in self.len() as u32..rows as u32 {
@@ -31,7 +31,7 @@ impl Positions {
     pub fn find(&self, hash: u64, is: impl Fn(&u32) -> bool) -> Option<usize> {
         Some(*self.0.find(hash, is)? as usize)
     }
-    /// The same; a row that is not there gets the next position.
+    /// Like `find`, but indexes an absent row at the next position.
     #[inline]
     pub fn find_or_add(
         &mut self,
@@ -48,7 +48,7 @@ impl Positions {
             }
         }
     }
-    /// Forgets all, keeping memory.
+    /// Empties the index, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
         if !self.0.is_empty() {

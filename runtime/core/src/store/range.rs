@@ -1,19 +1,19 @@
-//! Integer sets as ranges: "all slots below ten million" takes bytes.
+//! Integer sets stored as ranges, so that "all slots below ten million" takes only a few bytes.
 
 use super::map::Map;
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
-/// Ranges that are searched one by one.
+/// The maximum number of ranges that are searched linearly.
 const FEW: usize = 8;
 
-/// Integers that can stand in a [`RangeSet`].
+/// An integer type that a [`RangeSet`] can hold.
 pub trait Integer: Copy + Ord + Hash {
-    /// The next greater one, if there is one.
+    /// `self + 1`, or `None` on overflow.
     fn up(self) -> Option<Self>;
-    /// The next smaller one, if there is one.
+    /// `self - 1`, or `None` on overflow.
     fn down(self) -> Option<Self>;
-    /// How many there are from here to `last`, both included.
+    /// The number of integers in `self..=last`.
     fn through(self, last: Self) -> usize;
     /// Zero.
     const ZERO: Self;
@@ -40,7 +40,7 @@ macro_rules! integers {
 }
 integers!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128);
 
-/// A set of integers as disjoint ranges with gaps between them, bounds included. One or two are kept in place.
+/// A set of integers as inclusive ranges that neither overlap nor touch. Up to two are stored inline.
 #[derive(Clone, Debug, Default)]
 pub enum RangeSet<T> {
     /// No number.
@@ -59,7 +59,7 @@ pub enum RangeSet<T> {
 /// Many ranges.
 #[derive(Clone, Debug)]
 pub struct Tree<T> {
-    /// Last by first.
+    /// Maps the start of each range to its end.
     ranges: BTreeMap<T, T>,
     /// How many numbers there are.
     len: usize,
@@ -115,7 +115,7 @@ impl<T: Integer> RangeSet<T> {
     pub fn contains(&self, n: T) -> bool {
         self.at_or_below(n).is_some_and(|(_, last)| n <= last)
     }
-    /// Puts a number in; false if it was there.
+    /// Inserts a number. Returns false if it was present.
     #[inline]
     pub fn insert(&mut self, n: T) -> bool {
         match self {
@@ -147,7 +147,7 @@ impl<T: Integer> RangeSet<T> {
         if below.is_some_and(|(_, last)| n <= last) {
             return false;
         }
-        // The neighbours that it touches.
+        // The ranges adjacent to `n`.
         let low = below.filter(|&(_, last)| last.up() == Some(n));
         let high = n.up().and_then(|up| self.at_or_below(up)).filter(|&(first, _)| Some(first) == n.up());
         let (first, last) = (low.map_or(n, |r| r.0), high.map_or(n, |r| r.1));
@@ -160,7 +160,7 @@ impl<T: Integer> RangeSet<T> {
             return true;
         }
         if let (RangeSet::Two(ranges), true) = (&mut *self, low.is_some() || high.is_some()) {
-            // The commonest without a detour: an end moves, or two become one.
+            // Fast path for the most common cases: a range is extended, or the two merge.
             match (low, high) {
                 (Some(_), Some(_)) => *self = RangeSet::One([(first, last)]),
                 _ => {
@@ -171,7 +171,7 @@ impl<T: Integer> RangeSet<T> {
             return true;
         }
         let mut ranges = self.take_few();
-        // One step changes one place: an end moves, two ranges join, or one is put in.
+        // An insertion extends a range, merges two, or adds one.
         let at = ranges.partition_point(|r| r.0 <= n);
         match (low, high) {
             (Some(_), Some(_)) => {
@@ -185,14 +185,14 @@ impl<T: Integer> RangeSet<T> {
         *self = RangeSet::of_few(ranges);
         true
     }
-    /// The ranges as a vector, leaving nothing.
+    /// Takes the ranges as a vector, and leaves the set empty.
     fn take_few(&mut self) -> Vec<(T, T)> {
         match std::mem::take(self) {
             RangeSet::Few(ranges) => ranges,
             other => other.few().to_vec(),
         }
     }
-    /// Takes a number out; false if it was not there.
+    /// Removes a number. Returns false if it was absent.
     pub fn remove(&mut self, n: T) -> bool {
         let Some((first, last)) = self.at_or_below(n).filter(|r| n <= r.1) else { return false };
         let low = n.down().filter(|_| first < n).map(|down| (first, down));
@@ -240,7 +240,7 @@ impl<T: Integer> RangeSet<T> {
             std::iter::successors(Some(first), move |&n| if n < last { n.up() } else { None })
         })
     }
-    /// The least natural number that is missing; `None` if all that the type has are there.
+    /// The least natural number that is missing, or `None` if the set has all that the type can represent.
     pub fn first_gap(&self) -> Option<T> {
         match self.at_or_below(T::ZERO) {
             Some((_, last)) if T::ZERO <= last => last.up(),
@@ -272,12 +272,12 @@ impl<P: Hash + Eq + Clone, T: Integer> Ranges<P, T> {
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
-    /// Puts a row in; false if it was there.
+    /// Inserts a row. Returns false if it was present.
     #[inline]
     pub fn insert(&mut self, prefix: P, row: (T,)) -> bool {
         self.insert_sized(prefix, row).is_some()
     }
-    /// Puts a row in; the size of its group then, or `None` if it was there.
+    /// Inserts a row. Returns the new size of its group, or `None` if the row was present.
     #[inline]
     pub fn insert_sized(&mut self, prefix: P, row: (T,)) -> Option<usize> {
         let set = self.groups.get_or_insert_with(prefix, Default::default);
@@ -285,12 +285,12 @@ impl<P: Hash + Eq + Clone, T: Integer> Ranges<P, T> {
         self.len += usize::from(fresh);
         fresh.then(|| set.len())
     }
-    /// Takes a row out; false if it was not there.
+    /// Removes a row. Returns false if it was absent.
     #[inline]
     pub fn remove(&mut self, prefix: &P, row: &(T,)) -> bool {
         self.remove_sized(prefix, row).is_some()
     }
-    /// Takes a row out; the size of its group then, or `None` if it was not there.
+    /// Removes a row. Returns the new size of its group, or `None` if the row was absent.
     #[inline]
     pub fn remove_sized(&mut self, prefix: &P, row: &(T,)) -> Option<usize> {
         let mut left = None;
@@ -303,7 +303,7 @@ impl<P: Hash + Eq + Clone, T: Integer> Ranges<P, T> {
         self.len -= usize::from(left.is_some());
         left
     }
-    /// Takes all rows under a prefix out.
+    /// Removes and returns all rows under a prefix.
     #[inline]
     pub fn remove_group(&mut self, prefix: &P) -> RangeSet<T> {
         let set = self.groups.remove(prefix).unwrap_or_default();
@@ -340,7 +340,7 @@ impl<P: Hash + Eq + Clone, T: Integer> Ranges<P, T> {
     pub fn iter(&self) -> impl Iterator<Item = (&P, (T,))> {
         self.groups.iter().flat_map(|(prefix, set)| set.iter().map(move |n| (prefix, (n,))))
     }
-    /// Takes all rows out.
+    /// Removes all rows.
     pub fn clear(&mut self) {
         self.groups.clear();
         self.len = 0;
@@ -356,12 +356,12 @@ mod tests {
     #[test]
     fn behaves_as_a_set() {
         for (seed, span) in [(1, 12), (2, 60), (3, 200)] {
-            let mut dice = Dice::new(seed);
+            let mut rng = Dice::new(seed);
             let (mut set, mut twin) = (RangeSet::<u8>::default(), BTreeSet::new());
             for _ in 0..20_000 {
                 // Both ends of the type, where `up` and `down` fail.
-                let n = (dice.below(span) as u8).wrapping_sub(span as u8 / 2);
-                if dice.below(2) == 0 {
+                let n = (rng.below(span) as u8).wrapping_sub(span as u8 / 2);
+                if rng.below(2) == 0 {
                     assert_eq!(set.insert(n), twin.insert(n));
                 } else {
                     assert_eq!(set.remove(n), twin.remove(&n));

@@ -1,9 +1,9 @@
-//! A [`Map`] whose keys are numbers. These mostly count up, as slots of a log do, so a row's place is the remainder of its key: rows
-//! that come and go in order then lie in order, and nothing is hashed. Those whose place is taken are in a map beside.
+//! A [`Map`] for integer keys that are mostly sequential, such as log slots. A row's index is its key modulo the ring's
+//! size, so consecutive rows are adjacent in memory and nothing is hashed. Colliding rows go into an overflow map.
 
 use super::Map;
 
-/// The ring grows no further, so that no growth takes long.
+/// The maximum size of the ring, which bounds the pause for growing it.
 const MOST: usize = 1 << 14;
 
 type Key = (u64,);
@@ -11,11 +11,11 @@ type Key = (u64,);
 /// The map.
 #[derive(Debug)]
 pub struct Ring<V> {
-    /// None, or a power of two.
+    /// The length is zero or a power of two.
     places: Vec<Option<(Key, V)>>,
-    /// A bit for each place that has a row: a scan skips the others by the sixty-four.
+    /// A bitmap of the occupied positions, so that a scan skips 64 empty ones at a time.
     taken: Vec<u64>,
-    /// How many have one.
+    /// The number of occupied positions.
     placed: usize,
     beside: Map<Key, V>,
 }
@@ -33,7 +33,7 @@ impl<V: Clone> Ring<V> {
     fn place(&self, key: &Key) -> usize {
         key.0 as usize & self.places.len().wrapping_sub(1)
     }
-    /// The row in the place of a key, which may be another key's.
+    /// The row at the position of `key`. It may have another key.
     #[inline]
     fn there(&self, key: &Key) -> Option<&(Key, V)> {
         self.places.get(self.place(key))?.as_ref()
@@ -58,14 +58,14 @@ impl<V: Clone> Ring<V> {
     pub fn warm(&self, key: &Key) -> usize {
         self.beside.warm(key)
     }
-    /// Puts a value under a key and returns the one before.
+    /// Inserts a value, and returns the previous one.
     #[inline]
     pub fn insert(&mut self, key: Key, value: V) -> Option<V> {
         let before = self.remove(&key);
         self.add(key, value);
         before
     }
-    /// Puts a value under a key unless there is one, which is returned then.
+    /// Inserts a value if the key is absent. Otherwise returns the existing value.
     #[inline]
     pub fn try_insert(&mut self, key: Key, value: V) -> Option<&V> {
         if self.contains(&key) {
@@ -96,7 +96,7 @@ impl<V: Clone> Ring<V> {
         (self.taken, self.placed) = (vec![0; size.div_ceil(64)], 0);
         rows.into_iter().flatten().for_each(|(key, value)| self.add(key, value));
     }
-    /// Takes a row out.
+    /// Removes a row, and returns its value.
     #[inline]
     pub fn remove(&mut self, key: &Key) -> Option<V> {
         if self.there(key).is_none_or(|row| row.0 != *key) {
@@ -107,7 +107,7 @@ impl<V: Clone> Ring<V> {
         self.placed -= 1;
         self.places[at].take().map(|row| row.1)
     }
-    /// All rows, in an order that means nothing.
+    /// All rows, in arbitrary order.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
         let (mut left, mut word, mut bits) = (self.placed, 0, self.taken.first().copied().unwrap_or(0));
@@ -133,7 +133,7 @@ impl<V: Clone> Ring<V> {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Takes all rows out.
+    /// Removes all rows.
     pub fn clear(&mut self) {
         *self = Ring::default();
     }
@@ -146,12 +146,12 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn it_is_a_map_whether_keys_count_up_or_share_their_place() {
+    fn behaves_as_a_map_for_sequential_and_colliding_keys() {
         for (stride, width) in [(1, 50), (1, 3 * MOST as u64), (1 << 20, 300), (6, 2000)] {
-            let (mut ring, mut model, mut dice) = (Ring::default(), BTreeMap::new(), Dice::new(stride));
+            let (mut ring, mut model, mut rng) = (Ring::default(), BTreeMap::new(), Dice::new(stride));
             for step in 0..60_000 {
-                let key = (u64::MAX - (step / 8 + dice.below(width)) * stride,);
-                match dice.below(4) {
+                let key = (u64::MAX - (step / 8 + rng.below(width)) * stride,);
+                match rng.below(4) {
                     0 => assert_eq!(ring.remove(&key), model.remove(&key)),
                     1 => assert_eq!(ring.insert(key, step), model.insert(key, step)),
                     2 => {

@@ -1,8 +1,8 @@
 //! The rows of a timer and when they are due.
 //!
-//! A [`Queue`] knows its rows by handles. Where the rows of a timer are those of a table, one for one, the table's
-//! rows carry the handles; otherwise a [`Timer`] finds them by a map of its own. A [`Line`] is a queue for rows that
-//! come in order and soon leave.
+//! A [`Queue`] identifies rows by handles. If a timer's rows correspond one to one to those of a table, the table's
+//! rows store the handles. Otherwise a [`Timer`] finds them in its own map. A [`Line`] is a queue optimized for rows
+//! that arrive in order and are removed soon.
 
 mod line;
 
@@ -13,22 +13,22 @@ use super::positions::{FEW, Positions};
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hash;
 
-/// Where a row of a queue stands.
+/// The state of a slot in a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// Nowhere: the slot is free.
+    /// The slot has no row.
     Free,
-    /// Waits, in the list or in the tree.
+    /// The row waits until it is due, in the list or in the tree.
     Waits,
-    /// Has fired and, if it repeats, waits anew at the end of the tick.
+    /// The row has fired. If the timer repeats, the row is rescheduled at the end of the tick.
     Fired,
-    /// Has fired once and for all, and still holds.
+    /// The row has fired and does not repeat, but still holds.
     Spent,
-    /// Held before the first tick: begins to wait in it.
+    /// The row held before the first tick, and is scheduled in that tick.
     Held,
 }
 
-/// A row of a [`Queue`].
+/// Identifies a row of a [`Queue`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Handle(u32);
 
@@ -36,12 +36,12 @@ pub struct Handle(u32);
 struct Slot<R> {
     row: Option<R>,
     due: u64,
-    /// Of a free slot: the next one.
+    /// In a free slot, the next free slot.
     after: u32,
-    /// How often the slot was left: what the list says about it before is void.
+    /// A generation counter. List entries with an older stamp are stale.
     stamp: u32,
     state: State,
-    /// It ceased to hold in this tick.
+    /// Whether the row ceased to hold in this tick.
     leaving: bool,
     /// How often its delay was doubled.
     times: u8,
@@ -49,53 +49,52 @@ struct Slot<R> {
 
 const NONE: u32 = u32::MAX;
 
-/// A timer's rows by handle. While rows are due in the order in which they came, they form a list, else a search
-/// tree. Most rows leave before they are due: what the list says about those is skipped, and thrown out when it is
-/// the greater part.
+/// A timer's rows by handle. They form a FIFO list while they are due in insertion order, and otherwise a search tree.
+/// Most rows are removed before they are due. Their list entries are skipped, and purged once they are the majority.
 #[derive(Debug)]
 pub struct Queue<R> {
     slots: Vec<Slot<R>>,
-    /// The first free slot; each says the next in `after`.
+    /// The head of the free list, which is linked through `after`.
     free: u32,
-    /// The list: slots, with their stamps then.
+    /// Slots in order of due time, each with its stamp at insertion.
     list: VecDeque<(u32, u32)>,
-    /// How many of those in the list wait.
+    /// The number of list entries that are not stale.
     listed: usize,
-    /// When the last of them is due.
+    /// The due time of the last list entry.
     latest: u64,
     sorted: bool,
     by_due: BTreeSet<(u64, u32)>,
     /// Slots that fired since the last [`Queue::rest`].
     fired: Vec<u32>,
-    /// Slots whose rows left in this tick: one that comes back in the same tick never left.
+    /// Slots whose rows were removed in this tick. A row that returns in the same tick keeps its schedule.
     left: Vec<u32>,
-    /// Positions in `left` by hash, once it is asked for more than a few.
+    /// A hash index over `left`, built once that has more than a few entries.
     left_index: Positions,
     opened: bool,
-    /// Time, delay, seed and greatest jitter of the tick under way.
+    /// The time, delay, seed and maximum jitter of the current tick.
     tick: Tick,
-    /// When a row is due that comes in it, but for its jitter.
+    /// The due time, before jitter, of a row that is added in the current tick.
     due: u64,
-    /// Tells the durations that rows carry, if they do.
+    /// Reads a row's own durations, if the timer's rows carry them.
     own: Option<fn(&R) -> Own>,
 }
 
 super::clone_container!(Queue<R> { [slots], free, list, listed, latest, sorted, by_due, fired, left, left_index, opened, tick, due, own });
 
-/// What rows that begin to wait in a tick go by.
+/// The parameters for scheduling rows in a tick. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tick {
-    /// Its time.
+    /// The tick's time.
     pub now: u64,
     /// The first delay.
     pub delay: u64,
     /// The greatest jitter.
     pub jitter: u64,
-    /// What jitter is drawn from.
+    /// The seed for the jitter.
     pub seed: u64,
 }
 
-/// Durations that a row carries itself. `None`: that of all rows.
+/// The durations that a row carries itself. `None` means the timer's default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Own {
     /// The first delay.
@@ -179,7 +178,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         }
         Handle(number)
     }
-    /// Takes over a row that waits until a given time, or has just fired.
+    /// Takes over a row that is due at `waits`, or has just fired if that is `None`.
     fn adopt(&mut self, row: R, waits: Option<u64>) -> Handle {
         let state = if waits.is_some() { State::Waits } else { State::Fired };
         let due = waits.unwrap_or_default();
@@ -190,7 +189,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         }
         Handle(number)
     }
-    /// A slot for a row.
+    /// Allocates a slot for a row.
     #[inline(always)]
     fn place(&mut self, row: R, due: u64, state: State) -> u32 {
         match self.slots.get_mut(self.free as usize) {
@@ -202,7 +201,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             None => self.more(row, due, state),
         }
     }
-    /// A slot of its own for a row, where none is free.
+    /// Appends a slot, when none is free.
     #[inline(never)]
     fn more(&mut self, row: R, due: u64, state: State) -> u32 {
         let slot = Slot { row: Some(row), due, after: NONE, stamp: 0, state, leaving: false, times: 0 };
@@ -218,7 +217,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.leave();
         }
     }
-    /// A row ceases to hold, and none comes back before the tick ends.
+    /// Like `minus`, for a row that does not return in the same tick.
     #[inline(always)]
     pub fn cease(&mut self, handle: Handle) {
         let slot = &mut self.slots[handle.0 as usize];
@@ -228,12 +227,12 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         }
         self.release(handle.0);
     }
-    /// Puts a slot to the free ones.
+    /// Adds a slot to the free list.
     #[inline(always)]
     fn release(&mut self, number: u32) {
         self.slots[number as usize].after = std::mem::replace(&mut self.free, number);
     }
-    /// Takes a row back that left in this tick.
+    /// Restores a row that was removed in this tick.
     #[inline(never)]
     fn returned(&mut self, row: &R) -> Option<Handle> {
         let slots = &self.slots;
@@ -253,7 +252,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         Some(Handle(number))
     }
 
-    /// When a row is due whose delay was doubled so often, up to `most`.
+    /// The due time of a row whose delay was doubled `times` times, up to the limit `most`.
     #[inline(never)]
     fn due_of(&self, row: &R, times: u8, most: Option<u64>) -> u64 {
         let own = self.own.map(|own| own(row)).unwrap_or_default();
@@ -263,7 +262,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         let jitter = Tick { jitter: own.jitter.unwrap_or(self.tick.jitter), ..self.tick }.jitter(row);
         self.tick.now.saturating_add(delay).saturating_add(jitter)
     }
-    /// Lets a slot wait, with so many doublings behind it.
+    /// Schedules a slot whose delay was doubled `times` times.
     fn wait(&mut self, number: u32, times: u8, most: Option<u64>) {
         let row = self.slots[number as usize].row.as_ref();
         let due = row.map_or(self.tick.now, |row| self.due_of(row, times, most));
@@ -281,7 +280,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.list.push_back((number, self.slots[number as usize].stamp));
         }
     }
-    /// Goes over from a list to a search tree, when a row is due before an earlier one.
+    /// Inserts into the search tree. Converts the list first, when a row is due before one that was added earlier.
     #[cold]
     fn link_sorted(&mut self, number: u32, due: u64) {
         self.sorted = true;
@@ -299,14 +298,14 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         let slot = &mut self.slots[number as usize];
         if self.sorted {
             self.by_due.remove(&(slot.due, number));
-            // An empty tree may be a list again: a clock that went back once costs nothing for ever.
+            // Switch back to the list once the tree is empty, so that one backward clock step has no lasting cost.
             self.sorted = !self.by_due.is_empty();
             return;
         }
         slot.stamp = slot.stamp.wrapping_add(1);
         self.listed -= 1;
     }
-    /// Lets the list begin with what waits.
+    /// Drops stale entries from the front of the list.
     #[inline]
     fn skip(&mut self) {
         while let Some(&(number, stamp)) = self.list.front()
@@ -315,13 +314,13 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.list.pop_front();
         }
     }
-    /// Throws out of the list what does not wait.
+    /// Drops all stale entries from the list.
     #[cold]
     fn purge(&mut self) {
         let slots = &self.slots;
         self.list.retain(|&(number, stamp)| slots[number as usize].stamp == stamp);
     }
-    /// The first of the list that waits.
+    /// The first list entry that is not stale.
     #[inline]
     fn first(&self) -> Option<u32> {
         let waits = |e: &&(u32, u32)| self.slots[e.0 as usize].stamp == e.1;
@@ -343,7 +342,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         let number = match self.sorted {
             true => self.by_due.first()?.1,
             false => {
-                // Those that fired before it in this tick are not gone through again.
+                // Drop the entries that have already fired, so that they are not scanned again.
                 self.skip();
                 self.list.front()?.0
             }
@@ -365,8 +364,8 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         self.fired.push(number);
         true
     }
-    /// At the end of a tick: rows that left are gone, and fired rows that still hold wait anew with twice
-    /// the delay, up to `most`; `None`: they rest for good.
+    /// Ends a tick: frees removed rows, and reschedules fired rows that still hold with twice the delay, up to `most`.
+    /// If `most` is `None`, they do not fire again.
     #[inline]
     pub fn rest(&mut self, most: Option<u64>) {
         if !self.left.is_empty() {
@@ -383,7 +382,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.again(most);
         }
     }
-    /// Frees the slots of rows that left.
+    /// Frees the slots of removed rows.
     fn leave(&mut self) {
         for at in 0..self.left.len() {
             let number = self.left[at];
@@ -418,14 +417,14 @@ impl<R: Hash + Eq + Clone> Queue<R> {
         }
         self.fired = fired;
     }
-    /// All rows that wait, with their due times, in an order that means nothing.
+    /// All waiting rows with their due times, in arbitrary order.
     pub fn waiting(&self) -> impl Iterator<Item = (u64, &R)> {
         let waits = |slot: &&Slot<R>| slot.state == State::Waits;
         self.slots.iter().filter(waits).filter_map(|slot| Some((slot.due, slot.row.as_ref()?)))
     }
 }
 
-/// A queue whose rows are looked up.
+/// A [`Queue`] with a map from rows to their handles.
 #[derive(Clone, Debug)]
 pub struct Timer<R> {
     queue: Queue<R>,
@@ -494,9 +493,9 @@ mod tests {
     #[test]
     fn rows_fire_when_due_and_only_while_they_hold() {
         for spread in [0, 40] {
-            let mut dice = Dice::new(spread + 1);
+            let mut rng = Dice::new(spread + 1);
             let mut timer = Timer::<(u64,)>::default();
-            // Due time and delay of the waiting; None for the spent.
+            // The due time and delay of each waiting row. `None` for a row that has fired and does not repeat.
             let mut twin = BTreeMap::<(u64,), Option<(u64, u64)>>::new();
             for now in 0..30_000 {
                 let tick = Tick { now, delay: 20, jitter: spread, seed: now };
@@ -510,7 +509,7 @@ mod tests {
                 }
                 assert!(twin.values().flatten().all(|w| w.0 > now));
                 // Another one fires early.
-                let row = (dice.below(50),);
+                let row = (rng.below(50),);
                 let waits = twin.get(&row).copied().flatten();
                 assert_eq!(timer.fire(&row), waits.is_some());
                 if let Some((_, delay)) = waits {
@@ -518,14 +517,14 @@ mod tests {
                     twin.insert(row, None);
                 }
                 // Rows come and go.
-                let row = (dice.below(50),);
+                let row = (rng.below(50),);
                 if let std::collections::btree_map::Entry::Vacant(absent) = twin.entry(row) {
                     timer.plus(&row);
                     absent.insert(Some((now + 20 + tick.jitter(&row), 20)));
-                } else if dice.below(2) == 0 {
+                } else if rng.below(2) == 0 {
                     timer.minus(&row);
-                    if dice.below(3) == 0 {
-                        // It is back before the tick ends: as if nothing had happened.
+                    if rng.below(3) == 0 {
+                        // The row returns before the tick ends, so its schedule does not change.
                         timer.plus(&row);
                     } else {
                         twin.remove(&row);
@@ -553,12 +552,12 @@ mod tests {
     }
 
     #[test]
-    fn rows_wait_as_long_as_they_say() {
+    fn rows_can_carry_their_own_delays() {
         // A name and a delay; they repeat, the delay doubling up to five times the first.
         let own =
             |row: &(u64, u64)| Own { delay: Some(row.1), most: Some(row.1.saturating_mul(5)), jitter: None };
         let mut timer = Timer::<(u64, u64)>::default();
-        // It holds before the first tick, as after a restart.
+        // This row holds before the first tick, as after a restart.
         timer.plus(&(1, 30));
         let mut fired = Vec::new();
         for now in 0..100 {

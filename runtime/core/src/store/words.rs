@@ -1,18 +1,18 @@
-//! Hash functions that see a key as words, the last one being what counts up in keys that do.
+//! Seeded hash functions that treat a key as a sequence of words. In sequential keys, the counter is the last word.
 //!
-//! Hashes of tables depend on a number that a node's process draws: whoever chooses keys from outside cannot know which
-//! of them meet. Nothing that a program does may depend on them.
+//! Table hashes depend on a random per-process secret, so that clients cannot choose keys that collide. A program's
+//! behaviour must not depend on these hashes.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The odd number that hashes depend on; 0 until the first of them needs it.
+/// The odd number that seeds all table hashes. It is 0 until it is set or first used.
 static SECRET: AtomicU64 = AtomicU64::new(0);
-/// What it is where nobody drew one, as in simulations: there, messages of a tick leave in the order of rows.
+/// The default secret. Simulations use it to be reproducible, since a tick's messages leave in the order of rows.
 const KNOWN: u64 = 0xf135_7aea_2e62_a9c5;
 
-/// Makes the hashes of this process's tables depend on a random number. They cannot change under a table: what counts is
-/// the first call, and only before the first table has a row.
+/// Seeds the table hashes of this process with a random number. The seed cannot change while tables exist, so only the
+/// first call has an effect, and only before any table has a row.
 pub fn keep_secret(random: u64) {
     let mut secret = random | 1;
     while !scatters(secret) {
@@ -21,7 +21,7 @@ pub fn keep_secret(random: u64) {
     settle(secret);
 }
 
-/// Whether the multiples of a number stay away from each other, as keys that count up should. Of most numbers they do.
+/// Whether the small multiples of `secret` are far apart, so that sequential keys spread well. True for most numbers.
 fn scatters(secret: u64) -> bool {
     let from_zero = |n: u64| u128::from((secret.wrapping_mul(n) as i64).unsigned_abs());
     (1..1 << 12).all(|n| from_zero(n) * u128::from(n) >= 1 << 55)
@@ -40,8 +40,8 @@ pub(super) fn secret() -> u64 {
     }
 }
 
-/// Mixes a word so that nobody who does not know the secret can tell which two give the same. (A secret in one factor
-/// alone would not do: of 0 and of the greatest word, the product says nothing of the other.)
+/// Mixes a word so that collisions cannot be predicted without the secret. The secret is in both factors, because a
+/// factor of 0 or `u64::MAX` would make the result independent of the other.
 #[inline(always)]
 pub(super) fn mix(word: u64, secret: u64) -> u64 {
     let product = u128::from(word ^ secret.rotate_left(32)) * u128::from(secret);
@@ -64,7 +64,7 @@ pub fn hash_by<W: Words>(key: &(impl Hash + ?Sized)) -> u64 {
     words.0.hash()
 }
 
-/// Everything as words: an integer is one, and so is a byte string (by its own hash).
+/// Feeds a key as words: an integer is one word, and a byte string is hashed into one.
 struct ByWords<W>(W);
 
 impl<W: Words> Hasher for ByWords<W> {
@@ -113,17 +113,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_scatters_or_is_passed_over() {
+    fn secrets_that_spread_badly_are_detected() {
         assert!(scatters(KNOWN));
-        // Its multiples by 4, 8, 12 … lie side by side.
+        // The multiples of this number by 4, 8, 12 … are adjacent.
         assert!(!scatters((1 << 62) + 1));
         let good = (0..1000u64).filter(|n| scatters(n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)).count();
         assert!(good > 500, "{good}");
     }
 
-    /// What collides under one secret does not under another.
+    /// Words that collide under one secret do not under another.
     #[test]
-    fn who_meets_depends_on_the_secret() {
+    fn collisions_depend_on_the_secret() {
         let words = |secret| (0..1u64 << 16).map(move |word| mix(word, secret) >> 50);
         let meet: Vec<u64> =
             words(KNOWN).zip(0..).filter(|(hash, _)| *hash == 7).map(|(_, word)| word).collect();

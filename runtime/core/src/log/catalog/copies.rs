@@ -1,4 +1,5 @@
-//! Rows that another part of the role needs, and that a new version of the program would never send to it.
+//! Detects stored rows that another part of the role needs, but that a new version of the program would never send to
+//! it.
 //!
 //! A catalog shows which copies a version fed, since each has an outbox. For a copied view it also has a *marker*: a
 //! relation without rows, whose name has the hash of the view's rules and whose columns name the view's tables.
@@ -58,7 +59,8 @@ impl Catalog {
         })
     }
 
-    /// A table that the new version keeps only in another part would start empty there, unless this role had a mere copy of it.
+    /// A table that the new version keeps only in another part would start empty there, unless that part already has
+    /// the original or a copy.
     fn moved(&self, table: &str, protocol: &dyn Protocol, role: u16) -> Option<String> {
         let (names, infos) = (protocol.roles(), protocol.role_infos());
         let family = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);

@@ -1,9 +1,9 @@
-//! Where the entries of a [`Joint`](super::Joint) map are.
+//! The storage and key index of a [`Joint`](super::Joint) map.
 //!
-//! Entries stand in slots, which are reused in the order in which they were freed: keys that come and go in order then
-//! walk through memory in order. While there are few, a key's slot is said by a cell, chosen by some bits of the key; only keys whose cell
-//! is another's are in a map. So keys that count up, as ids do, are found, made and closed by one load and
-//! one comparison. Beyond that all keys are in the map, and the cells remember those that were found last.
+//! Entries are stored in slots, which are reused in FIFO order, so sequential keys walk through memory in order. While
+//! there are few entries, a direct-mapped table of *cells* gives a key's slot, and only keys whose cell is taken go
+//! into a hash map. Sequential keys such as ids are thus found, inserted and removed with one load and one comparison.
+//! With more entries, all keys are in the hash map, and the cells cache recent lookups.
 
 use super::super::map::{Map, hash_of};
 use super::super::words::{Words, hash_by};
@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::hash::Hash;
 
-/// A key with its entry, or a free place.
+/// A key with its entry, or a free slot.
 #[derive(Clone, Debug)]
 struct Slot<K, E> {
     key: K,
@@ -21,17 +21,17 @@ struct Slot<K, E> {
 /// Slots by key.
 #[derive(Clone, Debug)]
 pub struct Slots<K, E> {
-    /// Slots of keys that no cell owns; of all keys if `many`.
+    /// The slots of keys that own no cell, or of all keys if `many`.
     index: Index<K>,
     slots: Vec<Slot<K, E>>,
     free: VecDeque<u32>,
-    /// By some bits of a key: the slot of the one that owns the cell or, if `many`, of the latest that was found.
-    /// Never a free slot that had just that key.
+    /// Indexed by some bits of a key: the slot of the key that owns the cell or, if `many`, of the key last looked up.
+    /// A cell never points to a free slot whose stale key maps to that cell.
     cells: Vec<Cell<u32>>,
     many: bool,
 }
 
-/// Numbers of slots. A key that is wide stands in its slot alone, and its hash here, unless that is another's.
+/// Maps keys to slot numbers. To save memory, a wide key is indexed by its hash, unless another key has the same hash.
 #[derive(Clone, Debug)]
 struct Index<K> {
     by_key: Map<K, u32>,
@@ -55,14 +55,14 @@ impl<K: Hash + Eq + Clone> Index<K> {
         }
         self.by_key.get(key).copied()
     }
-    /// Of a key that is not there.
+    /// Inserts a key, which must be absent.
     #[inline(always)]
     fn insert(&mut self, key: &K, at: u32) {
         if !Self::WIDE || self.by_hash.try_insert(hash_of(key), at).is_some() {
             self.by_key.insert(key.clone(), at);
         }
     }
-    /// Of a key that is there.
+    /// Removes a key, which must be present.
     #[inline(always)]
     fn remove(&mut self, key: &K) {
         let is_by_key = (!Self::WIDE || !self.by_key.is_empty()) && self.by_key.remove(key).is_some();
@@ -74,11 +74,11 @@ impl<K: Hash + Eq + Clone> Index<K> {
 
 /// No slot.
 const NONE: u32 = u32::MAX;
-/// The fewest cells.
+/// The minimum number of cells.
 const LEAST: usize = 16;
-/// The most cells.
+/// The maximum number of cells.
 const MOST: usize = 8192;
-/// So many slots may be owned by cells. If all of more are free, their memory is given back.
+/// The maximum number of slots that cells may own. A larger map frees its memory when it becomes empty.
 const FEW: usize = MOST / 2;
 
 impl<K, E> Default for Slots<K, E> {
@@ -93,7 +93,7 @@ impl<K, E> Default for Slots<K, E> {
     }
 }
 
-/// Chooses cells. Numbers in order get cells in order, so that what comes together lies together.
+/// The hash that selects a cell. Consecutive numbers get adjacent cells, for locality.
 #[derive(Default)]
 struct Chooser(u64);
 
@@ -133,7 +133,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         }
         Some(at as usize)
     }
-    /// The slot of a key, made first if there is none.
+    /// The slot of a key, which is allocated if the key is absent.
     #[inline(always)]
     pub fn make(&mut self, key: K) -> usize {
         let at = self.cell(&key).get() as usize;
@@ -170,7 +170,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
         }
         at as usize
     }
-    /// A slot for a key.
+    /// Allocates a slot for a key.
     #[inline(always)]
     fn take(&mut self, key: K) -> u32 {
         match self.free.pop_front() {
@@ -184,7 +184,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             }
         }
     }
-    /// More cells.
+    /// Doubles the number of cells.
     #[cold]
     fn spread(&mut self) {
         let cells = vec![Cell::new(NONE); self.cells.len() * 2];
@@ -195,7 +195,7 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             self.cell(&self.slots[at as usize].key).set(at);
         }
     }
-    /// From here on the map knows all keys.
+    /// Switches to `many`: adds all keys to the hash map.
     #[cold]
     fn map_all(&mut self) {
         self.many = true;
@@ -227,12 +227,12 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     pub fn entry(&self, at: usize) -> &E {
         &self.slots[at].entry
     }
-    /// The entry in a slot, to be changed.
+    /// The entry in a slot, mutably.
     #[inline(always)]
     pub fn entry_mut(&mut self, at: usize) -> &mut E {
         &mut self.slots[at].entry
     }
-    /// All entries, and free ones, which have nothing.
+    /// All entries, including free slots, which are empty.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &E)> {
         self.slots.iter().map(|slot| (&slot.key, &slot.entry))
     }
@@ -259,7 +259,7 @@ mod tests {
     use crate::data::mix;
     use std::collections::BTreeMap;
 
-    /// Three of them have one hash.
+    /// A wide key. Every three consecutive keys have the same hash.
     #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
     struct Wide([u64; 5]);
 

@@ -8,18 +8,18 @@ type Entry = (Option<u64>, Group<(u32,)>, RangeSet<u64>, Pairs<(u32,), u64>);
 #[test]
 fn each_table_behaves_as_one_of_its_own() {
     for (seed, keys, steps) in [(1, 20, 60_000), (2, 30_000, 250_000)] {
-        let mut dice = Dice::new(seed);
+        let mut rng = Dice::new(seed);
         let mut joint = Joint::<(u64,), Entry>::default();
         let (mut map, mut multi) = (Map::<(u64,), u64>::default(), Multi::<(u64,), (u32,)>::default());
         let (mut ranges, mut split) = (Ranges::<(u64,), u64>::default(), Map::<(u64, u32), u64>::default());
         let mut key = (0,);
         for step in 0..steps {
             // The same key several times in a row, too.
-            if dice.below(3) > 0 {
-                key = (dice.below(keys) << 7,);
+            if rng.below(3) > 0 {
+                key = (rng.below(keys) << 7,);
             }
-            let (row, n) = (dice.below(7) as u32, dice.below(9));
-            match dice.below(14) {
+            let (row, n) = (rng.below(7) as u32, rng.below(9));
+            match rng.below(14) {
                 0 => assert_eq!(joint.single_mut::<0>().insert(key, step), map.insert(key, step)),
                 1 => {
                     let there = joint.single_mut::<0>().try_insert(key, step).copied();
@@ -84,7 +84,7 @@ fn each_table_behaves_as_one_of_its_own() {
                 assert!(split.iter().all(under));
                 let heads: BTreeSet<u64> = split.iter().map(|(k, _)| k.0).collect();
                 assert_eq!((joint.keys::<0>(), joint.keys::<3>()), (map.len(), heads.len()));
-                // Entries without anything are gone.
+                // Empty entries have been removed.
                 let keys: BTreeSet<_> = (map.iter().map(|r| *r.0))
                     .chain(multi.iter().map(|r| *r.0))
                     .chain(ranges.iter().map(|r| *r.0))
@@ -97,7 +97,7 @@ fn each_table_behaves_as_one_of_its_own() {
 }
 
 #[test]
-fn a_key_goes_with_its_last_row() {
+fn a_key_is_dropped_with_its_last_row() {
     let key = std::rc::Rc::new(());
     let mut joint = Joint::<(u64, std::rc::Rc<()>), (Group<(u8,)>, Option<()>)>::default();
     for k in 0..1000 {

@@ -1,47 +1,47 @@
-//! A queue for rows that nearly all leave before they are due.
+//! A timer queue for rows that are nearly all removed before they are due.
 
 use super::{Handle, Queue, Tick};
 use crate::store::map::Map;
 use std::hash::Hash;
 
-/// A row that waits, or waited.
+/// A waiting row, or the gap that a removed row left.
 #[derive(Clone, Debug)]
 struct Place<R> {
     row: Option<R>,
     due: u64,
 }
 
-/// The rows of a timer without jitter, by handle, where a row that leaves does not come back in the same tick.
+/// The rows of a timer without jitter, by handle. A removed row must not return in the same tick.
 ///
-/// Rows are due in the order in which they come: they stand in line, and a handle is a row's number. One that leaves
-/// leaves a gap, and the line begins behind its first gaps. What is out of order, fires, or waits much longer than
-/// those behind it goes to a [`Queue`], which a map says by number.
+/// Rows are due in insertion order, so they are kept in a vector, and a handle is a row's sequence number. A removed
+/// row leaves a gap, and leading gaps are dropped. A row that is out of order, fires, or waits much longer than later
+/// rows moves to the overflow [`Queue`] `apart`, and `moved` maps its number to its handle there.
 #[derive(Clone, Debug)]
 pub struct Line<R> {
     places: Vec<Place<R>>,
-    /// All places before this one are gaps.
+    /// All positions before this index are gaps.
     head: usize,
-    /// The number of the first place; numbers begin again when they are used up.
+    /// The sequence number of `places[0]`. Numbers wrap around.
     first: u32,
-    /// How many places are not gaps.
+    /// The number of positions that are not gaps.
     held: usize,
-    /// How many numbers from the next one on are surely not those of rows that are apart.
+    /// How many of the next sequence numbers are certainly not used by rows in `apart`.
     unused: u32,
-    /// Whether rows that come in this tick are due in order.
+    /// Whether rows added in this tick are due no earlier than all rows in the vector.
     in_order: bool,
     opened: bool,
-    /// When they are due.
+    /// The due time of rows added in this tick.
     due: u64,
-    /// The greatest due time in the line, ever.
+    /// The greatest due time since the vector was last empty.
     latest: u64,
     apart: Queue<R>,
     moved: Map<u32, Handle>,
 }
 
-/// So many gaps are left alone.
+/// This many gaps are always tolerated.
 const GAPS: usize = 256;
-/// Places for each row that are tolerated besides. While a broadcast waits for its last acknowledgements, only one
-/// row for each message is left, and moving those apart would be wasted.
+/// The additional positions tolerated per waiting row. While a broadcast waits for its last acknowledgements, only one
+/// row per message is left, and moving those to `apart` would be wasted work.
 const SPARSE: usize = 8;
 
 impl<R> Default for Line<R> {
@@ -90,13 +90,13 @@ impl<R: Hash + Eq + Clone> Line<R> {
         }
         Handle(number)
     }
-    /// Passes over numbers of rows that are apart.
+    /// Skips the sequence numbers that rows in `apart` still use.
     #[cold]
     fn skip(&mut self) {
         loop {
             let next = self.first.wrapping_add(self.places.len() as u32);
             let free = self.moved.iter().map(|(number, _)| number.wrapping_sub(next)).min();
-            // Not a whole round: rows that are in line now may move apart meanwhile.
+            // Less than a full wrap, because rows now in the vector may move to `apart` in the meantime.
             self.unused = free.unwrap_or(u32::MAX).min(1 << 31);
             if self.unused > 0 {
                 return;
@@ -118,7 +118,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
         let at = handle.0.wrapping_sub(self.first) as usize;
         self.places.get_mut(at)
     }
-    /// A row ceases to hold, and none comes back before the tick ends.
+    /// See [`Queue::cease`].
     #[inline(always)]
     pub fn cease(&mut self, handle: Handle) {
         if let Some(place) = self.place(handle)
@@ -136,7 +136,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
             self.apart.cease(apart);
         }
     }
-    /// The first in line.
+    /// The index of the first waiting row in the vector.
     #[inline]
     fn front(&self) -> Option<usize> {
         (self.head..self.places.len()).find(|&at| self.places[at].row.is_some())
@@ -198,13 +198,13 @@ impl<R: Hash + Eq + Clone> Line<R> {
             self.head += 1;
         }
     }
-    /// Gives the places before the first row up.
+    /// Drops the leading gaps.
     fn close_up(&mut self) {
         self.places.drain(..self.head);
         self.first = self.first.wrapping_add(self.head as u32);
         self.head = 0;
     }
-    /// The gaps are behind rows that wait much longer: those stand apart.
+    /// Moves long-waiting rows at the front to `apart`, so that the gaps after them can be dropped.
     #[cold]
     fn thin_out(&mut self) {
         while self.places.len() - self.head > SPARSE * self.held + GAPS / 2 {
@@ -218,7 +218,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
         }
         self.close_up();
     }
-    /// All rows that wait, with their due times, in an order that means nothing.
+    /// All waiting rows with their due times, in arbitrary order.
     pub fn waiting(&self) -> impl Iterator<Item = (u64, &R)> {
         let line = self.places[self.head..].iter();
         line.filter_map(|place| Some((place.due, place.row.as_ref()?))).chain(self.apart.waiting())
@@ -231,14 +231,15 @@ mod tests {
     use crate::store::tests::Dice;
     use std::collections::BTreeMap;
 
-    /// A row's handle; when it is due, and after which delay; `None` if it has fired for good.
+    /// Each row's handle, due time and delay. `None` if it has fired and does not repeat.
     type Twin = BTreeMap<(u64,), (Handle, Option<(u64, u64)>)>;
 
     #[test]
     fn rows_fire_when_due_and_only_while_they_hold() {
-        // Rows that stay and rows that go soon, numbers that are used up, a clock that goes back, rows from before.
+        // Covers long-lived and short-lived rows, number wraparound, a clock that goes back, and rows from before the
+        // first tick.
         for (seed, first, back) in [(1, 0, false), (2, u32::MAX - 900, false), (3, 5, true)] {
-            let mut dice = Dice::new(seed);
+            let mut rng = Dice::new(seed);
             let mut line = Line::<(u64,)> { first, ..Line::default() };
             let mut twin = Twin::new();
             for row in 0..4 {
@@ -248,8 +249,8 @@ mod tests {
             for step in 0..20_000 {
                 now = match () {
                     _ if step == 0 => 0,
-                    _ if back && dice.below(50) == 0 => now - now.min(9),
-                    _ => now + dice.below(2),
+                    _ if back && rng.below(50) == 0 => now - now.min(9),
+                    _ => now + rng.below(2),
                 };
                 let tick = Tick { now, delay: 20, jitter: 0, seed: step };
                 line.open(tick);
@@ -261,16 +262,16 @@ mod tests {
                     fired.insert(row, delay);
                 }
                 assert!(twin.values().filter_map(|t| t.1).all(|w| w.0 > now));
-                for _ in 0..dice.below(4) {
-                    let row = (dice.below(60),);
+                for _ in 0..rng.below(4) {
+                    let row = (rng.below(60),);
                     match twin.get_mut(&row) {
                         None => {
                             let handle = line.plus(row);
                             twin.insert(row, (handle, Some((now + 20, 20))));
                         }
-                        // A few stay.
-                        Some(_) if row.0 < 4 && dice.below(40) > 0 => {}
-                        Some((handle, waits)) if dice.below(9) == 0 => {
+                        // A few rows are long-lived.
+                        Some(_) if row.0 < 4 && rng.below(40) > 0 => {}
+                        Some((handle, waits)) if rng.below(9) == 0 => {
                             assert_eq!(line.fire(*handle), waits.is_some());
                             if let Some((_, delay)) = waits.take() {
                                 fired.insert(row, delay);
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_stay_do_not_keep_those_that_go() {
+    fn long_lived_rows_do_not_retain_gaps() {
         let mut line = Line::<(u64,)>::default();
         line.open(Tick { now: 1, delay: 1_000_000, jitter: 0, seed: 0 });
         let stays = line.plus((0,));
