@@ -1,4 +1,4 @@
-//! Two shards over TCP, and workers that are too slow, or go away.
+//! Two shards over TCP, with workers that are too slow or disconnect.
 
 use anabranch::Data;
 use anabranch::client::CallError;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn who_is_too_slow_loses_the_job() {
+fn a_slow_worker_loses_the_job() {
     let protocol: Arc<dyn Protocol> = Arc::new(protocol());
     let mut deployment = Deployment::local(protocol.as_ref(), &[2]);
     deployment.params.insert("patience".into(), Duration::from_hours(1).to_value());
@@ -28,7 +28,7 @@ fn who_is_too_slow_loses_the_job() {
 
         let slow = client.lease(mail(), Duration::from_millis(20)).await.expect("an answer").expect("a job");
         assert_eq!((slow.job, slow.token, &slow.payload[..]), (job, 1, &b"hello"[..]));
-        // It waits until the first lease has run out.
+        // This call waits until the first lease has expired.
         let quick = client.lease(mail(), Duration::from_secs(60)).await.expect("an answer").expect("a job");
         assert_eq!((quick.job, quick.token), (job, 2));
 
@@ -37,7 +37,7 @@ fn who_is_too_slow_loses_the_job() {
         assert_eq!(settle(quick.token).await, Ok(()));
         assert_eq!(settle(quick.token).await, Err(CallError::Refused(Lost::Gone)));
 
-        // A worker that drops its call, runs out of time or dies waits no longer, and gets no job.
+        // A worker that drops its call, times out or crashes stops waiting, and gets no job.
         let hold = Duration::from_secs(60);
         let workers = async |n| while client.stats(mail()).await.expect("an answer").workers != n {};
         let patient = client.with_timeout(Duration::from_hours(1));

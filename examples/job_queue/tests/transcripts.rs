@@ -1,4 +1,4 @@
-//! What a shard does, as scripts with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of a shard. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 use job_queue::job_queue::protocol;
 

@@ -1,4 +1,4 @@
-//! What banks do, as a script with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of the banks. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 #[test]
 fn a_transfer_and_a_crash() {

@@ -1,4 +1,4 @@
-//! The properties, in a simulated world with crashes and other faults: money is never made, and never lost.
+//! Checks by deterministic simulation, with crashes and other faults, that money is neither created nor lost.
 
 use anabranch::Data;
 use anabranch::core::node::Layout;
@@ -11,7 +11,7 @@ use ledger::ledger::protocol;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Four accounts, of which one may never be opened. Keys repeat now and then.
+/// Generates a request on four accounts, some of which may never be opened. Keys are occasionally reused.
 fn ask(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
     let account = |dice: &mut Dice| ["ada", "bob", "eve", "kim"][dice.below(4)].to_string();
     let (from, to) = (account(dice), account(dice));
@@ -29,7 +29,7 @@ fn ask(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
 }
 
 #[test]
-fn the_books_come_to_nothing() {
+fn the_books_balance() {
     let make = || Tester::new(protocol(), Layout::of(&[3]), Default::default());
     let workload = Workload::of(protocol(), Layout::of(&[3]).into(), Arc::new(ask));
     must_pass(&make, &workload, &Options { seeds: 200, ..Options::default() });

@@ -1,4 +1,4 @@
-//! Three members over TCP: what one publishes reaches subscribers of all.
+//! Three members over TCP: a message published at one reaches the subscribers of all.
 
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;

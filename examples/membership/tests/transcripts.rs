@@ -1,4 +1,4 @@
-//! What members do, as a script with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript test of suspicion and refutation. `ANABRANCH_UPDATE=1` updates the transcript.
 
 #[test]
 fn a_member_is_suspected_and_objects() {

@@ -1,4 +1,4 @@
-//! The properties, in a simulated world with crashes and other faults.
+//! Checks the properties by deterministic simulation, with crashes and other faults.
 
 use anabranch::core::node::Layout;
 use anabranch_verifier::sim::campaign::{Options, must_pass};

@@ -1,4 +1,4 @@
-//! Many reviews while nodes crash, in simulated worlds that run the functions themselves.
+//! Runs the real workflow functions in deterministic simulation, with many reviews while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
 use anabranch_workflows_testing::{Ask, Told, Worlds};
@@ -9,11 +9,12 @@ use movies::{Draft, REVIEW, REVIEW_APART, functions, users};
 const TITLES: [&str; 2] = ["Alien", "Brazil"];
 const USERS: [&str; 2] = ["Ada", "Ben"];
 
-/// By movie: the reviews listed there, and the rating; by user: the reviews listed there; the stars of each review that is listed, if it is stored.
+/// Each movie's listed reviews and rating; each user's listed reviews; and the stars of each listed review, if it is
+/// stored.
 type Seen = (Vec<(Vec<String>, Rating)>, Vec<Vec<String>>, Vec<Option<u32>>);
 const LOOK: Workflow<(), Seen> = Workflow::new("look");
 
-/// All at one moment.
+/// Reads everything in one transaction.
 async fn look(mut ctx: Ctx, _: ()) -> Seen {
     let (mut movies, mut people) = (Vec::new(), Vec::new());
     for title in TITLES {
@@ -60,7 +61,7 @@ fn check(told: &Told<'_>) -> Result<(), String> {
     let reviews: Vec<_> = told.runs(REVIEW).into_iter().chain(told.runs(REVIEW_APART)).collect();
     for look in told.runs(LOOK) {
         let Some((of_movies, by_users, stars)) = look.result else { continue };
-        // A movie that was added after it had asked for their ids may have reviews.
+        // Skip a read that missed a movie: that movie may have been added and reviewed after the id lookup.
         if of_movies.len() < TITLES.len() {
             continue;
         }

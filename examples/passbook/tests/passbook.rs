@@ -1,4 +1,4 @@
-//! The office dies again and again. Whatever it has lost, the passbook has forgotten, and nothing else.
+//! The office crashes repeatedly. The passbook must roll back exactly the sales that the office lost.
 
 use anabranch::client::{CallError, Client, Participant, Undone};
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[test]
-fn the_passbook_goes_back_with_the_office() {
-    // On a disk, and not in memory, where nothing would be lost.
+fn the_passbook_rolls_back_with_the_office() {
+    // Use a real disk: on an in-memory file system, no write would be lost.
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("passbook-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(seats::protocol());
@@ -23,7 +23,7 @@ fn the_passbook_goes_back_with_the_office() {
         let client = Client::connect(protocol.as_ref(), cluster.deployment()).await.expect("connect");
         let passbook = Passbook::open(&folder.join("passbook")).expect("a passbook");
         let mut program = Participant::open(&client, passbook).await.expect("a version that stands");
-        // What was sold for certain.
+        // The sales that are known to be durable.
         let mut certain = BTreeMap::new();
         let (mut round, mut undone) = (0, 0);
         while round < 10 || undone < 3 {
@@ -37,7 +37,7 @@ fn the_passbook_goes_back_with_the_office() {
                     let office = seats::Client(client);
                     let mut seat = office.draw().await?;
                     if dies && guest == 4 {
-                        // Its disk is still busy with the first ones when it gives out the last.
+                        // Keep the disk busy with earlier seats, so that the last one is not durable at the crash.
                         for _ in 0..10 {
                             seat = office.draw().await?;
                         }
@@ -62,7 +62,7 @@ fn the_passbook_goes_back_with_the_office() {
                     undone += 1;
                 }
             }
-            // The first attempt may find a connection to the dead office.
+            // The first attempt may use a connection to the crashed office.
             let next = loop {
                 if let Ok(seat) = seats::Client(client.clone()).draw().await {
                     break seat;
@@ -72,7 +72,7 @@ fn the_passbook_goes_back_with_the_office() {
             certain = sold;
         }
 
-        // Nodes that speculate no more can say nothing of what it once rested on.
+        // Settled state must open without speculation, although such nodes know nothing of its former dependencies.
         let sale = program.act(async |client: Client, passbook: &mut Passbook| {
             passbook.sell(seats::Client(client).draw().await.expect("drawn"), "the last").expect("sold");
         });

@@ -1,4 +1,4 @@
-//! Clients of three servers that crash, are cut off and lose messages see one store, in which commands come one at a time.
+//! Three servers stay linearizable under crashes, partitions and lost messages.
 
 use anabranch::core::node::Layout;
 use anabranch::core::value::Value;
@@ -9,7 +9,7 @@ use raft::raft::protocol;
 
 #[test]
 fn the_store_is_linearizable() {
-    // So few that followers who lag behind are sent the store.
+    // Keep so few entries that lagging followers need snapshots.
     let params = [("keep".to_string(), Value::Int(5))];
     let make = || -> Result<Tester, Vec<String>> {
         let tester = Tester::new(protocol(), Layout::of(&[3]), params.clone().into())?;

@@ -1,4 +1,4 @@
-//! What the servers do, as scripts with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of Raft. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 use raft::raft::protocol;
 

@@ -1,4 +1,4 @@
-//! What the counter does, as scripts with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of the counter. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 use replicated_counter::replicated_counter::protocol;
 

@@ -12,23 +12,23 @@ pub const GATHER: Workflow<(String, BTreeSet<String>), ()> = Workflow::new("gath
 
 const FOLLOWERS: Table<String, BTreeSet<String>> = Table::new("followers");
 
-pub(crate) async fn follow(mut ctx: Ctx, (who, whom): (String, String)) {
+pub(crate) async fn follow(mut ctx: Ctx, (follower, author): (String, String)) {
     let mut tx = ctx.begin();
-    tx.update(FOLLOWERS, whom, |followers| followers.insert(who)).await;
+    tx.update(FOLLOWERS, author, |followers| followers.insert(follower)).await;
     tx.commit().await;
 }
 
-pub(crate) async fn unfollow(mut ctx: Ctx, (who, whom): (String, String)) {
+pub(crate) async fn unfollow(mut ctx: Ctx, (follower, author): (String, String)) {
     let mut tx = ctx.begin();
-    tx.update(FOLLOWERS, whom, |followers| followers.remove(&who)).await;
+    tx.update(FOLLOWERS, author, |followers| followers.remove(&follower)).await;
     tx.commit().await;
 }
 
-pub(crate) async fn gather(mut ctx: Ctx, (whom, followers): (String, BTreeSet<String>)) {
-    ctx.put(FOLLOWERS, whom, followers).await;
+pub(crate) async fn gather(mut ctx: Ctx, (author, followers): (String, BTreeSet<String>)) {
+    ctx.put(FOLLOWERS, author, followers).await;
 }
 
 /// A user's followers. The set cannot change until the transaction ends.
-pub async fn followers(tx: &mut Tx<'_>, whom: &str) -> BTreeSet<String> {
-    tx.get(FOLLOWERS, whom).await.unwrap_or_default()
+pub async fn followers(tx: &mut Tx<'_>, author: &str) -> BTreeSet<String> {
+    tx.get(FOLLOWERS, author).await.unwrap_or_default()
 }

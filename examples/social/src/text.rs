@@ -48,7 +48,7 @@ mod tests {
     use super::mentions;
 
     #[test]
-    fn who_is_mentioned() {
+    fn mentions_are_extracted() {
         let names: Vec<String> = mentions("@Ada, have you seen @Ben? me@home @ @Ada").into_iter().collect();
         assert_eq!(names, ["Ada", "Ben"]);
     }

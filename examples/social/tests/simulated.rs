@@ -1,4 +1,4 @@
-//! Many posts while nodes crash, in simulated worlds that run the functions themselves.
+//! Runs the real workflow functions in deterministic simulation, with many posts while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
 use anabranch_workflows_testing::{Ask, Told, Worlds};
@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const USERS: [&str; 3] = ["Ada", "Ben", "Cem"];
 
-/// Timelines by and for each user, and the posts that are on any of them.
+/// Each user's own timeline, each user's home timeline, and the posts on any of them.
 type Seen = (Vec<Vec<String>>, Vec<Vec<String>>, BTreeMap<String, Option<Post>>);
 const LOOK: Workflow<(), Seen> = Workflow::new("look");
 
-/// All at one moment.
+/// Reads everything in one transaction.
 async fn look(mut ctx: Ctx, _: ()) -> Seen {
     let mut tx = ctx.begin();
     let (mut by, mut home, mut all) = (Vec::new(), Vec::new(), BTreeMap::new());
@@ -63,7 +63,7 @@ fn check(told: &Told<'_>) -> Result<(), String> {
                     ));
                 }
             }
-            // Who followed before it was written reads it.
+            // A user who followed the author before the post must be among its readers.
             let Some(run) = posted.iter().find(|run| run.key == *id) else { continue };
             let follower = follows.iter().find(|follow| {
                 let before = follow.told_us.is_some_and(|at| at < run.asked_us);

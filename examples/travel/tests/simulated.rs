@@ -1,4 +1,4 @@
-//! Many travellers while nodes crash, in simulated worlds that run the functions themselves.
+//! Runs the real workflow functions in deterministic simulation, with many bookings while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
 use anabranch_workflows_testing::{Ask, Dice, Did, Run, Told, Transaction, Worlds, strictly_serializable};
@@ -10,16 +10,16 @@ use travel::{BOOK, BOOK_APART, Outcome, Trip, functions};
 const HOTELS: [&str; 2] = ["Seeblick", "Post"];
 const FLIGHTS: [&str; 2] = ["AB 12", "CD 34"];
 const TRAVELLERS: [&str; 2] = ["Ada", "Ben"];
-/// A night in a hotel that has not said what it costs, and a seat.
+/// One night at the default rate, plus a seat.
 const PRICE: i64 = 12_000 + 9_900;
 
-/// Orders by number, of each of some hotels or flights.
+/// For each hotel or flight, the order that holds each room or seat.
 type Taken = Vec<BTreeMap<u32, String>>;
-/// Rooms and seats of a day; then what travellers have, and what hotels and airlines have.
+/// One day's rooms and seats, the travellers' total balance, and the sellers' total balance.
 type Seen = (Taken, Taken, i64, i64);
 const LOOK: Workflow<u32, Seen> = Workflow::new("look");
 
-/// All at one moment.
+/// Reads everything in one transaction.
 async fn look(mut ctx: Ctx, day: u32) -> Seen {
     let mut tx = ctx.begin();
     let (mut rooms, mut seats, mut owed, mut earned) = (Vec::new(), Vec::new(), 0, 0);
@@ -46,7 +46,7 @@ fn trip(n: u32, who: &str, day: u32) -> Trip {
     Trip { who: who.into(), hotel: hotel.into(), flight: flight.into(), day }
 }
 
-/// Every fourth only looks; some have no card; some orders are cancelled.
+/// Every fourth request only reads. Some travellers have no card, and some orders are cancelled.
 fn ask(book: Workflow<Trip, Outcome>, n: u32) -> Ask {
     let key = format!("order-{n}");
     match n % 8 {
@@ -90,7 +90,7 @@ fn check(told: &Told<'_>) -> Result<(), String> {
         if rooms.iter().chain(&seats).any(|taken| taken.len() > CAPACITY as usize) {
             return Err(format!("{}: more is taken than there is: {rooms:?}, {seats:?}", look.key));
         }
-        // Who was told that it is booked has paid, and nobody has who had not asked.
+        // Every acknowledged booking is paid, and only requested bookings are.
         let told_us = look.told_us.unwrap_or(u64::MAX);
         let least =
             bookings.iter().filter(|run| is_booked(run) && run.told_us.is_some_and(|at| at < look.asked_us));
@@ -111,9 +111,9 @@ fn no_room_is_booked_twice_and_no_money_is_made_or_lost() {
     Worlds::new(all_functions(), |_, n| ask(BOOK, n), check).pass(6);
 }
 
-/// Somebody books, asks again, and looks.
+/// A client books, retries the booking, and reads.
 #[test]
-fn a_booking_is_one_wherever_a_node_dies() {
+fn a_booking_happens_once_wherever_a_node_crashes() {
     let ask = |_: &mut Dice, n| match n {
         0 | 1 => Ask::run(BOOK, "order", trip(0, "Ada", 0)),
         _ => Ask::run(LOOK, "look", 0),
@@ -127,7 +127,7 @@ fn without_a_transaction_rooms_are_seen_without_seats() {
     Worlds::new(all_functions(), |_, n| ask(BOOK_APART, n), check).fail(300);
 }
 
-/// Every third looks at a day that others book, until it is full.
+/// Every third request reads a day that the others book until it is full.
 fn rush(book: Workflow<Trip, Outcome>, dice: &mut Dice, n: u32) -> Ask {
     let (key, day) = (format!("order-{n}"), n / 40);
     match n % 3 {
@@ -136,7 +136,7 @@ fn rush(book: Workflow<Trip, Outcome>, dice: &mut Dice, n: u32) -> Ask {
     }
 }
 
-/// Nothing is given back here, so that rooms and seats are taken in the order of their numbers.
+/// Checks strict serializability. This workload releases nothing, so rooms and seats are taken in numerical order.
 fn serial(told: &Told<'_>) -> Result<(), String> {
     let row = |what: &str, day: u32| format!("{what}, day {day}");
     let booked = |run: Run<Trip, Outcome>| -> Option<Transaction> {

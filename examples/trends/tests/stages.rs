@@ -1,4 +1,4 @@
-//! All stages over real nodes in this process, while stages are given up at any moment and begin anew.
+//! Runs all stages against real nodes in this process, while the stages are repeatedly aborted and restarted.
 
 use anabranch::Bytes;
 use anabranch::core::node::Protocol;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use trends::{SEARCHES, alerts, all_alerts, counts, text, words};
 
-/// How often people ask for the news in each moment: twice there is an alert.
+/// The searches for "news" in each window. Two windows raise an alert.
 const NEWS: [usize; 8] = [2, 12, 20, 25, 4, 5, 15, 16];
 
 #[test]
-fn each_alert_is_given_once_whatever_is_given_up() {
+fn each_alert_is_raised_once_despite_restarts() {
     let folder = std::env::temp_dir().join(format!("anabranch-trends-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
@@ -26,7 +26,7 @@ fn each_alert_is_given_once_whatever_is_given_up() {
         let stages = async {
             for ms in 1.. {
                 let all = async { tokio::join!(words(&logs), counts(&logs), alerts(&logs)) };
-                // Longer each time, so that they come to the end.
+                // The timeout grows, so that the stages eventually finish.
                 let _ = tokio::time::timeout(Duration::from_millis(10 * ms), all).await;
             }
         };

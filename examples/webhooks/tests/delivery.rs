@@ -1,4 +1,4 @@
-//! A node, a receiver that refuses at first, and the function that posts.
+//! Delivers a webhook over HTTP to a receiver that rejects the first attempt.
 
 use anabranch::client::Client;
 use anabranch::core::node::Protocol;
@@ -10,7 +10,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Takes one request: its idempotency key and its text.
+/// Accepts one request, and returns its idempotency key and body.
 fn receive(listener: &TcpListener, status: &str) -> (String, String) {
     let (mut stream, _) = listener.accept().expect("a connection");
     let mut input = BufReader::new(stream.try_clone().expect("a second handle"));
@@ -49,7 +49,7 @@ fn a_delivery_is_made_until_it_is_taken() {
     assert_eq!(refused.1, "hello");
     assert_eq!(refused.0.len(), 32);
     assert_eq!(refused, taken, "the second attempt is known by the key of the first");
-    // The answer has a way to go before the node knows.
+    // The node learns of the response after a delay.
     let done = Ok(Value::tuple([Value::Int(0)]));
     let known = (0..1000).any(|_| {
         std::thread::sleep(Duration::from_millis(5));

@@ -1,4 +1,4 @@
-//! What is called when, as a script with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript test of the calls and their retries. `ANABRANCH_UPDATE=1` updates the transcript.
 
 #[test]
 fn a_receiver_that_is_down() {

@@ -1,5 +1,5 @@
-//! CRAQ in the simulator: linearizable under all faults, also when one disk after the other is lost; and with mistakes in what the
-//! rules call, each of which must be noticed. `SEEDS=10000` tries more.
+//! Simulates CRAQ. It must be linearizable under all faults, including successive lost disks. Each bug injected into
+//! the functions that the rules call must be detected. `SEEDS=10000` runs more seeds.
 
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::check::models::Builtin;
@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 mod faults;
 
-/// The rules as shipped, over the functions of this crate.
+/// The shipped rules, compiled against this file's functions with injected bugs.
 #[path = "../src/lib.rs"]
 #[allow(dead_code, reason = "the functions that they are shipped with")]
 mod rules;
@@ -20,17 +20,19 @@ mod rules;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 enum Mistake {
-    /// Messages of any epoch count.
+    /// Servers accept messages of any epoch.
     Unfenced = 1,
-    /// A member answers reads without asking whether it still serves.
+    /// A server serves reads without confirming its epoch.
     Unconfirmed,
-    /// A member answers with what is clean, whatever is under way.
+    /// A server returns its committed value although the key has dirty writes.
     IgnoresDirty,
-    /// A member answers from an empty disk when the tail answers its earlier life.
+    /// A server that lost its disk serves a read from its empty state, on a response meant for its previous
+    /// incarnation.
     Replaced,
 }
 
-/// One for the whole process: what the rules call depends on nothing else, and a run on it alone.
+/// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
+/// state.
 static MADE: AtomicU8 = AtomicU8::new(0);
 
 fn made(mistake: Mistake) -> bool {
@@ -76,7 +78,7 @@ fn it_is_linearizable_under_all_faults() {
     assert!(report.compared > 0);
 }
 
-/// With a lost disk, which may be that of the only member who is whole: then nobody is answered any more.
+/// Runs storms with lost disks. Responses are not required, since the only up-to-date server may lose its disk.
 fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
     let shape = Shape { faults: Faults::storm().with(Kind::Replace, 1.0), ..options.shape.clone() };
     let make = || {
@@ -88,7 +90,8 @@ fn storms(protocol: &'static dyn Protocol, options: Options) -> Report {
         .unwrap()
 }
 
-/// The tail's answers are held while the head loses its disk, and reach its next life. Storms hardly ever draw that.
+/// Delays the tail's responses while the head loses its disk, so that they reach its next incarnation. Storms almost
+/// never generate this.
 fn late_answers(protocol: &'static dyn Protocol, seed: u64) -> Option<(Plan, Violation)> {
     let tester = tester(protocol).unwrap();
     let shape = Shape { clients: 12, requests: 180, faults: Faults::none(), ..Shape::default() };
@@ -144,7 +147,7 @@ fn it_serves_while_servers_do_not_reach_each_other() {
     faults::links_are_cut(&tester(shipped).unwrap(), &workload(shipped));
 }
 
-/// One mistake at a time, for as long as this is kept.
+/// Activates one bug, and excludes other tests' bugs until the guard is dropped.
 fn make(mistake: Mistake) -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
     let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,9 +158,9 @@ fn make(mistake: Mistake) -> MutexGuard<'static, ()> {
 fn noticed(mistake: Mistake) {
     let _alone = make(mistake);
     let broken = rules::craq::protocol();
-    // From here on it is found soon; from 0 on it takes twenty times as long.
+    // This seed finds the bug twenty times sooner than seed 0.
     let first = if mistake == Mistake::Unconfirmed { 190 } else { 0 };
-    // That it is found is the point. To make it smaller takes a hundred times as long.
+    // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, first, ..options(3000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;
@@ -178,11 +181,11 @@ fn a_member_that_answers_without_asking_the_others_is_noticed() {
 }
 
 #[test]
-fn a_member_that_ignores_what_is_under_way_is_noticed() {
+fn a_member_that_ignores_dirty_writes_is_noticed() {
     noticed(Mistake::IgnoresDirty);
 }
 
-/// It is left out, heard again, taken in, and so on. Each time is a configuration, and holds the others up.
+/// The slow server is repeatedly removed and readmitted. Each time is a new configuration, which stalls the others.
 #[test]
 fn a_server_whose_disk_stays_slow_joins_seldom() {
     let shipped = anabranch_craq::craq::protocol();

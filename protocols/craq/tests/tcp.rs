@@ -1,4 +1,4 @@
-//! CRAQ over TCP, nodes in this process: one head dies after the other, and clients go on.
+//! CRAQ over TCP, with nodes in this process. Successive heads crash, and clients continue.
 
 use anabranch::Bytes;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -20,7 +20,7 @@ fn one_of_three_is_enough() {
         let key = Bytes::from_static(b"key");
         let value = |n: u32| Bytes::from(format!("value {n}"));
         client.put(key.clone(), value(0)).await.expect("all are there");
-        // The head each time. That it goes on shows that the others know: the next one may die.
+        // Crash the head each time. Progress shows that the others have reconfigured, so the next head may crash.
         for server in 1..=2 {
             cluster.crash(NodeIndex(server));
             assert_eq!(client.get(key.clone()).await, Ok(Some(value(server - 1))));

@@ -1,4 +1,4 @@
-//! What a chain does, as a script with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of CRAQ. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 use anabranch_craq::craq::protocol;
 

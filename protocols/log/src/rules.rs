@@ -58,13 +58,15 @@ anabranch::protocol! {
     message alive(by: leader, beat: u64, round: u64) to leader;
     message ping(by: leader) to store;
     message pong(by: store) to leader;
+
     // --- Phase 1: prepare and promise ---
-    message prepare(ballot: Ballot, log: String) to store, once;    // a second response could differ, after a vote in between
+    message prepare(ballot: Ballot, log: String) to store, once;    // a later vote would change a second response
     // The store reports its votes from offset `low` on, in `votes` separate `old_vote` messages.
     message promise(ballot: Ballot, log: String, by: store, low: u64, epoch: u64, since: Since, votes: u64,
             lives: Lives, floor: u64) to leader;
     message old_vote(ballot: Ballot, log: String, by: store, offset: u64, voted: Ballot,
             value: Value) to leader;
+
     // --- Phase 2: write and commit ---
     message write(ballot: Ballot, log: String, offset: u64, value: Value, since: Since) to store;
     message written(ballot: Ballot, log: String, offset: u64, by: store, lives: Lives) to leader;
@@ -77,6 +79,7 @@ anabranch::protocol! {
     message commit(ballot: Ballot, log: String, low: u64, upto: u64, begun: u64, floor: u64) to store;
     // A store asks the leader to decide its pending votes, of which the highest is at offset `newest`.
     message settle(log: String, newest: u64) to leader;
+
     // --- Catch-up and trimming, between stores ---
     // A store has started, and asks for each peer's `status`: the commit index and trim point of every log.
     message hello(by: store) to store;
@@ -90,11 +93,13 @@ anabranch::protocol! {
     // Asks for a page of decided entries, and the response (`given`).
     message fetch(log: String, from: u64, by: store) to store;
     message given(log: String, by: store, votes: Vec<(u64, Ballot, Value)>, since: Since) to store;
+
     // --- Recovery from a lost disk ---
     // A store has lost its disk. The response `recalled` has a peer's state of all logs, and its undecided votes.
     message forgot(by: store, life: u64) to store;
     message recalled(life: u64, by: store, logs: Vec<Known>, votes: Vec<(String, u64, Ballot, Value)>,
             lives: Lives) to store;
+
     // --- Adaptive timeout ---
     // A leader lost its majority with work in flight. Repeated lapses lengthen `timeout`, which starts at `absence`.
     message lapsed(cause: (leader, u64)) to leader;
@@ -493,7 +498,7 @@ anabranch::protocol! {
         durable table lives(of: store, life: Max<u64>);
         durable table lost(life: u64);
         durable table back(life: u64);
-        lost(n << 40) <= start(n), replaced();          // above any id serial, which data directories may hold as loss numbers
+        lost(n << 40) <= start(n), replaced();          // above id serials, which old data may use as loss numbers
         lives(me, life) <= lost(life);
         view losses(0 => collect((s, life))) <= lives(s, life);
         view absent(life) <= lost(life), !back(life);

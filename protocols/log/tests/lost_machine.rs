@@ -1,4 +1,4 @@
-//! Nodes that keep their folders in logs: a machine is lost with its disk, and nothing else is.
+//! Nodes that keep their data directories in logs lose no state when a host and its disk are lost.
 
 use anabranch::core::disk::Disk;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -15,6 +15,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 anabranch::protocol! {
+    // A single node, with no replication in its rules.
     /// One node, and not a word about replication.
     protocol till;
     role clerk;
@@ -23,12 +24,13 @@ anabranch::protocol! {
     at clerk {
         durable var total(cents: u64) = 0;
         total(t + sum(n)) <+ add(_, n), total(t);
-        reply add(req, t + n) <~ add(req, n), total(t);     // its only client asks for one thing at a time
+        reply add(req, t + n) <~ add(req, n), total(t);     // its only client sends one request at a time
         reply look(req, t) <~ look(req), total(t);
     }
 }
 
 anabranch::protocol! {
+    // The same total, kept behind a front end.
     /// The same behind a desk.
     protocol bank;
     role desk;
@@ -49,7 +51,7 @@ anabranch::protocol! {
     }
 }
 
-/// Three leaders and three stores, on disks in a folder.
+/// Starts three leaders and three stores, with their data under `folder`.
 fn logs(folder: &Path) -> LocalCluster {
     let _ = std::fs::remove_dir_all(folder);
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
@@ -61,7 +63,7 @@ fn folder(name: &str) -> PathBuf {
     std::env::temp_dir().join(format!("anabranch-disk-{name}-{}", std::process::id()))
 }
 
-/// The file of a deployment that runs.
+/// Writes the deployment file of a running cluster.
 fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
     let deployment = cluster.deployment();
     let mut text = format!("protocol = \"log\"\nname = \"{}\"\n", deployment.name);
@@ -79,7 +81,7 @@ fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
     file
 }
 
-/// A folder, logs in it, and a deployment that keeps its nodes' folders in these.
+/// Returns a directory, a log service in it, and a deployment whose nodes store their state in that service.
 fn in_logs(name: &str, protocol: &dyn Protocol, instances: &[u32]) -> (PathBuf, LocalCluster, Deployment) {
     anabranch_log::disk::provide();
     let folder = folder(name);
@@ -90,10 +92,10 @@ fn in_logs(name: &str, protocol: &dyn Protocol, instances: &[u32]) -> (PathBuf, 
 }
 
 #[test]
-fn a_copy_stays_whose_log_is_lost() {
+fn the_local_copy_is_kept_if_its_log_is_lost() {
     let folder = folder("copy");
     let cluster = logs(&folder);
-    // Each try leaves an entry in the log.
+    // Each attempt leaves an entry in the log.
     for machine in ["here", "there"] {
         let mut copy = FsDisk::open(&folder.join(machine)).expect("a folder");
         copy.create("node").unwrap();
@@ -142,7 +144,7 @@ fn writes_fit_the_frames_of_the_log() {
 }
 
 #[test]
-fn a_copy_stays_whose_log_has_gone_back() {
+fn the_local_copy_is_kept_if_its_log_was_rolled_back() {
     let folder = folder("back");
     let cluster = logs(&folder);
     let open =
@@ -168,7 +170,7 @@ fn a_copy_stays_whose_log_has_gone_back() {
 }
 
 #[test]
-fn a_folder_is_found_elsewhere_and_its_last_owner_is_fenced() {
+fn opening_a_directory_on_another_host_fences_its_last_owner() {
     let folder = folder("folder");
     let cluster = logs(&folder);
     let open = |machine: &str| {
@@ -235,7 +237,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     let move_to = |address| {
         let moved =
             || Survey::take(protocol.as_ref(), &deployment).change(vault, Change::Move(address), PATIENCE);
-        // Until the desk has noticed that the vault is gone.
+        // Retry until the desk has noticed that the vault is down.
         while let Err(error) = moved() {
             assert!(matches!(error, ChangeError::Impossible(_)), "{error}");
         }
@@ -253,7 +255,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     move_to(old);
     cluster.restart(vault).expect("it has moved back");
 
-    // While no node runs it comes back from another move, which is the last that the data folder knows of.
+    // While no node runs, move the vault back after another move, which is the last that the data directory records.
     cluster.crash(vault);
     move_to("127.0.0.9:9".parse().expect("an address"));
     cluster.crash(NodeIndex(0));
@@ -273,7 +275,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// Nobody takes the arbiter's place: it is started elsewhere.
+/// The arbiter has no failover: it is restarted on another host.
 #[test]
 fn the_arbiter_of_speculation_can_live_in_a_log() {
     let protocol: Arc<dyn Protocol> = Arc::new(bank::protocol());

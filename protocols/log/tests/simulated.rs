@@ -1,5 +1,5 @@
-//! Logs in the simulator, under all faults: the rules as shipped, and with mistakes in what they call, each of which must be
-//! noticed. `SEEDS=10000` tries more.
+//! Simulates the log under all faults. The shipped rules must pass, and each bug injected into the functions that they
+//! call must be detected. `SEEDS=10000` runs more seeds.
 
 use anabranch_core::data::{Bytes, Data};
 use anabranch_core::node::{Layout, Protocol, partition_of};
@@ -14,11 +14,11 @@ use anabranch_verifier::sim::{
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The rules as shipped, over this crate's [`steps`].
+/// The shipped rules, compiled against this file's [`steps`].
 #[path = "../src/rules.rs"]
 mod rules;
 
-/// What the rules call, with one mistake at a time.
+/// The functions that the rules call, with one injected bug at a time.
 pub mod steps {
     use anabranch_log::steps as right;
     pub use anabranch_log::steps::{Ask, Entry, Stands, answer, is_of, life_of, reached_by, some, stands};
@@ -27,19 +27,20 @@ pub mod steps {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     #[repr(u8)]
     pub enum Mistake {
-        /// Writers of a sealed epoch go on.
+        /// Writers of a sealed epoch can still append.
         Unfenced = 1,
-        /// One store is enough.
+        /// One store is a quorum.
         OneStore,
-        /// A new leader does not propose again what it finds.
+        /// A new leader does not propose the entries that it finds again.
         Forgets,
-        /// Stores take for decided and present what is behind a hole.
+        /// Stores advance their commit index across holes.
         SkipsHoles,
-        /// Stores that lost their disks go on as if they had never had one.
+        /// Stores that lost their disks skip recovery.
         AsksNobody,
     }
 
-    /// One for the whole process: what the rules call depends on nothing else, and a run on it alone.
+    /// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
+    /// state.
     static MADE: AtomicU8 = AtomicU8::new(0);
 
     pub fn make(mistake: Mistake) {
@@ -81,7 +82,7 @@ fn typed<T: Data>(value: &Value) -> T {
     T::from_value(value).expect("a value of this column")
 }
 
-/// Whoever reads over an offset finds there what its writer was told is there.
+/// Checks that every read that covers an acknowledged offset returns the acknowledged records.
 fn read_as_written() -> CheckMaker {
     let check = |end: &RunEnd<'_>| {
         let mut written: BTreeMap<(String, u64), Vec<Bytes>> = BTreeMap::new();
@@ -116,7 +117,7 @@ fn read_as_written() -> CheckMaker {
 }
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
-    // Short answers, so that stores that were away need several.
+    // Small pages, so that a store needs several to catch up.
     let page = [("page".to_string(), Value::Int(3))].into();
     let mut layout = Layout::of(&[2, 3]);
     layout.roles.iter_mut().for_each(|role| role.partitions = if protocol.is_sharded() { 2 } else { 1 });
@@ -125,7 +126,7 @@ fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
 
 const LOGS: [&str; 2] = ["a", "b"];
 
-/// Two logs. Epochs rise in the course of a run, and some writers have not heard of it.
+/// Two logs. Epochs increase during a run, and some writers use an outdated one.
 fn workload(protocol: &'static dyn Protocol) -> Workload {
     let ask = |dice: &mut Dice, number: u32| {
         let log = Value::str(LOGS[dice.below(2)]);
@@ -211,20 +212,20 @@ fn a_store_alone_acknowledges_no_trim() {
     assert!(outcome.calls.iter().all(|call| call.ended_us > 4_000_000));
 }
 
-/// One mistake at a time, since there is one place to note it.
+/// Serializes the tests that inject bugs, since the active bug is global.
 fn alone() -> MutexGuard<'static, ()> {
     static ONE: Mutex<()> = Mutex::new(());
     ONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Which property notices is the first that is looked at after it went wrong: any of these.
+/// Checks that one of the properties `by` detects the bug. Which one depends on the order of the checks.
 fn noticed(mistake: Mistake, by: &[&str]) {
     let _alone = alone();
     steps::make(mistake);
     let broken = rules::log::protocol();
-    // From here on it is found soon; from 0 on it takes fifty times as long.
+    // This seed finds the bug fifty times sooner than seed 0.
     let first = if mistake == Mistake::SkipsHoles { 205 } else { 0 };
-    // That it is found is the point. To make it smaller takes a hundred times as long.
+    // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, first, ..options(2000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;
@@ -254,7 +255,7 @@ fn a_store_that_skips_holes_is_noticed() {
     noticed(Mistake::SkipsHoles, &["disagree", "lost", "read as written"]);
 }
 
-/// Steady work under these faults alone.
+/// Runs a steady workload with only these faults.
 fn under(faults: &[(u64, FaultKind)], protocol: &'static dyn Protocol, seed: u64) -> Outcome {
     let tester = tester(protocol).unwrap();
     let workload = workload(protocol);
@@ -267,9 +268,9 @@ fn under(faults: &[(u64, FaultKind)], protocol: &'static dyn Protocol, seed: u64
     tester.run(&plan)
 }
 
-/// Whether the other leader hears it or not. Clients reach all.
+/// This holds whether or not the other leader hears it. Clients reach all nodes.
 #[test]
-fn a_leader_that_reaches_no_majority_gives_way() {
+fn a_leader_that_reaches_no_majority_steps_down() {
     let shipped = anabranch_log::log::protocol();
     let append = shipped.requests().iter().find(|request| request.name == "append").expect("a request").tag;
     for to in [vec![3, 4], vec![1, 3, 4]] {
@@ -285,7 +286,7 @@ fn a_leader_that_reaches_no_majority_gives_way() {
 }
 
 #[test]
-fn leaders_stop_giving_way_if_stores_take_seconds() {
+fn leaders_stop_stepping_down_if_stores_take_seconds() {
     let shipped = anabranch_log::log::protocol();
     let tester = tester(shipped).unwrap();
     let shape = Shape { clients: 2, requests: 40, faults: Faults::none(), ..Shape::default() };
@@ -301,7 +302,7 @@ fn leaders_stop_giving_way_if_stores_take_seconds() {
     assert!(last_us("lapsed") < 30_000_000 && last_us("write") > 50_000_000);
 }
 
-/// A leader's majority is lost with a disk, and whole again with a promise that comes late.
+/// A lost disk breaks a leader's majority, and a late promise completes it again.
 #[test]
 fn a_leader_takes_over_once() {
     let (lost, late) = (2, 4);
@@ -318,7 +319,7 @@ fn a_leader_takes_over_once() {
     }
 }
 
-/// One store loses its disk when another one knows nothing of the last entries and the third is away. The leaders begin anew.
+/// One store loses its disk while the second lacks the last entries and the third is down. The leaders restart.
 fn a_disk_is_lost(protocol: &'static dyn Protocol, seed: u64) -> Outcome {
     let (leaders, [lost, away, ignorant]) = ([0, 1], [2, 3, 4]);
     let dead = |node: u32, down_us: u64| FaultKind::Crash { node, point: Point::Now, power: false, down_us };

@@ -1,4 +1,5 @@
-//! What the rules call, by itself, and the rules in orders of events that the simulator hardly meets.
+//! Unit tests of the functions that the rules call, and transcripts for orders of events that the simulator rarely
+//! generates.
 
 use anabranch::Bytes;
 use anabranch::core::id::Req;
@@ -27,7 +28,7 @@ fn no_two_writers_begin_the_same_epoch() {
 }
 
 #[test]
-fn a_gap_ends_what_is_there() {
+fn gap_returns_the_first_missing_offset() {
     assert_eq!(gap(4, &[4, 5, 6]), 7);
     assert_eq!(gap(4, &[1, 4, 5, 7]), 6);
     assert_eq!(gap(4, &[5]), 4);
@@ -43,14 +44,14 @@ fn an_answer_ends_where_the_next_one_begins() {
     let large = vec![(3, entry(3 << 20)), (4, entry(3 << 20)), (6, entry(1))];
     let (next, entries) = answer(9, large);
     assert_eq!((next, entries.len()), (6, 2));
-    // One at least, or nobody would ever read on.
+    // A response has at least one entry, or readers could never advance.
     let (next, entries) = answer(9, vec![(3, entry(9 << 20))]);
     assert_eq!((next, entries.len()), (9, 1));
     assert_eq!(answer(9, Vec::new()), (9, Vec::new()));
 }
 
 #[test]
-fn what_a_majority_has_reached() {
+fn reached_by_returns_the_kth_largest_value() {
     assert_eq!(reached_by(2, &[3, 5, 9]), 5);
     assert_eq!(reached_by(2, &[9]), 0);
 }
@@ -71,7 +72,7 @@ fn a_repeated_trim_waits_for_a_majority_with_its_own_floor() {
 }
 
 #[test]
-fn what_only_a_lost_disk_was_sure_of_is_decided_again() {
+fn decisions_known_only_to_a_lost_disk_are_made_again() {
     anabranch::transcript::check(anabranch_log::log::protocol(), "tests/unsure.transcript");
 }
 

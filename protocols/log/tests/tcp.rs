@@ -1,4 +1,4 @@
-//! Logs over TCP, nodes in this process: leaders and stores die, and clients notice little.
+//! The log over TCP, with nodes in this process. Clients continue while leaders and stores crash.
 
 use anabranch::Bytes;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -36,7 +36,7 @@ fn a_tail_follows_while_each_node_dies_once() {
         let mut tail = logs.tail("events", 0);
         let mut n = 0;
         for down in 0..LEADERS {
-            // A machine: a leader and a store.
+            // One host runs a leader and a store.
             cluster.crash(NodeIndex(down));
             cluster.crash(NodeIndex(LEADERS + down));
             for _ in 0..5 {
@@ -71,7 +71,7 @@ fn a_later_writer_fences_the_earlier_one() {
         for n in [0, 1, 3] {
             assert_eq!(*tail.next().await.expect("stores are there").records, record(n));
         }
-        // Offsets are dense, and what was trimmed is gone.
+        // Offsets have no gaps, and trimmed entries are gone.
         assert_eq!(last, 4);
         while logs.trim("w", 3).await.expect("stores are there") < 3 {}
         let batch =
@@ -95,13 +95,13 @@ fn a_group_goes_on_where_its_last_consumer_was_done() {
         first.done(&one, vec![Bytes::from("bill 0")]).await.expect("done");
         let two = first.next().await.expect("events");
         assert_eq!(*two.records, record(1));
-        // It was slow, and another one has joined.
+        // A second consumer joins before the first has finished its batch.
         let mut second = Consumer::join(&logs, "orders", "bills").await.expect("join");
         let again = second.next().await.expect("events");
         assert_eq!(again, two, "taken again, since nobody was done with it");
         second.done(&again, vec![Bytes::from("bill 1")]).await.expect("done");
         assert!(matches!(first.done(&two, vec![Bytes::from("bill 1")]).await, Err(LogError::Sealed(_))));
-        // Each result once.
+        // Each result is written once.
         let mut bills = logs.tail(&log_of("orders", "bills"), 0);
         for n in 0..2 {
             let batch = bills.next().await.expect("results");
@@ -112,7 +112,7 @@ fn a_group_goes_on_where_its_last_consumer_was_done() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// Begins a call, and drops it.
+/// Starts a call, and drops its future.
 async fn dropped<T>(call: impl Future<Output = T>) {
     tokio::select! {
         biased;
@@ -123,7 +123,7 @@ async fn dropped<T>(call: impl Future<Output = T>) {
 
 async fn trim(logs: &Logs, log: &str, below: u64) {
     while logs.trim(log, below).await.expect("stores are there") < below {}
-    // Reads go round the stores, of which one may not have heard.
+    // Reads rotate over the stores, and one may not have the trim yet.
     for _ in 0..6 {
         while logs.read(log, 0, false).await.expect("stores are there").first < below {}
     }

@@ -1,4 +1,4 @@
-//! The microbenchmarks answer what their clients expect, over TCP with nodes in this process.
+//! The microbenchmarks give the expected responses over TCP, with nodes in this process.
 
 use anabranch::Bytes;
 use anabranch::Exit;
@@ -62,7 +62,7 @@ fn the_state_machine_chains_payloads_in_one_order() {
             history = chain(history, &payload(n));
             assert_eq!(client.put(seal(&payload(n))).await, Ok((seal(&payload(n)), history)));
         }
-        // Concurrent ones: each takes its own step of one chain.
+        // Concurrent requests must each be one link of the same hash chain.
         let calls = (0..50).map(|n| {
             let client = client.clone();
             tokio::spawn(async move { (n, client.put(seal(&payload(n))).await.expect("answer").1) })

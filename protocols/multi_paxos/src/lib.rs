@@ -105,7 +105,7 @@ anabranch::protocol! {
     param fewest: u64 = 2;                          // minimum members per role; with one, a replaced node cannot rejoin
     // A configuration: (its first slot, voting acceptors, voting replicas).
     type Members = (u64, Vec<acceptor>, Vec<replica>);
-    // (first slot of its configuration, round, owner, size of its acceptor quorum). Ballots compare in that order, so
+    // A ballot: (first slot of its configuration, round, owner, quorum size). Ballots compare in that order, so
     // those of a later configuration are higher. No proposer uses round 0.
     type Ballot = (u64, u64, proposer, u64);
     // A heartbeat: (the leader's ballot, sequence number).
@@ -119,6 +119,7 @@ anabranch::protocol! {
     // --- Commands ---
     // Executes a command through the log. `early`: the response need not wait for the replica's disk.
     request submit(command: Command) -> (outcome: Outcome) at proposer, resend, early;
+
     // --- Phase 1: prepare and promise ---
     // Prepare.
     message phase1a(ballot: Ballot) to acceptor;
@@ -134,6 +135,7 @@ anabranch::protocol! {
     message probe(ballot: Ballot, floor: u64) to acceptor;
     // Sent with every heartbeat: the acceptor promises the ballot without reporting votes, and raises its floor.
     message adopt(ballot: Ballot, floor: u64) to acceptor;
+
     // --- Phase 2: accept and vote ---
     message phase2a(ballot: Ballot, slot: u64, value: Value) to acceptor;
     message phase2b(ballot: Ballot, slot: u64, by: acceptor) to proposer;
@@ -142,8 +144,9 @@ anabranch::protocol! {
     message polled(ballot: Ballot, slot: u64, by: acceptor) to proposer;
     // Rejects a `phase2a`: the acceptor has promised a higher ballot.
     message stale(ballot: Ballot, slot: u64) to proposer;
-    // Tells a proposer that higher ballot.
+    // Tells a proposer the higher ballot that an acceptor has promised.
     message outbid(ballot: Ballot) to proposer;
+
     // --- Leader election ---
     message heartbeat(ballot: Ballot, beat: u64) to proposer;
     // Tells all proposers that a live leader lost its ballot, so the election timeout may be too short.
@@ -157,6 +160,7 @@ anabranch::protocol! {
             vacant = vacant);
     // `timeout(delay)` is the current election timeout: `election_timeout`, doubled after repeated `deposed`.
     use module backoff(proposer, Ballot, deposed, timeout, least = election_timeout);
+
     // --- Learning and catch-up ---
     message chosen(slot: u64, value: Value) to replica;
     // A replica has durably executed all slots below `upto`. `progress` tells its peers, and `pace` the proposers.
@@ -170,9 +174,11 @@ anabranch::protocol! {
     message part(of: Offer, at: u64, bytes: Bytes, members: Members) to replica;
     // Acknowledges a snapshot up to byte `at`, and asks for more. With `at` 0, accepts an offer.
     message go_on(by: replica, upto: u64, at: u64) to replica;
+
     // --- Forwarding ---
     // A command that another proposer forwards to the leader.
     message again(req: Req, command: Command) to proposer, once;
+
     // --- Recovery from a lost disk ---
     // A node has lost its disk. `life` is a unique id of that loss.
     message forgot(life: Id) to proposer;
@@ -180,6 +186,7 @@ anabranch::protocol! {
     // `upto`. An acceptor then promises `ballot`.
     message rejoin(life: Id, ballot: Ballot, upto: u64) to acceptor;
     message resume(life: Id, upto: u64) to replica;
+
     // --- Reads ---
     // Evaluates a read-only command without a slot.
     request read(command: Command) -> (outcome: Outcome) else String at replica, resend, early;
@@ -188,6 +195,7 @@ anabranch::protocol! {
     // The leader names the read index `upto`, and asks an acceptor to confirm its ballot to the replica `by`.
     message confirm(ballot: Ballot, upto: u64, by: replica, question: Id) to acceptor;
     message confirmed(question: Id, ballot: Ballot, upto: u64, by: acceptor) to replica;
+
     // --- Reconfiguration ---
     // Adds (`count` is true) or removes these voting members. Returns the resulting configuration.
     /// Has these count from now on, or no longer. The answer says who does.
@@ -311,6 +319,7 @@ anabranch::protocol! {
             alive((b, n)) @ a <~ acceptor(a), if gave_way[] != Some(b);
             beats(n + 1) <+;
         }
+
         // --- Leader election: pre-vote and candidacy ---
         // `misses` starts a pre-vote, unless a heartbeat arrives in the same tick: then this proposer itself was
         // delayed. A proposer that knows a ballot but has not heard its leader, as after a restart, waits for the
@@ -346,6 +355,7 @@ anabranch::protocol! {
         stand(t) <= forgot(life), old leading(b), !old losses(b, life), old top(t);
         stand(t) <= retry(b), old top(t), if t == b;
         stand(t) <= pulse(b), members(m), if b.0 < m.0, old top(t);
+
         // --- Phase 1: prepare ---
         // Start one ballot, however many reasons there are, and send one `phase1a` to each voting acceptor.
         event campaign(max((m.0, t.1 + 1, me, majority(&m.1)))) <= stand(t), members(m),
@@ -368,6 +378,7 @@ anabranch::protocol! {
         view arrived(b, a => count(slot)) <= past(b, a, slot, _, _);
         view whole(b, a, low) <= promise(b, a, low, n), if arrived[b, a].unwrap_or(0) == n;
         view quorum(b => count(a), max(low)) <= whole(b, a, low);
+
         // --- Phase 1: confirm promises ---
         // An acceptor may have lost its disk since it promised. So once a majority has promised (`elected`), ask those
         // acceptors whether they still hold the promise. Each further promise starts a new round of this check. The
@@ -503,6 +514,7 @@ anabranch::protocol! {
             waiting(req, _) <-;
             handed(b.2, n) <+ furthest(n);
         }
+
         // --- Replacing a leader that receives no commands ---
         // A leader's heartbeats may arrive although large commands do not reach it. So a proposer that has forwarded
         // commands (`handed`) watches the highest progress of any replica (`furthest`). If that does not move for six
@@ -520,6 +532,7 @@ anabranch::protocol! {
             handed(q, _) <- handed(q, _), if q != p;
             deaf(..) <-;
         }
+
         // --- Assigning slots ---
         // Number this tick's requests from 0, and propose them in consecutive slots.
         event taken(req) <= submit(req, _), serving(_); // ids only, to avoid copying large commands
@@ -689,6 +702,7 @@ anabranch::protocol! {
         chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
             log(later, v);
         chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
+
         // --- Trimming the log ---
         // Keep the last `keep` executed slots. `weight` is the size of the log's commands, in bytes.
         log(old, _) <- kv.done(slot, _), let Some(old) = slot.checked_sub(keep);
@@ -797,6 +811,7 @@ anabranch::protocol! {
             sent(r, end) <+ !covered(r, from);
             part((me, n, 1), 0, Bytes::new(), m) @ r <~ !log(from, _), members(m);
         }
+
         // --- Catch-up: send a snapshot ---
         // Taking a snapshot may pause a replica. So the rule above only offers one, with an empty chunk, and the
         // snapshot is taken once the peer accepts. Otherwise the peer would ask the next replica during the pause, and
@@ -845,7 +860,7 @@ anabranch::protocol! {
             coming(p.0, end) <+;
             go_on(me, p.0.1, end) @ p.0.0 <~ if end < p.0.2;
             latest(p.3) <= if end >= p.0.2;
-            loaded(p.0, p.1, p.2) <+;                // next tick: the configuration must be known before later slots run
+            loaded(p.0, p.1, p.2) <+;                // next tick: `members` must be set before later slots run
         }
         event loaded(of: Offer, at: u64, bytes: Bytes);
         kv.part(of.1, of.2, at, bytes) <= loaded(of, at, bytes);

@@ -1,5 +1,5 @@
-//! MultiPaxos as the rewriter scaled it, over TCP: proxy leaders and acceptors in partitions lose nothing, and a
-//! leader or an acceptor dies and comes back with all its parts.
+//! Scaled MultiPaxos over TCP. Partitioned proxy leaders and acceptors lose no command, also when a leader or an
+//! acceptor restarts with all its parts.
 
 use crate::counter;
 
@@ -47,7 +47,7 @@ fn compare_and_set_loses_no_increment() {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         increments(&client, "n", 8, 10).await;
         check_counter(&client, 80).await;
-        // Slots at all partitions: what one key's commands wrote is read through any of them.
+        // Use slots on all partitions: each command must see the previous write, whichever partition it went through.
         for n in 0..20u64 {
             let before = n.checked_sub(1).map(number);
             assert_eq!(submit(&client, Command::Put("m".into(), number(n))).await, Outcome::Value(before));
@@ -66,8 +66,8 @@ fn leaders_and_acceptors_die_with_all_their_parts() {
     runtime().block_on(async {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         increments(&client, "n", 2, 5).await;
-        // A proxy of the one, the other proposer itself; each with an acceptor's partition or its sequencer. The new
-        // leader's phase 1 needs a step of every sequencer that is left, and its sealed counts.
+        // Crash a proxy of the first proposer, then the second proposer itself, each with an acceptor's partition or
+        // sequencer. The new leader's phase 1 needs a step of every remaining sequencer, and its sealed counts.
         for (leader, voter) in [("proxy.0.1", "acceptor.0.0"), ("proposer.1", "arbiter.1")] {
             let [leader, voter] = [leader, voter].map(|name| node(cluster.deployment(), name));
             cluster.crash(leader);
@@ -83,7 +83,8 @@ fn leaders_and_acceptors_die_with_all_their_parts() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// Its partitions would vote without their votes, since the sequencer alone hears of a loss.
+/// Only the sequencer learns of a lost disk. If it was not replaced, its partitions would vote despite their lost
+/// votes.
 #[test]
 fn a_part_that_was_not_replaced_refuses_those_that_were() {
     let (folder, protocol) = (folder("apart"), protocol());

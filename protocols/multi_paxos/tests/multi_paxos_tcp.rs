@@ -1,5 +1,5 @@
-//! MultiPaxos over TCP, nodes in this process: commands in one order at all replicas, a leader's death, a replica
-//! that comes back, truncated logs.
+//! MultiPaxos over TCP, with nodes in this process: command order, leader failover, replica catch-up and log
+//! truncation.
 
 use crate::counter;
 
@@ -26,7 +26,7 @@ fn protocol() -> Arc<dyn Protocol> {
     Arc::new(multi_paxos::protocol())
 }
 
-/// Waits until what the proposers have in a view, as text, is as wanted.
+/// Waits until the proposers' rows of `view`, as text, satisfy `wanted`.
 fn until(cluster: &LocalCluster, view: &str, wanted: impl Fn(&str) -> bool) {
     let rows = |node| {
         let control = Control::connect(multi_paxos::protocol(), cluster.deployment(), NodeIndex(node));
@@ -40,7 +40,7 @@ fn until(cluster: &LocalCluster, view: &str, wanted: impl Fn(&str) -> bool) {
     assert!(came, "{view} stays: {}", all());
 }
 
-/// Waits until some proposer has these words in a view.
+/// Waits until some proposer's `view` contains `words`.
 fn says(cluster: &LocalCluster, view: &str, words: &str) {
     until(cluster, view, |text| text.contains(words));
 }
@@ -58,9 +58,9 @@ fn compare_and_set_loses_no_increment() {
     stop(cluster);
 }
 
-/// Each of two clients reaches one proposer only, and one of these does not lead.
+/// Each of two clients reaches only one proposer, and one of those proposers is a follower.
 #[test]
-fn a_follower_hands_on_what_a_client_cannot_bring_to_the_leader() {
+fn a_follower_forwards_commands_if_the_client_cannot_reach_the_leader() {
     let protocol = protocol();
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
     let cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -77,7 +77,7 @@ fn a_follower_hands_on_what_a_client_cannot_bring_to_the_leader() {
     stop(cluster);
 }
 
-/// One replica has run by a deployment file in which one acceptor decides.
+/// One replica has run with a deployment file that has a single voting acceptor.
 #[test]
 fn replicas_that_began_with_other_members_raise_an_alarm() {
     let (protocol, data) = (protocol(), folder("discord"));
@@ -96,7 +96,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     for node in ["proposer.0", "proposer.1", "replica.1", "replica.2"] {
         std::fs::remove_dir_all(data.join(node)).expect("it has run");
     }
-    // The others have never met those that begin now.
+    // Make the remaining nodes forget the peers that now start with empty state.
     for node in ["acceptor.0", "acceptor.1", "acceptor.2", "replica.0"] {
         let _ = std::fs::remove_file(data.join(node).join("met"));
     }
@@ -106,9 +106,9 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     std::fs::remove_dir_all(data).expect("removed");
 }
 
-/// Somebody leads, and commands are chosen.
+/// The alarm is raised although there is a leader, and commands are chosen.
 #[test]
-fn replicas_that_stand_still_raise_an_alarm_until_they_go_on() {
+fn stalled_replicas_raise_an_alarm_until_they_resume() {
     let (protocol, data) = (protocol(), folder("stalled"));
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&data);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -135,7 +135,7 @@ fn reads_see_what_was_acknowledged_before() {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         for n in 0..40 {
             if n == 20 {
-                cluster.crash(NodeIndex(REPLICA_0)); // which was asked first so far
+                cluster.crash(NodeIndex(REPLICA_0)); // the replica that has served the reads so far
             }
             client.submit(Command::Put("k".into(), number(n))).await.expect("written");
             let read = client.read(Command::Get("k".into())).await.expect("answered");
@@ -157,10 +157,10 @@ fn a_dead_leader_is_replaced_and_nothing_acknowledged_is_lost() {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         increments(&client, "n", 2, 5).await;
         check_counter(&client, 10).await;
-        // One of the two leads; whichever it is, after both deaths it has died once.
+        // Crash each proposer in turn, so that the leader crashes at least once.
         for proposer in 0..PROPOSERS {
             cluster.crash(NodeIndex(proposer));
-            cluster.crash(NodeIndex(PROPOSERS)); // and an acceptor: a majority is left
+            cluster.crash(NodeIndex(PROPOSERS)); // and an acceptor, which leaves a majority
             increments(&client, "n", 2, 5).await;
             cluster.restart(NodeIndex(proposer)).expect("restart");
             cluster.restart(NodeIndex(PROPOSERS)).expect("restart");
@@ -172,10 +172,10 @@ fn a_dead_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
+fn a_restarted_replica_catches_up_by_slots_or_by_snapshot() {
     let folder = folder("replica");
     let protocol = protocol();
-    // Replicas keep four slots only: whoever was away for longer needs an image, piece by piece.
+    // Replicas keep only four slots, so one that missed more needs a snapshot, in several chunks.
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3])
         .with_param("keep", Value::Int(4))
         .with_param("piece_bytes", Value::Int(10))
@@ -185,7 +185,7 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
         let client = Client::connect(cluster.deployment()).await.expect("connect");
         increments(&client, "n", 1, 3).await;
         cluster.crash(NodeIndex(REPLICA_0 + 2));
-        // Some slots fall to the dead replica: those commands are repeated, and a living one answers.
+        // Some slots are the dead replica's turn. Those commands are retried, and a live replica responds.
         for n in 0..8 {
             let before = (n > 0).then(|| number(7));
             let answer = client.submit(Command::Put("m".into(), number(7))).await;
@@ -195,7 +195,7 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
         increments(&client, "n", 1, 3).await;
         check_counter(&client, 6).await;
         assert_eq!(get(&client, "m").await, Some(7));
-        // The others go away: only with the one that was behind is there a majority, and it answers its slots.
+        // Crash another replica. The one that was behind is now needed for a majority, and responds for its slots.
         cluster.crash(NodeIndex(REPLICA_0));
         assert_eq!(get(&client, "m").await, Some(7));
     });
@@ -203,15 +203,15 @@ fn a_replica_that_was_away_catches_up_by_slots_or_by_image() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// A client that waits longer than a leader does before it refuses a change of members.
+/// A client whose timeout exceeds the leader's timeout for a membership change.
 async fn patient(cluster: &LocalCluster) -> Client {
     let client = Client::connect(cluster.deployment()).await.expect("connect");
     client.with_timeout(Duration::from_secs(60))
 }
 
-/// With one acceptor down, a fourth that does not run would leave two of four.
+/// With one acceptor down, adding a fourth that is not running would leave two live ones of four.
 #[test]
-fn no_member_joins_without_whom_there_is_no_majority() {
+fn a_dead_node_cannot_join_if_that_leaves_no_live_majority() {
     let protocol = protocol();
     let mut deployment =
         Deployment::local(protocol.as_ref(), &[PROPOSERS, 4, 3]).with_param("acceptors", Value::Int(3));
@@ -227,7 +227,7 @@ fn no_member_joins_without_whom_there_is_no_majority() {
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         increments(&client, "n", 1, 2).await;
         says(&cluster, "warning", "acceptor.0 counts, and does not vote");
-        // As the refusal says.
+        // Follow the refusal's advice: remove the dead acceptor first.
         assert_eq!(count(0, false).await.expect("two are a majority of two").0.len(), 2);
         says(&cluster, "warning", "only two");
         let refused = count(1, false).await;
@@ -239,7 +239,8 @@ fn no_member_joins_without_whom_there_is_no_majority() {
     });
 }
 
-/// The leader has heard of the dead one a moment ago. A step to it and one other could neither be finished nor be taken back.
+/// The leader has heard from the dead replica very recently. A change that left only it and one other replica could be
+/// neither completed nor reverted.
 #[test]
 fn no_replica_leaves_just_after_another_has_died() {
     let protocol = protocol();
@@ -249,7 +250,7 @@ fn no_replica_leaves_just_after_another_has_died() {
         let client = patient(&cluster).await;
         increments(&client, "n", 1, 2).await;
         cluster.crash(NodeIndex(REPLICA_0));
-        // What it sent last has arrived by then.
+        // After these commands, the dead replica's last messages have arrived.
         increments(&client, "n", 1, 2).await;
         let remove =
             |seat| client.membership(Vec::new(), vec![multi_paxos::replica::from_index(seat)], false);
@@ -259,7 +260,8 @@ fn no_replica_leaves_just_after_another_has_died() {
     });
 }
 
-/// Three acceptors and replicas become six, and then the three others, while clients write; those who do not count any more go for good.
+/// While clients write, three acceptors and replicas grow to six, and shrink to the three new ones. The removed nodes
+/// then crash for good.
 #[test]
 fn members_change_while_clients_write() {
     let (protocol, patience) = (protocol(), Duration::from_secs(20));
@@ -317,9 +319,9 @@ fn members_change_while_clients_write() {
     cluster.stop();
 }
 
-/// No leader gets anywhere then, and each hands over to the next.
+/// No leader makes progress then, and each steps down for the next.
 #[test]
-fn without_a_majority_of_replicas_a_wish_is_refused() {
+fn without_a_majority_of_replicas_a_membership_change_is_refused() {
     let protocol = protocol();
     let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -332,9 +334,9 @@ fn without_a_majority_of_replicas_a_wish_is_refused() {
     });
 }
 
-/// Without a leader the first commands wait at the proposer. The others are repeated.
+/// Without a leader, the first commands wait at the proposer. Clients must retry the others.
 #[test]
-fn what_waits_for_a_leader_is_bounded() {
+fn the_queue_of_commands_without_a_leader_is_bounded() {
     let protocol = protocol();
     let deployment =
         Deployment::local(protocol.as_ref(), &[1, 3, 3]).with_param("keep_bytes", Value::Int(10));
@@ -363,12 +365,12 @@ fn a_leader_that_gets_no_commands_is_replaced() {
 }
 
 #[test]
-fn a_leader_behind_a_slow_link_gives_way() {
+fn a_leader_behind_a_slow_link_steps_down() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/slow_leader.transcript");
 }
 
 #[test]
-fn one_replica_makes_an_image_at_a_time() {
+fn one_replica_takes_a_snapshot_at_a_time() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/one_image.transcript");
 }
 
@@ -378,7 +380,7 @@ fn leaders_that_are_deposed_while_they_live_get_more_time() {
 }
 
 #[test]
-fn what_a_late_replica_owes_is_answered_from_the_record() {
+fn peers_respond_for_a_late_replica_from_the_session_record() {
     anabranch::transcript::check(multi_paxos::protocol(), "tests/late_replica.transcript");
 }
 

@@ -121,6 +121,7 @@ anabranch::protocol! {
             stored(f, slot, me) @ from <~;
         }
         copies(e, slot, s) <= stored(e, slot, s), open(e, slot, _);
+
         // --- Commit and execution at the primary ---
         // A slot is committed (`won`) once no server of the epoch `lacks` it.
         view lacks(e, n => count(s)) <= open(e, n, _), config(e, _, s, _), if s != me, !copies(e, n, s);
@@ -158,7 +159,7 @@ anabranch::protocol! {
         // --- State transfer ---
         // A joining server gets a snapshot once the primary has executed every command that may have been acknowledged.
         // `life` is the receiver's incarnation.
-        table travels(to: server, life: u64);        // one snapshot in flight: epochs may change faster than they arrive
+        table travels(to: server, life: u64);        // one at a time: a transfer may outlast several epochs
         travels(s, _) <- arrived(s);
         arrived(me) @ s <~ image(..), server(s), if s != me;
         // The last epoch and incarnation for which a snapshot was sent.

@@ -1,5 +1,5 @@
-//! Primary-backup in the simulator: linearizable under all faults, also when one disk after the other is lost; and with mistakes in what the
-//! rules call, each of which must be noticed. `SEEDS=10000` tries more.
+//! Simulates primary-backup. It must be linearizable under all faults, including successive lost disks. Each bug
+//! injected into the functions that the rules call must be detected. `SEEDS=10000` runs more seeds.
 
 use anabranch_core::node::{Layout, Protocol};
 use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 #[path = "../../craq/tests/simulated/faults.rs"]
 mod faults;
 
-/// The rules as shipped, over the functions of this crate.
+/// The shipped rules, compiled against this file's functions with injected bugs.
 #[path = "../src/lib.rs"]
 #[allow(dead_code, unused_imports, reason = "the functions that they are shipped with")]
 mod rules;
@@ -19,13 +19,14 @@ mod rules;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 enum Mistake {
-    /// Messages of any epoch count.
+    /// Servers accept messages of any epoch.
     Unfenced = 1,
-    /// A command is carried out although one server lacks it.
+    /// A command is executed although one server lacks it.
     OneLacks,
 }
 
-/// One for the whole process: what the rules call depends on nothing else, and a run on it alone.
+/// The active bug. It is global, because the functions that rules call take no context. A run depends on no other
+/// state.
 static MADE: AtomicU8 = AtomicU8::new(0);
 
 fn made(mistake: Mistake) -> bool {
@@ -85,7 +86,7 @@ fn noticed(mistake: Mistake) {
     let _alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     MADE.store(mistake as u8, Ordering::SeqCst);
     let broken = rules::primary_backup::protocol();
-    // That it is found is the point. To make it smaller takes a hundred times as long.
+    // Skip shrinking, which takes a hundred times as long as finding the bug.
     let options = Options { compare: 0, shrink: 0, ..options(3000) };
     let report = campaign(&|| tester(broken), &workload(broken), &options, &|_| {}).unwrap();
     let events = report.events;

@@ -1,4 +1,4 @@
-//! Primary-backup over TCP, nodes in this process: one primary dies after the other, and clients go on.
+//! Primary-backup over TCP, with nodes in this process. Successive primaries crash, and clients continue.
 
 use anabranch::Bytes;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -23,10 +23,10 @@ fn one_of_three_is_enough() {
         let put = |value: &Bytes| client.submit(Command::Put(key.clone(), value.clone()));
         let value = |n: u32| Bytes::from(format!("value {n}"));
         assert_eq!(put(&value(0)).await, Ok(Outcome::Value(None)));
-        // The primary each time. That it goes on shows that the others know: the next one may die.
+        // Crash the primary each time. Progress shows that the others have reconfigured, so the next one may crash.
         for server in 1..=2 {
             cluster.crash(NodeIndex(server));
-            // What was there before says that nothing was carried out twice.
+            // The previous value shows that no command was executed twice.
             assert_eq!(put(&value(server)).await, Ok(Outcome::Value(Some(value(server - 1)))));
         }
         for server in 1..=2 {

@@ -1,4 +1,4 @@
-//! How a backup takes over, as a script with recorded behaviour. `ANABRANCH_UPDATE=1` records anew.
+//! Transcript tests of failover and joining. `ANABRANCH_UPDATE=1` updates the transcripts.
 
 use anabranch_primary_backup::primary_backup::protocol;
 
@@ -8,11 +8,11 @@ fn takeover() {
 }
 
 #[test]
-fn a_slot_that_was_won_early_waits_for_who_joins() {
+fn a_slot_committed_out_of_order_waits_for_a_joining_server() {
     anabranch::transcript::check(protocol(), "tests/early.transcript");
 }
 
 #[test]
-fn an_image_has_all_that_an_earlier_primary_answered() {
+fn a_snapshot_has_all_commands_that_an_earlier_primary_acknowledged() {
     anabranch::transcript::check(protocol(), "tests/inherited.transcript");
 }

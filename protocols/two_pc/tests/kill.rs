@@ -1,5 +1,5 @@
-//! `kill -9` of coordinator and participants at random moments, under load; at last node after node comes back as the next
-//! version of the program, beside the others.
+//! Kills the coordinator and participants with `kill -9` at random times under load, then does a rolling upgrade to the
+//! next version of the program.
 //!
 //! Checks, round by round and after all processes are back: no transaction is committed at one participant and
 //! aborted at another, no acknowledged commit is lost, no acknowledged abort was applied, every
@@ -57,7 +57,7 @@ fn test() {
         let folder = std::env::temp_dir().join(format!("anabranch-kill-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&folder);
         Harness::new(&folder, durability, seed).run(rounds);
-        // Kept after a failure, for whoever looks into it.
+        // A failure skips this, so the data stays for debugging.
         let _ = std::fs::remove_dir_all(&folder);
     }
 }
@@ -66,12 +66,12 @@ fn protocol() -> Arc<dyn Protocol> {
     Arc::new(two_pc::protocol())
 }
 
-/// The next version, which keeps more of each transaction.
+/// The next version, which stores another column per transaction.
 fn next() -> Arc<dyn Protocol> {
     Arc::new(newer::two_pc::protocol())
 }
 
-/// SplitMix64: what is random here comes from one seed (though the moments, of course, differ).
+/// SplitMix64. All choices come from one seed, although the timing still varies.
 struct Random(u64);
 
 impl Random {
@@ -86,7 +86,7 @@ impl Random {
 
 struct Harness {
     cluster: Cluster,
-    /// What each node runs.
+    /// The version that each node runs.
     versions: Vec<Arc<dyn Protocol>>,
     client: LoadClient,
     events: PathBuf,
@@ -141,7 +141,7 @@ impl Harness {
             }
             let ended = self.cluster.ended();
             assert!(ended.is_empty(), "round {round}: nodes ended by themselves: {ended:?}");
-            // Looking at everything takes a while: now and then.
+            // A full check is slow, so run it only occasionally.
             if round % 10 == 0 || round == rounds {
                 self.settle(round);
                 self.check(round);
@@ -160,7 +160,8 @@ impl Harness {
         );
         println!("in doubt at the kills: {:?}", self.in_doubt);
         assert!(committed > 0 && aborted > 0 && unknown > 0, "all three outcomes occurred");
-        // Under speculation votes leave before they are on the disk: a transaction is in doubt for a moment only, and few rounds may meet none.
+        // Under speculation, votes are sent before they are durable. Transactions are then in doubt so briefly that a
+        // short run may see none.
         let in_doubt = self.in_doubt.iter().any(|&n| n > 0);
         let speculates = self.cluster.deployment().durability == Durability::Speculative;
         assert!(in_doubt || speculates, "no kill left a transaction in doubt");
@@ -169,7 +170,7 @@ impl Harness {
         }
     }
 
-    /// Node by node, while the others serve and clients go on.
+    /// Upgrades one node at a time, under load.
     fn upgrade(&mut self) {
         let options = LaunchOptions::this_program(&["node", "next"]).expect("this program");
         self.cluster.upgrade(next(), options);
@@ -191,7 +192,7 @@ impl Harness {
         self.outcomes.values().filter(|&&outcome| outcome == Some(true)).count()
     }
 
-    /// Closed-loop clients for a while.
+    /// Runs closed-loop clients for `duration`.
     fn load(&mut self, duration: Duration) {
         let until = Instant::now() + duration;
         let mut done = Vec::new();
@@ -223,7 +224,7 @@ impl Harness {
         }
     }
 
-    /// Kills one node or several; says which.
+    /// Kills one or more nodes, and returns them.
     fn kill(&mut self) -> Vec<NodeIndex> {
         let all = 1 + PARTICIPANTS;
         let mut victims: Vec<NodeIndex> =
@@ -234,7 +235,7 @@ impl Harness {
         for &node in &victims {
             self.cluster.kill(node);
         }
-        // Those that live tell how many transactions hang on the dead.
+        // Count the transactions that are in doubt at the surviving participants.
         let mut doubtful = BTreeSet::new();
         for participant in (1..all).map(NodeIndex).filter(|node| !victims.contains(node)) {
             let rows = self.rows(participant, "prepared");
@@ -250,17 +251,17 @@ impl Harness {
         asked.and_then(|mut control| control.rows(table)).expect("rows")
     }
 
-    /// Whether nothing waits in a node that it has now.
+    /// Whether the node has no output left that waits for the disk.
     fn has_told(&self, node: NodeIndex) -> bool {
         let version = &self.versions[node.0 as usize];
         let mut control =
             Control::connect(version.as_ref(), self.cluster.deployment(), node).expect("it runs");
-        // What has waited for less than a millisecond shows no lag yet.
+        // Output that has waited for less than a millisecond shows no lag yet.
         std::thread::sleep(Duration::from_millis(5));
         control.stats().expect("stats").lag_ms == 0
     }
 
-    /// Waits until every request has ended and nothing is under way any more.
+    /// Waits until every request has ended, and no transaction is in flight.
     fn settle(&mut self, round: u64) {
         let until = Instant::now() + Duration::from_secs(60);
         let mut done = Vec::new();
@@ -273,7 +274,7 @@ impl Harness {
         loop {
             let left: Vec<(NodeIndex, &str, usize)> =
                 tables.iter().map(|&(node, table)| (node, table, self.rows(node, table).len())).collect();
-            // Tables change at once, and the application is told when that is on the disks.
+            // Tables change at once, but the application gets its events only once the changes are durable.
             if left.iter().all(|&(_, _, rows)| rows == 0)
                 && (1..=PARTICIPANTS).all(|i| self.has_told(NodeIndex(i)))
             {
@@ -310,7 +311,7 @@ impl Harness {
     }
 }
 
-/// What a participant told its application: transaction ids by request number.
+/// The transactions that a participant delivered to its application: their ids, by request number.
 fn read(path: &Path) -> BTreeMap<u64, String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let mut applied = BTreeMap::new();
@@ -320,13 +321,13 @@ fn read(path: &Path) -> BTreeMap<u64, String> {
         let digits: String = payload.chars().filter(char::is_ascii_digit).collect();
         let n = digits.parse().expect("a request's number");
         let other = applied.insert(n, id.to_string());
-        // After a crash rows are told again.
+        // After a crash, events are delivered again.
         assert!(other.is_none_or(|other| other == id), "{n} was applied as two transactions");
     }
     applied
 }
 
-/// Two-phase commit with another durable column; its messages are those of the version before.
+/// Two-phase commit with an additional durable column, and the same messages as the shipped version.
 mod newer {
     anabranch::protocol! {
         protocol two_pc;

@@ -1,5 +1,5 @@
-//! Two-phase commit with an ender, over TCP: what it answers, that coordinators carry fewer messages than without the
-//! ender, and that crashes of single parts lose nothing.
+//! Two-phase commit with the part `ender`, over TCP. It gives the right responses, its coordinator handles fewer
+//! messages than without that part, and crashes of single parts lose nothing.
 
 use anabranch::Bytes;
 use anabranch::Exit;
@@ -26,7 +26,7 @@ fn payload(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Partitions of everything.
+/// A deployment in which every role is partitioned.
 fn deployment(protocol: &dyn Protocol, patience: i128) -> Deployment {
     let roles = protocol.roles();
     let sizes: Vec<u32> =
@@ -41,7 +41,7 @@ fn stop(cluster: LocalCluster) {
     }
 }
 
-/// The most messages, requests and answers that a node of a role took and sent, per transaction and partition.
+/// The messages, requests and responses that all nodes of a role received and sent, per transaction.
 fn busiest(protocol: &dyn Protocol, deployment: &Deployment, role: &str, transactions: u64) -> f64 {
     let nodes = (0..deployment.layout().nodes()).map(NodeIndex);
     let mine = nodes.filter(|n| deployment.node_name(*n).starts_with(&format!("{role}.")));
@@ -87,7 +87,7 @@ fn it_answers_and_the_coordinator_carries_less() {
     println!(
         "messages a transaction, all partitions of a role: {ender:.2?}; without the ender: {without:.2?}"
     );
-    // On paper 7 (and the ender's acknowledgements, one for each batch) against 9.
+    // In theory 7, plus the ender's acknowledgement of each batch, against 9.
     assert!(ender["coordinator"] < without["coordinator"], "{ender:?} against {without:?}");
 }
 
@@ -139,7 +139,7 @@ fn parts_crash_and_nothing_is_lost() {
             }
             cluster.wait_ready(Duration::from_secs(20)).expect("ready");
         }
-        // Afterwards all is as before.
+        // The service recovers.
         let mut last = client.commit(payload("last")).await;
         while last != Ok(true) {
             last = client.commit(payload("last")).await;
@@ -159,7 +159,7 @@ fn parts_crash_and_nothing_is_lost() {
     let _ = std::fs::remove_dir_all(&folder);
 }
 
-/// The new partitions have had fewer starts than the coordinator.
+/// The new partitions have lower incarnation numbers than the coordinator.
 #[test]
 fn streams_flow_after_a_rescale() {
     let folder = std::env::temp_dir().join(format!("anabranch-ender-rescaled-{}", std::process::id()));

@@ -25,7 +25,7 @@ fn payload(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Nothing is aborted there because the machine is busy.
+/// A deployment with a long timeout, so that a busy host causes no aborts.
 fn patient(protocol: &dyn Protocol, participants: u32) -> Deployment {
     Deployment::local(protocol, &[1, participants]).with_param("patience", Value::Int(60_000))
 }
@@ -88,7 +88,7 @@ fn a_dead_coordinator_leaves_it_unknown() {
 }
 
 #[test]
-fn what_was_applied_is_told_again_after_a_restart() {
+fn applied_events_are_delivered_again_after_a_restart() {
     let folder = std::env::temp_dir().join(format!("anabranch-two-pc-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let protocol = protocol();

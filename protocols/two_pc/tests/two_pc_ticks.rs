@@ -119,7 +119,7 @@ fn a_silent_participant_means_abort_after_patience() {
     world.tick(0);
     world.run();
     assert_eq!(world.replies, [(Req { session: 7, number: 1 }, false)]);
-    // The other one prepares after all, is in doubt, and asks.
+    // The other participant prepares late, is in doubt, and asks the coordinator.
     world.nodes[lost.0].deliver(&mut Reader::new(&lost.1)).unwrap();
     world.tick(lost.0);
     world.run();
@@ -134,7 +134,7 @@ fn a_silent_participant_means_abort_after_patience() {
 }
 
 #[test]
-fn what_was_logged_comes_back() {
+fn durable_state_is_recovered_from_wal_and_snapshot() {
     let mut world = World::new(3);
     for n in 0..4 {
         world.commit(n, b"payload");
@@ -146,7 +146,7 @@ fn what_was_logged_comes_back() {
         world.tick(*to);
     }
     let layout = Arc::new(Layout::of(&[1, 3]));
-    // From the log alone, and from a snapshot.
+    // Recover from the WAL alone, and then from a snapshot.
     let mut fresh = node(&layout, 1, 2);
     for record in &world.logs[1] {
         fresh.replay(&mut Reader::new(record)).unwrap();
@@ -190,7 +190,7 @@ fn thunks_evaluate_the_programs_expressions() {
         params: [("patience".to_string(), Value::Int(500))].into(),
     };
     let payload = |text: &'static [u8]| [Value::Bytes(Bytes::from_static(text))];
-    // `acceptable(&payload)` is the only expression that depends on it; constants need no values.
+    // Only `acceptable(&payload)` depends on the payload; constants need no values.
     let all = |text: &'static [u8]| -> Vec<Option<Value>> {
         (0..200).map(|leaf| protocol.leaves().eval(leaf, &payload(text), &env)).collect()
     };
@@ -206,8 +206,8 @@ fn thunks_evaluate_the_programs_expressions() {
     assert_eq!(differ, [differs, differs]);
 }
 
-/// A later version: another role comes first, participants note when they prepared and vote after a while, and the coordinator
-/// keeps no list of those who owe an acknowledgement.
+/// A later version. It has a new first role, participants record when they prepared and vote after a delay, and the
+/// coordinator has no `owed` table.
 mod later {
     anabranch::protocol! {
         protocol two_pc;
@@ -281,13 +281,13 @@ fn a_later_version_goes_on_from_what_was_logged() {
         let rows = node.rows("prepared").unwrap();
         let expected = before.iter().map(|row| {
             let Value::Tuple(row) = row else { panic!("{row:?}") };
-            // The coordinator is another role by number.
+            // The coordinator's role has a different index in this version.
             Value::tuple([row[0].clone(), row[2].clone(), Value::Addr(1, 0), Value::Int(0)])
         });
         assert_eq!(rows, expected.collect::<Vec<_>>());
         assert_eq!(rows.len(), 4);
     }
-    // A coordinator has nothing in common with it but its name: what is gone is named.
+    // The new coordinator shares no durable table with the old one, and recovery names the dropped table.
     let recovered = Recovered {
         incarnation: 2,
         replaced: false,

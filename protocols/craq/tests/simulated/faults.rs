@@ -1,9 +1,9 @@
-//! Disks that are slow or lost, and links that are cut. Other protocols with one keeper and three servers include this file.
+//! Tests with slow or lost disks and broken links, shared by the protocols with one keeper and three servers.
 
 use anabranch_verifier::sim::{End, Fault, FaultKind, Faults, Kind, Shape, Tester, Workload};
 use std::collections::BTreeSet;
 
-/// Each server in turn, and the keeper among them; every one is whole again before the next.
+/// Each server and the keeper lose their disks in turn. Each recovers before the next loss.
 pub fn are_lost_one_after_the_other(tester: &Tester, workload: &Workload) {
     let shape = Shape { clients: 6, requests: 600, faults: Faults::none(), ..Shape::default() };
     for seed in 0..3 {
@@ -26,7 +26,7 @@ pub fn are_lost_one_after_the_other(tester: &Tester, workload: &Workload) {
     }
 }
 
-/// All of them reach the keeper all the while.
+/// Cuts links between servers. All servers still reach the keeper.
 pub fn links_are_cut(tester: &Tester, workload: &Workload) {
     let shape = Shape { clients: 6, requests: 180, faults: Faults::none(), ..Shape::default() };
     for (seed, (from, to)) in (0..).zip([(vec![1], vec![2]), (vec![1], vec![2, 3]), (vec![3], vec![1, 2])]) {
@@ -45,7 +45,7 @@ pub fn links_are_cut(tester: &Tester, workload: &Workload) {
     }
 }
 
-/// Disks are so slow that timers fire, and nothing is lost. No value goes the same way twice under its number.
+/// Disks are so slow that retry timers fire, but nothing is lost. No value may be sent twice to the same node.
 pub fn late_values_are_sent_once(tester: &Tester, workload: &Workload, message: &str) {
     let shape = Shape { clients: 6, requests: 6, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, workload, 1);

@@ -1,5 +1,5 @@
-//! A counter in a replicated key-value store, whatever protocol replicates it: increments by compare-and-set, of which
-//! none may be lost.
+//! A counter in a replicated key-value store, for any replication protocol. It is incremented by compare-and-set, and
+//! no increment may be lost.
 
 use anabranch::Bytes;
 use anabranch::Exit;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A client of a protocol that takes commands.
 pub trait Submits: Clone + Send + Sync + 'static {
-    /// One command; `None` if its outcome is unknown.
+    /// Submits one command. Returns `None` if its outcome is unknown.
     fn command(&self, command: Command) -> impl Future<Output = Option<Outcome>> + Send;
 }
 
@@ -55,11 +55,12 @@ pub fn number_of(value: Option<Bytes>) -> Option<u64> {
     value.map(|v| u64::from_le_bytes(v.as_ref().try_into().expect("eight bytes")))
 }
 
-/// Calls that ended as *unknown*, by all tests of this process: each may have taken effect beside its repetition.
+/// The number of calls with an unknown outcome, over all tests of this process. Each may have taken effect in addition
+/// to its retry.
 static UNKNOWN: AtomicU64 = AtomicU64::new(0);
 
-/// A command's outcome. The client repeats a call under its `Req` for as long as it waits; a call that ended as
-/// *unknown* is made again under a new one.
+/// Submits a command until its outcome is known. The client retries with the same `Req` until its timeout. After an
+/// unknown outcome, this function submits the command again with a new `Req`.
 pub async fn submit(client: &impl Submits, command: Command) -> Outcome {
     loop {
         match client.command(command.clone()).await {
@@ -69,7 +70,7 @@ pub async fn submit(client: &impl Submits, command: Command) -> Outcome {
     }
 }
 
-/// The counter has every acknowledged increment, and at most those of unknown outcome besides.
+/// Checks that the counter has every acknowledged increment, and at most one more per unknown outcome.
 pub async fn check_counter(client: &impl Submits, acknowledged: u64) {
     let n = get(client, "n").await.expect("written");
     let most = acknowledged + UNKNOWN.load(Ordering::Relaxed);
