@@ -11,6 +11,7 @@
 //! node → supervisor   ready
 //! node → supervisor   reset                                            (a new incarnation starts in the same process)
 //! node → supervisor   behind                                           (its peers have evicted it)
+//! node → supervisor   left                                             (it was removed or moved)
 //! node → supervisor   failed no space is left on the disk …            (before it exits with an error)
 //! ```
 //!

@@ -576,8 +576,9 @@ impl<'a> Survey<'a> {
     fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
         let name = self.deployment.node_name(node);
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
-        let heard = peers
-            .any(|peer| peer.node == name && peer.connected && peer.silent_ms < RESPONSE_TIMEOUT.as_millis() as u64);
+        let heard = peers.any(|peer| {
+            peer.node == name && peer.connected && peer.silent_ms < RESPONSE_TIMEOUT.as_millis() as u64
+        });
         let is_whole = |other| self.parts(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {

@@ -45,6 +45,7 @@
 //! | `deploy role=3 … param=value …` | Creates all nodes. Parameters are written as in deployment files. |
 //! | `request name(args) at node` | Sends a client request. |
 //! | `request r1 at node` | Retries the request `r1`. |
+//! | `gone r1` | Notifies the node that the client of `r1` has gone. |
 //! | `deliver` | Delivers messages one at a time, oldest first, until none is in flight. |
 //! | `deliver m1 m2 …` | Delivers these messages, one at a time. |
 //! | `deliver name`, `deliver to node`, `deliver from node` | Delivers the matching messages now in flight, one at a time. |

@@ -347,7 +347,8 @@ fn supervisor() {
 
 fn nodes_end_with_their_supervisor() {
     let program = std::env::current_exe().expect("this program");
-    let mut supervisor = Command::new(program).arg("supervisor").stdout(Stdio::piped()).spawn().expect("spawn");
+    let mut supervisor =
+        Command::new(program).arg("supervisor").stdout(Stdio::piped()).spawn().expect("spawn");
     let lines = BufReader::new(supervisor.stdout.take().expect("piped")).lines();
     let pids: Vec<u32> = lines.take(2).map(|line| line.expect("a line").parse().expect("a pid")).collect();
     assert!(pids.iter().all(|&pid| alive(pid)));

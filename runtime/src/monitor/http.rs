@@ -35,8 +35,7 @@ pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
             let _ = oldest.await;
         }
         let board = board.clone();
-        let task =
-            tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &board)).await });
+        let task = tokio::spawn(async move { tokio::time::timeout(TIMEOUT, converse(socket, &board)).await });
         in_flight.push_back(task);
     }
 }

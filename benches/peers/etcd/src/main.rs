@@ -20,8 +20,12 @@ enum Connection {
 impl Connection {
     async fn to(endpoint: &str) -> Result<Connection, Failure> {
         Ok(match endpoint.starts_with("redis:") {
-            true => Connection::Redis(redis::Client::open(endpoint)?.get_multiplexed_async_connection().await?),
-            false => Connection::Etcd(etcd_client::Client::connect([endpoint], None).await?.kv_client().into()),
+            true => {
+                Connection::Redis(redis::Client::open(endpoint)?.get_multiplexed_async_connection().await?)
+            }
+            false => {
+                Connection::Etcd(etcd_client::Client::connect([endpoint], None).await?.kv_client().into())
+            }
         })
     }
 
