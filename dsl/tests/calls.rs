@@ -1,4 +1,4 @@
-//! Calls of functions outside: what may be said of them, and what becomes of them.
+//! Tests of calls to external functions: their IR, generated code and diagnostics.
 
 use anabranch_dsl::codegen::{Options, generate};
 use anabranch_dsl::ir::{Call, Head, RelationKind};
@@ -25,7 +25,7 @@ fn program(rules: &str) -> String {
 const WHOLE: &str = "charge(x, 1) <~ m(x); on charge.done(_, _) {} on charge.failed(_, _) {}";
 
 #[test]
-fn a_call_is_an_event_with_two_answers() {
+fn a_call_is_an_event_with_done_and_failed() {
     let outcome = parse_str(&program(WHOLE));
     assert!(outcome.diagnostics.is_empty(), "{:?}", outcome.diagnostics);
     let p = outcome.protocol.expect("no errors");
@@ -50,7 +50,7 @@ fn complains(rules: &str, code: &str, words: &str) {
 }
 
 #[test]
-fn mistakes() {
+fn misused_calls_are_diagnosed() {
     let with = |rule: &str| format!("{WHOLE} {rule}");
     complains(&with("charge(x, 2) <= m(x);"), "operator", "it is made with `<~`");
     complains(&with("charge(x, 2) @ me <~ m(x);"), "operator", "the function that the program registers");

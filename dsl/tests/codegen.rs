@@ -1,4 +1,4 @@
-//! Generated code is Rust that parses, for the library's protocols; what it does is tested where it is compiled.
+//! Checks that the code generated for shipped protocols parses as Rust. Its behaviour is tested where it is compiled.
 
 use anabranch_dsl::codegen::{Options, generate};
 

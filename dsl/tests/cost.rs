@@ -1,4 +1,4 @@
-//! Which rules `anabranch check` names for their cost.
+//! Tests of the cost notes that `anabranch check` prints.
 
 use anabranch_dsl::plan::cost::costly;
 
@@ -16,7 +16,7 @@ fn check(rules: &str, expected: &[&str]) {
 }
 
 #[test]
-fn work_that_follows_the_change_is_not_named() {
+fn work_proportional_to_the_change_is_not_reported() {
     check("out(j) @ me <~ go(q, pos), line(q, pos, j);", &[]);
     check("out(who) @ me <~ go(q, _), waiting(q, who);", &[]);
     check("out(q) @ me <~ go(q, _), waiting(q, _), !line(q, ..);", &[]);
@@ -31,7 +31,7 @@ fn work_that_follows_the_change_is_not_named() {
 }
 
 #[test]
-fn work_that_grows_with_a_table_is() {
+fn work_that_grows_with_a_table_is_reported() {
     check(
         "out(q) @ me <~ new (waiting(q, ..), line(q, ..));",
         &[
@@ -49,10 +49,10 @@ fn work_that_grows_with_a_table_is() {
     );
     check(
         "view all(q => collect(who)) <= waiting(q, who);",
-        &["`all` makes a group's whole list anew when one of its rows changes | "],
+        &["`all` rebuilds a group's whole list when one of its rows changes | "],
     );
     check(
         "view far(a, b) <= waiting(a, b); far(a, c) <= far(a, b), waiting(b, c);",
-        &["`far` is recursive over rows that can go, so each change derives all of it anew | "],
+        &["`far` is recursive over rows that can be deleted, so each change recomputes all of it | "],
     );
 }

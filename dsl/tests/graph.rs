@@ -1,4 +1,4 @@
-//! Pictures hold what the programs do; how they look was looked at.
+//! Checks that graphs contain a protocol's dataflow. Their visual appearance is not tested.
 
 use anabranch_dsl::graph::{EdgeKind, Graph, NodeKind};
 use anabranch_dsl::parse_str;
@@ -30,7 +30,7 @@ fn rules_connect_what_they_read_with_what_they_change() {
 }
 
 #[test]
-fn wires_say_who_sends_and_who_takes() {
+fn wires_name_sender_and_receiver() {
     let g = two_pc();
     let vote = g.wires.iter().find(|w| w.title.starts_with("vote")).unwrap();
     assert_eq!((vote.from, vote.to), (Some(1), Some(0)));
@@ -53,7 +53,7 @@ fn every_format_labels_places() {
 }
 
 #[test]
-fn parts_stand_with_their_whole() {
+fn parts_are_drawn_next_to_their_role() {
     let g = graph(
         "protocol p; role part of whole, partitioned; role other; role whole;
         message m(x: u64) to part routed by x; message n(x: u64) to other;

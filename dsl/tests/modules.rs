@@ -1,4 +1,4 @@
-//! A module gives the rules that one would have written without it, whatever names meet there.
+//! Checks that a module expands to the rules that one would write by hand, even if names collide.
 
 use anabranch_dsl::ir::Protocol;
 use anabranch_dsl::print::print;
@@ -15,13 +15,13 @@ fn parse(text: &str) -> Protocol {
     outcome.protocol.expect("no errors")
 }
 
-/// Both programs have one canonical text, so their nodes may talk to each other.
+/// Asserts that both programs have the same canonical text, so that their nodes are compatible.
 #[track_caller]
 fn same(with: &str, plain: &str) {
     assert_eq!(print(&parse(with)), print(&parse(plain)));
 }
 
-/// A protocol whose role `a` counts votes of `b`, with these rules besides.
+/// A protocol whose role `a` counts votes of `b`, with the additional `rules`.
 fn votes(slot: &str, global: &str, rules: &str) -> String {
     format!(
         "protocol p; role a; role b; {global}
@@ -65,7 +65,7 @@ fn a_module_of_the_protocol_sees_its_names() {
 
 /// The module's variables are `m` and `n`.
 #[test]
-fn a_variable_of_a_module_hides_no_param_from_what_is_given() {
+fn shadowing_a_param_of_an_argument_is_an_error() {
     let errors = |condition: &str| {
         let module = format!(
             "param least: u64 = 2;
@@ -84,7 +84,7 @@ fn a_variable_of_a_module_hides_no_param_from_what_is_given() {
 }
 
 #[test]
-fn variables_of_the_library_meet_nothing() {
+fn library_variables_avoid_params() {
     let rules = |rules: &str| votes("slot", "param n: u64 = 1; param m: u64 = 1;", rules);
     same(
         &rules("use module quorum(got, b, (slot), full, enough = n + m);"),
@@ -96,7 +96,7 @@ fn variables_of_the_library_meet_nothing() {
 }
 
 #[test]
-fn columns_that_are_given_meet_no_variables() {
+fn column_arguments_avoid_module_variables() {
     same(
         &votes("n", "", "use module quorum(got, b, (n), full, enough = n + 1);"),
         &votes(
@@ -109,7 +109,7 @@ fn columns_that_are_given_meet_no_variables() {
 }
 
 #[test]
-fn rules_for_several_roles_and_what_stands_outside() {
+fn a_module_has_rules_for_several_roles_and_global_items() {
     let program = |module: &str, inside: &str, outside: &str| {
         format!(
             "protocol p; role a; role b; {module} message go(x: u64) to a;
@@ -160,7 +160,7 @@ fn a_module_uses_another() {
     );
 }
 
-/// A file's modules use each other and the library, whatever the protocol calls its own.
+/// Modules in a file use each other and the library, regardless of the names of the protocol's own modules.
 #[test]
 fn modules_in_a_file() {
     let module = "use \"shared/most.anabranch\"; module quorum(x: relation) {}";
@@ -178,17 +178,17 @@ fn modules_in_a_file() {
         view full(slot) <= most_quorum_voters(slot, n), if n >= b.majority();";
     let found = outcome.protocol.unwrap_or_else(|| panic!("{:?}", outcome.diagnostics));
     assert_eq!(print(&found), print(&parse(&votes("slot", "", plain))));
-    // What the protocol declares is not the module's.
+    // A module in a file cannot read the protocol's relations.
     let read = |_: &str| Ok("module most(reached: relation) { view reached(s) <= got(s, _); }".to_owned());
     let text = votes("slot", "use \"most.anabranch\";", "use module most(full);");
     let errors = parse_file_with(&format!("protocol! {{ {text} }}"), &read).remove(0).outcome.diagnostics;
     assert!(errors.iter().any(|d| d.message.contains("reads `got`")), "{errors:?}");
-    // Text without a file has none beside it.
+    // A protocol that is not in a file cannot load module files.
     let errors = parse_str(&text).diagnostics;
     assert!(errors.iter().any(|d| d.message.contains("`most.anabranch` is not looked for")), "{errors:?}");
 }
 
-/// The protocols in which the simulator runs them; without any complaint.
+/// The simulator's test protocols for the library's modules have no diagnostics, and the modules are formatted.
 #[test]
 fn the_library_is_right_and_formatted() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../verifier/compiled/tests");
@@ -212,7 +212,7 @@ fn the_library_is_right_and_formatted() {
 }
 
 #[test]
-fn a_rule_of_a_module_stands_in_the_module() {
+fn a_module_rule_has_its_span_in_the_module() {
     let p = parse(
         "protocol p; role a; message m(x: u64) to a;
         module keep(kept: relation, most: value) { table kept(x: u64);
@@ -226,7 +226,7 @@ fn a_rule_of_a_module_stands_in_the_module() {
 }
 
 #[test]
-fn arguments_fit_wherever_their_parameters_stand() {
+fn arguments_are_valid_in_every_position() {
     let module = "module m(T: type, key: columns, need: value, full: relation) {
         require need <= b.len();
         type Own = T;
@@ -239,7 +239,7 @@ fn arguments_fit_wherever_their_parameters_stand() {
 }
 
 #[test]
-fn a_name_is_not_taken_for_another_of_the_protocol() {
+fn names_do_not_capture_those_of_the_protocol() {
     let inner = "param n: u64 = 1;
         module m(need: value, full: relation) { use module quorum(got, b, (n), full, need); }";
     let omitted = "module m(need: value, full: relation, got: relation = _) { view full(s) <= got(s, _); }";

@@ -1,4 +1,4 @@
-//! Printing and reading again gives the same, also for programs that were changed after reading.
+//! Checks that printing and parsing reproduces the IR, even after the IR was modified.
 
 use anabranch_dsl::diag::Severity;
 use anabranch_dsl::ir::{Head, Protocol, RelationKind, RuleId};
@@ -15,7 +15,7 @@ fn parse(text: &str) -> Protocol {
     outcome.protocol.expect("no errors")
 }
 
-/// Printed text reads as the same protocol, is formatted, and printing that changes nothing.
+/// Asserts that the printed text parses to the same protocol, is formatted, and prints the same again.
 fn round_trip(ir: &Protocol) -> String {
     let text = print(ir);
     let again = parse(&text);
@@ -217,7 +217,7 @@ fn removed_and_repeated_rules_survive() {
             let mut ir = whole.clone();
             let order: Vec<usize> = (0..ir.rules.len()).filter(|j| *j != i).collect();
             reorder(&mut ir, &order);
-            // What nobody derives any more may not be read either: that is a mistake of the mutation.
+            // Removing a rule may make the program invalid, which is not the printer's error.
             match settle(&ir) {
                 Ok(settled) => {
                     round_trip(&settled);
@@ -246,7 +246,7 @@ fn renamed_relations_survive() {
                 relation.kind,
                 RelationKind::Table | RelationKind::Event | RelationKind::View | RelationKind::Message
             ) {
-                // The answers of a call are named for it.
+                // The result events of a call are named after it.
                 let (name, answer) =
                     relation.name.split_at(relation.name.find('.').unwrap_or(relation.name.len()));
                 let i = names.iter().position(|n| n == name).expect("answers have a call");
@@ -258,7 +258,7 @@ fn renamed_relations_survive() {
 }
 
 #[test]
-fn parted_blocks_get_a_block_for_each_part() {
+fn a_split_block_is_printed_as_several_blocks() {
     let source = "protocol p; role a; message m(x: u64) to a; at a {
         table t(x: u64); table u(x: u64); table v(x: u64);
         on m(x) { t(x) <=; u(x) <=; v(x) <= if x > 1; }
@@ -296,7 +296,7 @@ at a {
 }
 
 #[test]
-fn types_that_no_rule_tells_are_written() {
+fn types_that_cannot_be_inferred_are_printed() {
     let source = "protocol p; role a; message m(x: u64) to a; at a {
         event e(x) <= m(x);
         table t(x: u64);
@@ -304,7 +304,7 @@ fn types_that_no_rule_tells_are_written() {
         t(x) <= e(x);
     }";
     let mut ir = parse(source);
-    // The rule that told the type of `e` is gone, and what is left computes it in Rust.
+    // Remove the rule that determined the type of `e`. The remaining rule computes the value in Rust.
     let declaring = ir.relations.iter().find_map(|r| r.declared_by).unwrap();
     let Head::Now { args, .. } = &mut ir.rules[declaring.index()].head else { panic!("`e` is derived now") };
     args[0].tokens.0 = "helper(x)".parse().unwrap();

@@ -1,4 +1,4 @@
-//! The complete programs of the language's definition.
+//! Tests that parse and check complete programs.
 
 use anabranch_dsl::{Outcome, parse_str};
 
@@ -98,7 +98,7 @@ mod inner {
     );
 }
 
-/// Whatever is done to the tokens of a program, the answer is a protocol or a diagnostic.
+/// Any mutation of a program's tokens gives a protocol or a diagnostic, never a panic.
 #[test]
 fn mangled_programs_never_panic() {
     use proc_macro2::{Group, TokenStream, TokenTree};

@@ -1,10 +1,10 @@
-//! Every program on the pages of `docs/` compiles without complaint, but for unused relations, which short
-//! examples are full of, or gives the error or warning that is named above it. Pictures show the program above them.
+//! Checks the programs in `docs/`. Each has no diagnostics except `unused`, which short examples often cause, or it
+//! gives the diagnostic that is named above it. Each picture shows the program above it.
 
 use anabranch_dsl::{graph::Graph, ir::RoleId, parse_str, plan::lower};
 use std::path::{Path, PathBuf};
 
-/// A page by its name from the root of the repository.
+/// Reads a page, given its path from the root of the repository.
 fn page(name: &str) -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -41,7 +41,7 @@ fn is_program(text: &str) -> bool {
 }
 
 #[test]
-fn every_block_is_right_or_wrong_as_it_says() {
+fn every_program_gives_its_expected_diagnostics() {
     let mut problems = Vec::new();
     for (name, least) in [
         ("README.md", 1),
@@ -65,7 +65,7 @@ fn every_block_is_right_or_wrong_as_it_says() {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
-/// What is wrong with a program, by line from 1, besides what is expected.
+/// A program's unexpected or missing diagnostics, with line numbers from 1.
 fn complaints(text: &str, expected: Option<&str>) -> Vec<(usize, String)> {
     let outcome = parse_str(text);
     let mut found = Vec::new();
@@ -88,7 +88,7 @@ fn complaints(text: &str, expected: Option<&str>) -> Vec<(usize, String)> {
     found
 }
 
-/// `![..](pictures/NAME.svg)` shows the program above it. `ANABRANCH_UPDATE=1` draws it anew.
+/// `![..](pictures/NAME.svg)` shows the program above it. `ANABRANCH_UPDATE=1` regenerates the picture.
 #[test]
 fn pictures_show_the_program_above_them() {
     let (path, text) = page("docs/tutorial.md");
@@ -109,7 +109,7 @@ fn pictures_show_the_program_above_them() {
         let there = std::fs::read_to_string(&file).unwrap_or_default();
         assert!(
             there == picture,
-            "docs/pictures/{name} shows another program: ANABRANCH_UPDATE=1 draws it anew"
+            "docs/pictures/{name} shows another program: ANABRANCH_UPDATE=1 regenerates it"
         );
         drawn += 1;
     }

@@ -12,7 +12,7 @@ pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream
     code_or_errors(input, outcome, &Options::default(), probed)
 }
 
-/// Like [`protocol`], with options and without module files. Kept for backward compatibility.
+/// Like [`protocol`], with options and without module files. Kept for programs of release 9982fdd5.
 #[doc(hidden)]
 pub fn protocol_with(input: TokenStream, options: &Options) -> TokenStream {
     code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options, false)

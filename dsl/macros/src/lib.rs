@@ -20,7 +20,7 @@ pub fn protocol(input: TokenStream) -> TokenStream {
     };
     let mut out: TokenStream =
         anabranch_codegen::protocol(spacing::restore(&input).unwrap_or(input).into(), &files).into();
-    // So that a change of the file is a reason to compile again.
+    // Make rustc rebuild the crate when a module file changes.
     for path in named.into_inner() {
         let text = format!("const _: &[u8] = ::core::include_bytes!({path:?});");
         out.extend(text.parse::<TokenStream>());

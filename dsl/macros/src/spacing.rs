@@ -1,6 +1,6 @@
 //! Restores operators that `macro_rules!` has split.
 //!
-//! `<+` and `<~` are two tokens for Rust. In the body of a `macro_rules!` they lose the mark that they touch.
+//! `<+` and `<~` are two tokens for Rust. In the body of a `macro_rules!` they lose their `Joint` spacing.
 
 use proc_macro::{Group, Punct, Spacing, TokenStream, TokenTree};
 

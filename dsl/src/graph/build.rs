@@ -1,4 +1,4 @@
-//! From the IR to what a picture shows.
+//! Builds a [`Graph`] from the IR.
 
 use super::{Cluster, Edge, EdgeKind, Graph, Node, NodeKind, Wire};
 use anabranch_lang::ir::summary::{Mention, body_mentions, mentions};
@@ -9,7 +9,7 @@ use anabranch_lang::print::{operator, rule_text};
 use std::collections::BTreeMap;
 
 impl Graph {
-    /// What to draw of a protocol; `file` is the name that places are given with.
+    /// The graph of a protocol. `file` is the file name to show in source locations.
     pub fn new(ir: &Protocol, file: &str) -> Graph {
         let mut roles = Vec::new();
         for role in 0..ir.roles.len() {
@@ -81,7 +81,8 @@ impl Builder<'_> {
         }
     }
 
-    /// A rule that alone derives an event, view or message, and nothing else, is drawn as one with it.
+    /// Merges a rule into the event, view or message that it derives, if it is the only such rule and derives nothing
+    /// else.
     fn fold(&mut self) {
         let mut into: Vec<usize> = (0..self.nodes.len()).collect();
         let rules = self.nodes.iter().enumerate().filter(|(_, n)| n.kind == NodeKind::Rule);
@@ -247,7 +248,7 @@ fn signature(relation: &Relation) -> String {
     }
 }
 
-/// A rule of an `on` block without what the block says.
+/// The text of a rule of an `on` block, without the block's prefix.
 fn rest_text(ir: &Protocol, rule: &Rule) -> String {
     let n = rule.on.map_or(0, |(_, n)| n);
     rule_text(ir, &Rule { body: rule.body[n..].to_vec(), on: None, ..rule.clone() })

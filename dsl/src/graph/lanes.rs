@@ -1,4 +1,4 @@
-//! Which message goes from which role to which: roles as lanes, one arrow a row.
+//! Draws the messages between roles, with a vertical lane for each role and one arrow per row.
 
 use super::Graph;
 use super::svg::{Canvas, text_width};
@@ -7,14 +7,14 @@ use super::svg::{Canvas, text_width};
 const ROW: f64 = 19.0;
 
 impl Graph {
-    /// Draws the lanes at a corner and says how wide and high they are.
+    /// Draws the lanes with their top left corner at `x`, `y`. Returns their width and height.
     pub(super) fn lanes(&self, canvas: &mut Canvas, x: f64, y: f64) -> (f64, f64) {
         let mut names = vec!["clients".to_string()];
         names.extend((0..self.roles.len()).map(|r| self.role_title(r)));
         let lane = |role: Option<usize>| role.map_or(0, |r| r + 1);
         let labels: Vec<(String, String)> =
             self.wires.iter().map(|w| (w.title.clone(), self.lines(w))).collect();
-        // A lane is as far from the next as the longest label between neighbours asks for.
+        // Space the lanes so that the longest label fits.
         let widest = self.wires.iter().zip(&labels).map(|(w, (a, b))| {
             let span = lane(w.from).abs_diff(lane(w.to)).max(1) as f64;
             (text_width(a, 11.0) + text_width(b, 9.0) + 34.0) / span

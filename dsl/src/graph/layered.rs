@@ -1,28 +1,28 @@
-//! A layered layout from left to right (Sugiyama's method), for graphs of some hundred nodes.
+//! A layered layout from left to right (Sugiyama's method), for graphs of a few hundred nodes.
 //!
-//! Edges that would close a cycle are turned around; nodes get layers; long edges get a corridor through
-//! the layers between, shared by all that leave one node; each layer is sorted to reduce crossings; then
-//! heights are chosen near the neighbours'. Everything is deterministic.
+//! Edges that would close a cycle are reversed, and nodes are assigned to layers. Long edges get a *corridor* (dummy
+//! nodes) through the layers in between, which all edges from one node share. Each layer is sorted to reduce crossings,
+//! and nodes are then placed vertically near their neighbours. The result is deterministic.
 
 use std::collections::BTreeMap;
 
-/// Between boxes of one layer.
+/// The vertical gap between boxes of one layer.
 const GAP: f64 = 9.0;
 /// Height of a corridor.
 const CORRIDOR: f64 = 4.0;
 
-/// Where everything goes.
+/// The positions of all boxes and links.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layout {
     /// Upper left corner of each box.
     pub at: Vec<(f64, f64)>,
     /// For each link the points that it passes, from its beginning to its end.
     pub paths: Vec<Vec<(f64, f64)>>,
-    /// Width and height of all.
+    /// The total width and height.
     pub size: (f64, f64),
 }
 
-/// A link between boxes; weak ones are turned around first.
+/// A link between boxes. Weak links are preferred for reversal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     pub from: usize,
@@ -30,7 +30,7 @@ pub(super) struct Link {
     pub weak: bool,
 }
 
-/// A box or a place in a corridor.
+/// A box, or a corridor's dummy node.
 #[derive(Clone, Copy, Debug)]
 struct Spot {
     layer: usize,
@@ -106,7 +106,7 @@ fn orient(n: usize, links: &[Link]) -> Vec<bool> {
     forward
 }
 
-/// Longest paths, then each node moved to where its edges are shortest.
+/// Assigns layers by longest path, then moves each node to where its edges are shortest.
 fn layers(n: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     let mut before = vec![Vec::new(); n];
     let mut after = vec![Vec::new(); n];
@@ -160,11 +160,11 @@ impl Neighbours {
     }
 }
 
-/// The spots of each layer, sorted by the means of their neighbours until crossings get no fewer.
+/// The spots of each layer, sorted by the mean position of their neighbours to reduce crossings.
 fn order(spots: &[Spot], neighbours: &Neighbours, edges: &[(usize, usize)]) -> Vec<Vec<usize>> {
     let n = spots.iter().map(|s| s.layer).max().unwrap_or(0) + 1;
     let mut rows: Vec<Vec<usize>> = vec![Vec::new(); n];
-    // Start from a walk along the edges, so that what belongs together begins together.
+    // Start from a depth-first order, so that connected nodes begin close together.
     let mut seen = vec![false; spots.len()];
     for start in 0..spots.len() {
         let mut stack = vec![start];
@@ -245,7 +245,7 @@ fn crossings(rows: &[Vec<usize>], edges: &[(usize, usize)], spots: &[Spot], posi
     by_layer.iter().map(cross).sum()
 }
 
-/// Heights: every layer as near as possible to the neighbours' middle, without overlaps.
+/// Assigns vertical positions: each spot as near as possible to the median of its neighbours, without overlaps.
 fn heights(spots: &mut [Spot], rows: &mut [Vec<usize>], neighbours: &Neighbours) {
     for row in rows.iter() {
         let mut y = 0.0;
@@ -280,8 +280,8 @@ fn heights(spots: &mut [Spot], rows: &mut [Vec<usize>], neighbours: &Neighbours)
     }
 }
 
-/// Positions in this order, each followed by its size, with the least sum of squared distances from those
-/// wanted: pools of neighbours that touch share their mean.
+/// Places items of the given sizes in order, minimising the squared distances from `wanted`. Adjacent items that touch
+/// are pooled at their mean.
 fn spread(wanted: &[f64], sizes: &[f64]) -> Vec<f64> {
     let mut offset = 0.0;
     let mut pools: Vec<(f64, usize)> = Vec::new();

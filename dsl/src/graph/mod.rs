@@ -1,11 +1,10 @@
-//! Pictures of a protocol: roles as clusters, relations and rules as nodes, messages between roles.
+//! Dataflow graphs of a protocol: roles are clusters, relations and rules are nodes, and messages connect roles.
 //!
-//! [`Graph`] says what there is; [`dot`](Graph::dot), [`mermaid`](Graph::mermaid) and [`svg`](Graph::svg)
-//! write it. The first two leave the layout to other programs; the last is laid out here ([`layered`]) and
-//! needs nothing but a browser.
+//! [`Graph`] is the model, and [`dot`](Graph::dot), [`mermaid`](Graph::mermaid) and [`svg`](Graph::svg) render it. The
+//! first two leave the layout to other programs. The SVG is laid out here ([`layered`]), and needs only a browser.
 //!
-//! An `on` block is one node, since its rules fire together. The static relations of instances
-//! (`participant(p)`) are left out: they are in every broadcast and explain nothing.
+//! An `on` block is one node, since its rules fire together. The static relations of instances (`participant(p)`) are
+//! omitted, because they occur in every broadcast and add no information.
 
 mod build;
 mod lanes;
@@ -13,22 +12,22 @@ mod layered;
 mod svg;
 mod text;
 
-/// A protocol as a picture shows it.
+/// The dataflow graph of a protocol.
 #[derive(Clone, Debug)]
 pub struct Graph {
     /// The protocol's name.
     pub name: String,
     /// The first line of its documentation.
     pub about: String,
-    /// The file that places are in.
+    /// The source file that line numbers refer to.
     pub file: String,
     /// One cluster per role.
     pub roles: Vec<Cluster>,
-    /// What goes from role to role, and from and to clients.
+    /// The messages between roles, and the requests and responses between roles and clients.
     pub wires: Vec<Wire>,
 }
 
-/// A role with what is in it.
+/// A role with its relations and rules.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// The role's name.
@@ -37,24 +36,24 @@ pub struct Cluster {
     pub whole: Option<usize>,
     /// Relations and rules.
     pub nodes: Vec<Node>,
-    /// Between nodes, by position.
+    /// The edges between `nodes`.
     pub edges: Vec<Edge>,
 }
 
 /// A relation or rule.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// What it is.
+    /// The kind of node.
     pub kind: NodeKind,
-    /// The relation with its columns, or the rule's number of lines.
+    /// The label: a relation with its columns, or a rule's operator or `on`.
     pub title: String,
     /// Line in the file; 0 if unknown.
     pub line: usize,
-    /// All of it: the declaration's documentation, or the rules.
+    /// The tooltip: the declaration's documentation, or the text of the rules.
     pub full: String,
 }
 
-/// What a node is.
+/// The kind of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeKind {
     /// A message that arrives.
@@ -69,9 +68,9 @@ pub enum NodeKind {
     Table(bool),
     /// A view.
     View,
-    /// A machine or a part of one.
+    /// A relation of a state machine.
     Machine,
-    /// A message or answer that leaves.
+    /// An outgoing message or response.
     Output,
     /// A rule or `on` block.
     Rule,
@@ -80,22 +79,22 @@ pub enum NodeKind {
 /// From a relation to a rule that reads it, or from a rule to a relation that it changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Edge {
-    /// Position of its beginning in [`Cluster::nodes`].
+    /// The position of its source in [`Cluster::nodes`].
     pub from: usize,
-    /// Position of its end.
+    /// The position of its target.
     pub to: usize,
-    /// What it means.
+    /// The kind of edge.
     pub kind: EdgeKind,
 }
 
-/// What an edge means.
+/// The kind of an edge.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EdgeKind {
     /// The rule runs when this happens: an event, or `new` of a state.
     Trigger,
     /// The rule reads this state.
     Read,
-    /// The rule asks that there is no such row, or aggregates over it.
+    /// The rule requires that there is no such row.
     Negated,
     /// `<=`, and sending.
     Now,
@@ -103,35 +102,35 @@ pub enum EdgeKind {
     Next,
     /// `<-`.
     Delete,
-    /// Within a machine.
+    /// From an input of a state machine or call to its output.
     Inner,
 }
 
-/// Something that crosses between roles.
+/// A message between roles, or a request or response between a client and a role.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wire {
     /// The sending role; `None` is a client.
     pub from: Option<usize>,
     /// The receiving role; `None` is a client.
     pub to: Option<usize>,
-    /// The message with its columns, or the request or answer.
+    /// The label: the message or request with its columns, or the response.
     pub title: String,
     /// Lines of the rules that send it.
     pub sent: Vec<usize>,
     /// Lines of the rules that take it.
     pub taken: Vec<usize>,
-    /// A request or its answer, rather than a message.
+    /// Whether this is a request or response, rather than a message.
     pub client: bool,
 }
 
 impl Graph {
-    /// Roles in the order of drawing: each whole, then its parts.
+    /// The roles in drawing order, grouped as each role followed by its parts.
     pub(super) fn families(&self) -> Vec<Vec<usize>> {
         let parts = |whole: usize| (0..self.roles.len()).filter(move |&r| self.roles[r].whole == Some(whole));
         let wholes = (0..self.roles.len()).filter(|&r| self.roles[r].whole.is_none());
         wholes.map(|whole| std::iter::once(whole).chain(parts(whole)).collect()).collect()
     }
-    /// A role as a title: parts name their whole.
+    /// The title of a role. A part's title also names the role that it was split from.
     pub(super) fn role_title(&self, role: usize) -> String {
         match self.roles[role].whole {
             Some(whole) => format!("{} of {}", self.roles[role].name, self.roles[whole].name),

@@ -1,4 +1,4 @@
-//! `svg`: messages as lanes on top, then every role laid out from left to right.
+//! Renders a graph as SVG: the messages as lanes at the top, then each role laid out from left to right.
 
 use super::layered::{Layout, Link, layout};
 use super::{Cluster, Edge, EdgeKind, Graph, Node, NodeKind};
@@ -7,7 +7,7 @@ use std::fmt::Write;
 /// Height of a node.
 const HEIGHT: f64 = 30.0;
 const MARGIN: f64 = 24.0;
-/// Between clusters.
+/// The gap between clusters.
 const GAP: f64 = 18.0;
 
 const STYLE: &str = "\
@@ -29,19 +29,19 @@ path { fill: none; stroke: #57606a; stroke-width: 1.1; marker-end: url(#arrow) }
 .event { fill: #fff; stroke: #1b1f24 } .machine { fill: #ffebda; stroke: #bc4c00 } .rule { fill: #eaeef2; stroke: #8c959f }
 ";
 
-/// A cluster whose insides have their places.
+/// A cluster after layout.
 struct Laid {
     boxes: Vec<(f64, f64)>,
     layout: Layout,
     size: (f64, f64),
 }
 
-/// What is drawn so far.
+/// The SVG elements drawn so far.
 pub(super) struct Canvas {
     out: String,
 }
 
-/// How wide a text will be, near enough.
+/// The approximate width of a text.
 pub(super) fn text_width(text: &str, size: f64) -> f64 {
     let width = |c: char| match c {
         'i' | 'j' | 'l' | '.' | ',' | ':' | '\'' | '|' | ' ' | '(' | ')' => 0.31,
@@ -62,7 +62,7 @@ impl Canvas {
         let _ =
             writeln!(self.out, "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{}</text>", escape(text));
     }
-    /// A text that lines behind it do not disturb; gives its width.
+    /// Draws text with a white outline, so that it is legible over lines. Returns its width.
     pub fn halo(&mut self, x: f64, y: f64, text: &str, class: &str) -> f64 {
         self.text(x, y, text, &format!("{class} halo"));
         self.text(x, y, text, class);
@@ -96,7 +96,7 @@ impl Canvas {
 }
 
 impl Graph {
-    /// A picture of its own.
+    /// Renders the graph as a standalone SVG image.
     pub fn svg(&self) -> String {
         let mut canvas = Canvas { out: String::new() };
         let (mut width, mut y) = (0.0_f64, MARGIN);
@@ -108,8 +108,7 @@ impl Graph {
         let legend = legend(&mut canvas, MARGIN + w + 20.0, y + 4.0);
         width = width.max(w + 20.0 + legend.0);
         y += h.max(legend.1) + 20.0;
-        // Roles stand side by side as far as the widest leaves room.
-        // Parts stand behind their whole.
+        // Place roles side by side, up to the width of the widest. Parts follow the role that they were split from.
         let order: Vec<usize> = self.families().into_iter().flatten().collect();
         let laid: Vec<(Laid, usize)> = order.iter().map(|&c| (self.lay(&self.roles[c]), c)).collect();
         width = laid.iter().map(|(l, _)| l.size.0).fold(width, f64::max);
@@ -258,7 +257,7 @@ fn link(edge: &Edge) -> Link {
     Link { from: edge.from, to: edge.to, weak: matches!(edge.kind, EdgeKind::Delete | EdgeKind::Next) }
 }
 
-/// A smooth line through points, level at each of them.
+/// A smooth path through `points`, horizontal at each of them.
 fn curve(points: &[(f64, f64)]) -> String {
     let mut out = format!("M{:.1},{:.1}", points[0].0, points[0].1);
     for pair in points.windows(2) {

@@ -1,10 +1,10 @@
-//! `dot` and `mermaid`: the layout is left to Graphviz and to whoever renders Markdown.
+//! Renders a graph as `dot` or `mermaid` text, and leaves the layout to Graphviz or Mermaid.
 
 use super::{EdgeKind, Graph, Node, NodeKind};
 use std::fmt::Write;
 
 impl Graph {
-    /// For Graphviz.
+    /// Renders the graph in Graphviz's DOT language.
     pub fn dot(&self) -> String {
         let mut out = String::new();
         let _ = writeln!(out, "digraph {} {{", self.name);
@@ -58,7 +58,7 @@ impl Graph {
         out
     }
 
-    /// For Markdown.
+    /// Renders the graph as a Mermaid flowchart, for use in Markdown.
     pub fn mermaid(&self) -> String {
         let mut out = String::from("flowchart LR\n");
         let escape = |text: &str| text.replace('"', "#quot;").replace('<', "#lt;").replace('>', "#gt;");
@@ -117,7 +117,7 @@ impl Graph {
         out
     }
 
-    /// From messages that leave to where they arrive: cluster and node of both ends.
+    /// The links from outgoing messages to their receivers, as the cluster and node of both ends.
     fn links(&self) -> Vec<((usize, usize), (usize, usize))> {
         let mut links = Vec::new();
         for (c, cluster) in self.roles.iter().enumerate() {

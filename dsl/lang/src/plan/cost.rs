@@ -67,11 +67,11 @@ impl Costs<'_> {
         };
         let (what, help) = match kind {
             ViewKind::Recursive(unit) if !self.plan.recursive[*unit].insert_only => (
-                "is recursive over rows that can go, so each change derives all of it anew",
+                "is recursive over rows that can be deleted, so each change recomputes all of it",
                 "keep the result in a table, and let rules with events insert and delete its rows",
             ),
             ViewKind::Aggregate(spec) if self.collects_many(spec) => (
-                "makes a group's whole list anew when one of its rows changes",
+                "rebuilds a group's whole list when one of its rows changes",
                 "if the list is read less often than it changes, collect it in the rule that needs it",
             ),
             _ => return,

@@ -1,4 +1,4 @@
-//! Declarations of relations, in canonical order.
+//! Resolves the declarations of relations, in canonical order.
 
 use super::Resolver;
 use super::globals::is_duration;
@@ -21,7 +21,7 @@ impl Resolver {
         for i in 0..self.protocol.roles.len() {
             let role = &self.protocol.roles[i];
             let (name, place, id) = (role.name.clone(), role.place, RoleId(i as u32));
-            // A part's instances are those of its whole.
+            // A part has the instances of the role that it was split from.
             let whole = &self.protocol.role(self.protocol.family(id)).name;
             let address = (
                 Column {
@@ -67,7 +67,7 @@ impl Resolver {
             }
         }
         late.drain(..).for_each(|(owner, relation)| self.local(owner, relation, errors));
-        // Few roles ask for it.
+        // Declare `replaced()` only for the roles that mention it.
         for i in 0..self.protocol.roles.len() {
             let id = RoleId(i as u32);
             if mentions(id, "replaced") {
@@ -95,7 +95,7 @@ impl Resolver {
         RelId(self.protocol.relations.len() as u32 - 1)
     }
 
-    /// Written columns, with types and lattices.
+    /// Resolves declared columns, with their types and lattices.
     fn columns(
         &mut self,
         columns: &[ast::Column],
@@ -147,7 +147,7 @@ impl Resolver {
             if lattice.is_none() {
                 parsed = self.parse_type(&column.ty, errors);
             }
-            // A type that is wrong has been reported and agrees with everything.
+            // An invalid type is already reported, and unifies with everything.
             let (ty, tokens) =
                 parsed.unwrap_or_else(|| (Ty::Opaque(column.ty.stream()), Tokens(column.ty.stream())));
             let first = column.first.clone();
@@ -216,7 +216,7 @@ impl Resolver {
         if !self.names.declare(&ast.name, errors) {
             return;
         }
-        // Even for an unknown role the name is declared: one mistake, one message.
+        // Declare the name even if the role is unknown, to avoid follow-on errors.
         let role = Some(role.unwrap_or(RoleId(0))).filter(|_| !self.protocol.roles.is_empty());
         let mut relation = plain(&ast.name.to_string(), role, kind, ast.key, place);
         relation.docs = ast.docs.clone();
@@ -225,7 +225,8 @@ impl Resolver {
         self.names.globals.insert(ast.name.to_string(), id);
     }
 
-    /// `r.gone` for the request that was just declared, if a rule reads it: only then do nodes and clients look after it.
+    /// Declares `r.gone` for the request that was just declared, if a rule reads it. Only then do nodes and clients
+    /// track it.
     fn gone(&mut self, ast: &ast::Relation, mentioned: &BTreeSet<String>) {
         let declared = |r: &&Relation| ast.name == r.name && matches!(r.kind, RelationKind::Request(_));
         let Some(request) = self.protocol.relations.last().filter(declared) else { return };
@@ -240,7 +241,7 @@ impl Resolver {
         }
     }
 
-    /// A call: what rules make, and the two answers, which repeat its key.
+    /// Declares a call: the invocation, and its `done` and `failed` events, which repeat its key.
     fn call(&mut self, ast: &ast::Relation, at: &Ident, reply: &[ast::Column], errors: &mut Vec<Diagnostic>) {
         no_firsts(reply, errors);
         let place = Place(ast.name.span());
@@ -511,7 +512,7 @@ fn mentioned(item: &Item, out: &mut BTreeSet<String>) {
     }
 }
 
-/// First values are for columns of rows that outlive a program.
+/// Rejects column defaults, which are allowed only for durable rows.
 fn no_firsts(columns: &[ast::Column], errors: &mut Vec<Diagnostic>) {
     for column in columns.iter().filter(|column| column.first.is_some()) {
         let message =
@@ -560,7 +561,7 @@ fn derived_columns(head: &ast::Head) -> Vec<(Column, Option<Ty>)> {
     named.collect()
 }
 
-/// Makes made-up names differ.
+/// Makes generated column names distinct.
 fn unique_names(columns: &mut [(Column, Option<Ty>)]) {
     let mut seen = BTreeSet::new();
     for (column, _) in columns {

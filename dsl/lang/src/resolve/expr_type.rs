@@ -1,11 +1,10 @@
-//! The type of a Rust expression or pattern, as far as its shape tells. What it does not know is unknown,
-//! never wrong.
+//! Infers the type of a Rust expression or pattern from its syntax. The result may be unknown, but is never wrong.
 
 use super::types::{INTEGERS, Ty, Types};
 use crate::ir::{AggregateFn, Expr, Hole, RelId};
 use std::collections::BTreeMap;
 
-/// What expressions are typed against.
+/// The environment in which expressions are typed.
 pub struct Env<'a> {
     /// Unification state.
     pub types: &'a mut Types,
@@ -19,9 +18,9 @@ pub struct Env<'a> {
     pub vars: BTreeMap<String, Ty>,
     /// The address of this node.
     pub me: Option<Ty>,
-    /// Look-ups whose key has another type: where, what is expected, what is found, of which column.
+    /// Lookups whose key has the wrong type: span, expected type, found type, relation and column.
     pub mismatches: Vec<(crate::ir::Place, Ty, Ty, RelId, usize)>,
-    /// Sums of what is no integer.
+    /// Uses of `sum` whose argument is not an integer.
     pub sums: Vec<(crate::ir::Place, Ty)>,
     /// Parsed expressions.
     pub parsed: &'a [super::leaf::Parsed],
@@ -46,7 +45,7 @@ impl Env<'_> {
         ty
     }
 
-    /// The type of a leaf in the place of a column, where `"text"` is a `String`.
+    /// The type of a leaf in a column position, where `"text"` is a `String`.
     pub fn column(&mut self, expr: &Expr) -> Ty {
         match syn::parse2::<syn::LitStr>(expr.tokens.0.clone()) {
             Ok(_) if !self.types.imported.contains("String") => Ty::known("String"),
@@ -156,7 +155,7 @@ impl Env<'_> {
                     _ => self.types.fresh(),
                 }
             }
-            // For a type of the user's an operator may give any other.
+            // On a user-defined type, an operator may return any type.
             E::Unary(u) => {
                 let ty = self.expr(&u.expr, holes, local);
                 let truth = matches!(self.types.expand(&ty), Ty::Known(name, _) if name == "bool");
@@ -179,7 +178,7 @@ impl Env<'_> {
             }
             E::Cast(c) => self.types.parse(&c.ty),
             E::If(i) => {
-                // A binding of `if let` may hide a variable: look only at what has no own names.
+                // `if let` may shadow a variable, so use only the `else` branch.
                 if binds(&i.cond) {
                     return match &i.else_branch {
                         Some((_, other)) => self.expr(other, holes, local),
@@ -198,7 +197,7 @@ impl Env<'_> {
             E::MethodCall(m) => self.method(m, holes, local),
             E::Struct(s) => {
                 let path = &s.path;
-                // `Command::Put { .. }` is no type.
+                // `Command::Put { .. }` names a variant, not a type.
                 let owner = path.segments.iter().rev().nth(1);
                 if owner.is_some_and(|segment| crate::expr::is_constant(&segment.ident)) {
                     return self.types.fresh();
@@ -222,7 +221,7 @@ impl Env<'_> {
         let names: Vec<&str> = segments.iter().map(String::as_str).collect();
         match names[..] {
             ["Some"] if call.args.len() == 1 => Ty::option(self.expr(&call.args[0], holes, local)),
-            // `T::default()`, `T::from(..)`, `T::new(..)` and the like usually make a T, but only the first surely.
+            // `T::from(..)` and `T::new(..)` usually return a T, but only `T::default()` always does.
             [ty, "default"] if call.args.is_empty() && ty != "Default" => {
                 let ident = quote::format_ident!("{ty}");
                 self.types.parse(&syn::parse_quote!(#ident))
@@ -310,7 +309,7 @@ impl Env<'_> {
         }
     }
 
-    /// What an expression iterates over.
+    /// The type of the items that an expression iterates over.
     pub fn items(&mut self, expr: &Expr) -> Ty {
         if let super::leaf::Parsed::Expr(parsed) = &self.parsed[expr.leaf.index()] {
             let mut inner = &**parsed;
@@ -392,7 +391,7 @@ impl Env<'_> {
         }
     }
 
-    /// Variables of a pattern whose type we do not know.
+    /// Binds the variables of a pattern whose type is unknown.
     fn opaque(&mut self, pat: &syn::Pat) -> bool {
         for ident in crate::expr::bound(pat) {
             self.var(&ident.to_string());

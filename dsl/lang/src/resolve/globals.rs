@@ -1,4 +1,4 @@
-//! What is known everywhere: `use`, types, roles and parameters.
+//! Resolves global declarations: `use`, types, roles and parameters.
 
 use super::names;
 use super::types::Ty;
@@ -33,7 +33,7 @@ impl Resolver {
                         self.names.shared.push(BTreeMap::new());
                         self.types.roles.insert(name.to_string());
                         self.types.role_order.push(name.to_string());
-                        // Two static relations per role come first of all.
+                        // Relation ids start with two implicit relations per role.
                         let relation = RelId(2 * role.0);
                         let start = RelId(2 * role.0 + 1);
                         self.names.globals.insert(name.to_string(), relation);
@@ -67,7 +67,7 @@ impl Resolver {
                 ));
             }
         }
-        // An alias may use one that follows: what is resolved grows until the last is.
+        // An alias may use a later one, so aliases are resolved in several rounds.
         let aliases = ast
             .items
             .iter()
@@ -179,7 +179,7 @@ impl Resolver {
         }
     }
 
-    /// `of`: which roles are parts of which.
+    /// Resolves `of`, which makes one role a part of another.
     fn families(&mut self, ast: &ast::Protocol, errors: &mut Vec<Diagnostic>) {
         for item in &ast.items {
             let Item::Role(ast::Role { name, of: Some(of), .. }) = item else { continue };
@@ -282,7 +282,7 @@ pub(super) fn is_duration(ty: &Tokens) -> bool {
     text == "Duration" || text.ends_with(":: Duration")
 }
 
-/// The names in a type that are no part of a path.
+/// The names in a type that are not segments of a longer path.
 fn bare_names(ty: proc_macro2::TokenStream) -> Vec<String> {
     let all: Vec<TokenTree> = ty.into_iter().collect();
     let colon = |i: usize| matches!(all.get(i), Some(TokenTree::Punct(p)) if p.as_char() == ':');
@@ -306,7 +306,7 @@ fn mentions(ty: &syn::Type, name: &str) -> bool {
     any(ty.to_token_stream(), name)
 }
 
-/// What is said of a type that is [`unportable`].
+/// The error for an [`unportable`] type.
 pub(super) fn no_column_type(word: &Ident, at: proc_macro2::Span) -> Diagnostic {
     if word.to_string().starts_with('f') {
         Diagnostic::error("type", at, format!("`{word}` has no total order, which rows need"))
@@ -341,7 +341,7 @@ pub fn addressed(p: &Protocol, import: &Tokens) -> Option<usize> {
     p.roles.iter().position(|role| role.name == name && role.part_of.is_none())
 }
 
-/// The names that all other imports bring in.
+/// The names that are imported, other than role addresses.
 pub(super) fn foreign(p: &Protocol) -> BTreeSet<String> {
     p.uses
         .iter()

@@ -1,4 +1,4 @@
-//! Heads of rules.
+//! Resolves the heads of rules.
 
 use super::cut::AGGREGATES;
 use super::leaf::Site;
@@ -115,7 +115,8 @@ impl Rules<'_> {
     }
 }
 
-/// Rewrites, `logged` and `held` put a receiver into the head of an event, where `min(a, b)` would mean the aggregate.
+/// Rejects a receiver that calls a function named like an aggregate. Rewrites, `logged` and `held` move the receiver
+/// into the head of an event, where `min(a, b)` would mean the aggregate.
 fn like_an_aggregate(to: &Expr) -> Option<Diagnostic> {
     let free = crate::expr::free(&syn::parse2(to.tokens.0.clone()).ok()?);
     let mut called = free.iter().filter(|free| free.lenient).map(|free| free.ident.to_string());

@@ -1,7 +1,6 @@
-//! Column types, by unification over the variables of all rules.
+//! Infers column types by unification over the variables of all rules.
 //!
-//! The order of rules does not matter: they are gone through until nothing new is learnt, and only then
-//! once more to report what does not agree.
+//! The order of rules does not matter. Passes repeat until they infer nothing new, and a final pass reports mismatches.
 
 use super::expr_type::Env;
 use super::leaf::Parsed;
@@ -11,7 +10,7 @@ use crate::ir::{Atom, Expr, Head, Hole, Literal, Pattern, Place, Protocol, RelId
 use proc_macro2::Span;
 use std::collections::BTreeMap;
 
-/// What inference works on.
+/// The inputs and state of type inference.
 pub struct Inference<'a> {
     /// The protocol; its columns' types are still to be filled in.
     pub protocol: &'a Protocol,
@@ -19,7 +18,7 @@ pub struct Inference<'a> {
     pub types: Types,
     /// Types of columns.
     pub columns: Vec<Vec<Ty>>,
-    /// Types of the columns of answers and of refusals, by relation.
+    /// The types of each request's reply columns and refusal.
     pub answers: BTreeMap<RelId, (Vec<Ty>, Option<Ty>)>,
     /// Types of parameters.
     pub params: BTreeMap<String, Ty>,
@@ -30,14 +29,14 @@ pub struct Inference<'a> {
 /// The variables of a scope: the type of each, and whether it was known before literals without a type became `u64`.
 pub type Scope = BTreeMap<String, (Ty, bool)>;
 
-/// Runs until nothing new is learnt; returns the mismatches, and the types of variables by scope: rules, then
-/// relations, then what stands outside of roles.
+/// Runs inference to a fixpoint. Returns the type errors, and the types of variables by scope: rules, then relations,
+/// then global expressions.
 pub fn infer(work: &mut Inference) -> (Vec<Diagnostic>, Vec<Scope>) {
     let keys: Vec<Option<usize>> = work.protocol.relations.iter().map(|r| r.key).collect();
     let p = work.protocol;
     let scopes = p.rules.len() + p.relations.len() + p.invariants.len() + 1;
     let mut vars: Vec<BTreeMap<String, Ty>> = vec![BTreeMap::new(); scopes];
-    // What the prefix of a block binds has one type in all its rules.
+    // A variable of a block's prefix has one type in all rules of the block.
     let mut shared = BTreeMap::new();
     for (rule, vars) in p.rules.iter().zip(&mut vars) {
         let Some((block, n)) = rule.on else { continue };
@@ -174,7 +173,7 @@ struct Walk<'a, 'b> {
     protocol: &'a Protocol,
     answers: &'a BTreeMap<RelId, (Vec<Ty>, Option<Ty>)>,
     errors: &'b mut Option<Vec<Diagnostic>>,
-    /// First places of variables in this scope.
+    /// The span of each variable's first occurrence in this scope.
     seen: BTreeMap<String, Span>,
 }
 
@@ -188,7 +187,7 @@ impl Walk<'_, '_> {
         }
     }
 
-    /// A parameter's name in the place of a variable means the parameter.
+    /// If `expr` names a parameter, notes that on the latest error, since the user may have meant a variable.
     fn as_param(&mut self, before: usize, expr: &Expr) {
         let name = expr.tokens.0.to_string();
         if let Some(param) = self.protocol.params.iter().find(|param| param.name == name) {

@@ -1,5 +1,5 @@
-//! Expressions and patterns: holes are cut out at the token level, the rest goes to syn, names are told
-//! apart into variables, parameters, roles, constants and functions.
+//! Resolves expressions. Holes are cut out at the token level and syn parses the rest. Names are then classified as
+//! variables, parameters, roles, constants or functions.
 
 use super::cut::renumber_holes;
 use super::names::Names;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use syn::parse::Parser;
 use syn::punctuated::Punctuated;
 
-/// What syn made of a leaf, kept for inference.
+/// A leaf as parsed by syn, kept for type inference.
 pub enum Parsed {
     /// An expression.
     Expr(Box<syn::Expr>),
@@ -21,40 +21,40 @@ pub enum Parsed {
     Pat(Box<syn::Pat>),
 }
 
-/// Where an expression stands.
+/// The syntactic position of an expression.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Site {
-    /// In a head: aggregates are meant.
+    /// In a head, where aggregates are allowed.
     Head,
     /// In a body.
     Body,
     /// Inside an aggregate's argument.
     Aggregate,
-    /// In an invariant, a first value or a `require`: no rule is there to take ids or time from.
+    /// In a property, an initial value or a `require`, where there is no tick to supply ids or the time.
     Still,
 }
 
-/// What leaves are read against.
+/// The context in which leaves are resolved.
 pub struct Leaves<'a> {
     /// All names.
     pub names: &'a Names,
-    /// All relations, for what properties add up.
+    /// All relations, for aggregates in properties.
     pub relations: &'a [Relation],
     /// Role names, for messages.
     pub role_names: &'a [String],
-    /// Whose rule it is; `None` in invariants and `require`.
+    /// The role of the enclosing rule. `None` in properties and `require`.
     pub role: Option<RoleId>,
     /// Parsed leaves, by provisional number.
     pub parsed: &'a mut Vec<Parsed>,
-    /// Where mistakes go.
+    /// The collected diagnostics.
     pub errors: &'a mut Vec<Diagnostic>,
-    /// Variables bound so far, with their first place.
+    /// The variables bound so far, each with the span of its first occurrence.
     pub bound: BTreeMap<String, Span>,
-    /// Part of the body could not be read: what seems unbound may be bound there.
+    /// Part of the body failed to parse, so a variable that seems unbound may be bound there.
     pub doubtful: bool,
-    /// Variables that some later part of the body binds: for a better message.
+    /// Variables that a later part of the body binds, used to improve error messages.
     pub later: BTreeMap<String, Span>,
-    /// What closures call their arguments: for a better message, too.
+    /// The names of closure parameters, used to improve error messages.
     pub of_closures: BTreeSet<String>,
 }
 
@@ -64,15 +64,14 @@ impl Leaves<'_> {
         LeafId(self.parsed.len() as u32 - 1)
     }
 
-    /// One expression.
+    /// Resolves one expression.
     pub fn expr(&mut self, raw: &Raw, site: Site) -> Option<Expr> {
         let (tokens, holes) = self.cut(&raw.tokens, site)?;
         let parsed = self.syntax(syn::parse2::<syn::Expr>(tokens), raw.span)?;
         self.finish(parsed, holes, raw.span)
     }
 
-    /// Expressions between commas. `None` in the result stands for `_`; `(exprs, rest)` where `rest` says
-    /// that `..` came last.
+    /// Resolves comma-separated expressions, with `None` for `_`. Also returns the span of a trailing `..`, if any.
     pub fn exprs(&mut self, raw: &Raw, site: Site) -> Option<(Vec<Option<Expr>>, Option<Span>)> {
         let (tokens, mut holes) = self.cut(&raw.tokens, site)?;
         let list = Punctuated::<syn::Expr, syn::Token![,]>::parse_terminated.parse2(tokens);
@@ -173,8 +172,8 @@ impl Leaves<'_> {
         Some(Expr { leaf, tokens: Tokens(tokens), holes, vars: used, var, place: Place(span) })
     }
 
-    /// Look-ups are made with the rule's variables, before the expression around them is evaluated. So none may name what that
-    /// expression has bound anew.
+    /// Checks that a lookup uses no name in `around`, which the enclosing expression rebinds. Lookups run first, with
+    /// the rule's variables.
     fn looks_outside(&mut self, hole: &Hole, around: &BTreeSet<String>) -> bool {
         let Hole::Lookup { rel, args, place } = hole else { return true };
         let table = &self.relations[rel.index()].name;
@@ -200,7 +199,7 @@ impl Leaves<'_> {
         false
     }
 
-    /// Names that are there without being bound: `me`, parameters, roles, constants, imports.
+    /// Whether a name is in scope without a binding: `me`, parameters, roles, constants and imports.
     fn is_ambient(&self, ident: &Ident) -> bool {
         let name = ident.to_string();
         (matches!(name.as_str(), "me" | "partition") && self.role.is_some())

@@ -1,4 +1,4 @@
-//! Which name means what, and where.
+//! The symbol tables of a protocol.
 //!
 //! Messages, requests, roles, parameters and types are global; tables, views, events, timers and machines
 //! belong to a role, so two roles may use one name.
@@ -24,14 +24,14 @@ pub struct Names {
     pub locals: Vec<BTreeMap<String, RelId>>,
     /// Tables that the sequencer of each role's family replicates.
     pub shared: Vec<BTreeMap<String, RelId>>,
-    /// Names of declarations that could not be read.
+    /// Names of declarations that failed to parse.
     pub broken: BTreeSet<String>,
     /// Where each global name was declared: one name space.
     pub declared: BTreeMap<String, Span>,
 }
 
 impl Names {
-    /// What a relation's name means in a role's rule.
+    /// Resolves a relation name in a rule of `role`.
     pub fn relation(&self, role: Option<RoleId>, name: &str) -> Option<RelId> {
         role.and_then(|r| self.locals[r.index()].get(name).or_else(|| self.shared[r.index()].get(name)))
             .or_else(|| self.globals.get(name))
@@ -42,7 +42,7 @@ impl Names {
         let locals = self.locals.iter().enumerate();
         locals.filter_map(|(i, l)| Some((RoleId(i as u32), *l.get(name)?))).collect()
     }
-    /// Declares a global name; reports a second one.
+    /// Declares a global name. Reports a duplicate and returns `false` if it is already declared.
     pub fn declare(&mut self, ident: &Ident, errors: &mut Vec<Diagnostic>) -> bool {
         let name = ident.to_string();
         errors.extend(forbidden(ident));
@@ -79,7 +79,7 @@ pub fn duplicate(ident: &Ident, first: Span) -> Diagnostic {
         .label(first, "the first declaration")
 }
 
-/// Words that the language or Rust keep for themselves, and names that generated code uses.
+/// Returns an error if `ident` is a keyword of the language or of Rust, or is reserved for generated code.
 pub fn forbidden(ident: &Ident) -> Option<Diagnostic> {
     let name = ident.to_string();
     if syn::parse_str::<syn::Ident>(&name).is_err() {
@@ -102,7 +102,7 @@ pub fn forbidden(ident: &Ident) -> Option<Diagnostic> {
     None
 }
 
-/// The nearest of some names, if it is near enough to be a slip.
+/// The name in `among` that is nearest to `name`, if it is near enough to be a typo.
 pub fn nearest<'a>(name: &str, among: impl Iterator<Item = &'a String>) -> Option<String> {
     let limit = 1 + name.len() / 4;
     among

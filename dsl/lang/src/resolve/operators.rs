@@ -1,4 +1,4 @@
-//! Which operator suits which relation.
+//! Checks which operators are allowed on which kinds of relation.
 
 use crate::diag::Diagnostic;
 use crate::ir::{Call, Relation, RelationKind, RoleId};
@@ -14,7 +14,7 @@ pub fn arity(relation: &Relation, verb: Verb) -> usize {
     }
 }
 
-/// The error for a wrong number of values in an answer.
+/// The error for a wrong number of values in a response.
 pub fn answer_arity(relation: &Relation, verb: Verb, given: usize, span: Span) -> Diagnostic {
     let name = &relation.name;
     let form = match (&relation.kind, verb) {
@@ -34,7 +34,7 @@ pub fn answer_arity(relation: &Relation, verb: Verb, given: usize, span: Span) -
     .label(relation.place.0, "declared here")
 }
 
-/// What a relation is, for messages.
+/// Describes the kind of a relation, for diagnostics.
 pub fn describe(relation: &Relation) -> &'static str {
     use RelationKind::*;
     match relation.kind {
@@ -56,7 +56,7 @@ pub fn describe(relation: &Relation) -> &'static str {
     }
 }
 
-/// Whether a head's verb, operator and receiver suit its relation.
+/// Checks that a head's keyword, operator and receiver are valid for its relation.
 pub fn suits(
     relation: &Relation,
     head: &Head,

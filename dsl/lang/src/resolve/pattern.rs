@@ -1,4 +1,4 @@
-//! Patterns: wildcards, variables, values that compare, and everything else that Rust knows.
+//! Resolves patterns: wildcards, variables, values to compare with, and all other Rust patterns.
 
 use super::cut::{AGGREGATES, aggregate_in_body};
 use super::leaf::{Leaves, Parsed, expr_span};
@@ -12,7 +12,7 @@ use syn::parse::Parser;
 use syn::punctuated::Punctuated;
 
 impl Leaves<'_> {
-    /// The names that a pattern mentions as variables, to be known before the body is read in order.
+    /// The names that a pattern uses as variables. These are needed before the body is resolved in order.
     pub fn pattern_names(raw: &Raw) -> Vec<Ident> {
         let parser = Punctuated::<syn::Pat, syn::Token![,]>::parse_terminated_with;
         let list =
@@ -29,7 +29,7 @@ impl Leaves<'_> {
             Ok(list) => list,
             Err(error) => {
                 let mut diagnostic = Diagnostic::error("syntax", error.span(), "this is not a pattern");
-                // The frequent slip: an expression where a pattern is meant.
+                // A common error is an expression where a pattern is expected.
                 let as_expr = Punctuated::<syn::Expr, syn::Token![,]>::parse_terminated.parse2(raw.stream());
                 if as_expr.is_ok() {
                     diagnostic = diagnostic.help(

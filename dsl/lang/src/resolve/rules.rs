@@ -1,4 +1,4 @@
-//! Rules: bodies from left to right, then heads.
+//! Resolves rules: the body from left to right, then the head.
 
 use super::leaf::{Leaves, Parsed, Site};
 use super::names::Names;
@@ -12,7 +12,7 @@ use crate::token::cursor::Raw;
 use proc_macro2::{Ident, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What rules are read against.
+/// The context in which rules are resolved.
 pub struct Rules<'a> {
     /// All names.
     pub names: &'a Names,
@@ -22,9 +22,9 @@ pub struct Rules<'a> {
     pub role_names: &'a [String],
     /// Parsed leaves.
     pub parsed: &'a mut Vec<Parsed>,
-    /// Where mistakes go.
+    /// The collected diagnostics.
     pub errors: &'a mut Vec<Diagnostic>,
-    /// Part of the present body could not be read.
+    /// Part of the current body failed to parse.
     pub doubtful: bool,
 }
 
@@ -147,7 +147,7 @@ impl<'a> Rules<'a> {
         Some(if by { Routing::By(expr) } else { Routing::To(expr) })
     }
 
-    /// `never …` and its kin.
+    /// Resolves a property: `never`, `sometimes` or `eventually`.
     pub fn never(&mut self, never: &ast::Never) -> Option<Invariant> {
         let all: Vec<&ast::Literal> = never.body.iter().collect();
         let (body, bound) = self.body(None, &all, BTreeMap::new());
@@ -176,7 +176,7 @@ impl<'a> Rules<'a> {
         names
     }
 
-    /// What a literal binds, by name; the first place wins.
+    /// Adds the variables that a literal binds to `out`, each with the span of its first occurrence.
     fn binders(&self, literal: &ast::Literal, out: &mut BTreeMap<String, Span>) {
         let patterns = match literal {
             ast::Literal::Atom(a) if !a.negated && a.every().is_none() => &a.args,
@@ -189,8 +189,8 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// A body; `None` if some part is wrong. The variables bound are returned in any case, so that the
-    /// head can be checked as well.
+    /// Resolves a body, or returns `None` if it has an error. The bound variables are returned in either case, so that
+    /// the head can be checked too.
     pub(super) fn body(
         &mut self,
         role: Option<RoleId>,
@@ -224,7 +224,7 @@ impl<'a> Rules<'a> {
                     (leaves.bound, leaves.later) = (bound.clone(), later.clone());
                     let expr = leaves.expr(raw, Site::Body);
                     let pattern = leaves.one_pattern(pat);
-                    // Even if the expression is wrong, what the pattern names counts as bound.
+                    // Even if the expression has an error, the pattern's variables count as bound.
                     for ident in self.binds(pat) {
                         bound.entry(ident.to_string()).or_insert(ident.span());
                     }

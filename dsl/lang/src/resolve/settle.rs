@@ -1,4 +1,4 @@
-//! Writes down what inference found, and asks for what it did not find.
+//! Stores the inferred column types in the IR, and reports those that could not be inferred.
 
 use super::Resolver;
 use super::globals::{no_column_type, unportable};
@@ -37,7 +37,7 @@ impl Resolver {
             Inference { protocol: &self.protocol, types, columns, answers, params, parsed: &self.parsed };
         errors.extend(infer::infer(&mut work).0);
         let Inference { mut types, columns, .. } = work;
-        // An image that nobody asks for has no tag whose type matters.
+        // If no rule requests a snapshot, the type of its tag is arbitrary.
         for machine in &self.protocol.machines {
             if !self.protocol.rules.iter().any(|r| r.head.relation() == Some(machine.save)) {
                 types.unify(&columns[machine.save.index()][0], &Ty::known("u64"));

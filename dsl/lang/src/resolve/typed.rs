@@ -1,8 +1,8 @@
-//! Types of variables and of aggregates' arguments in a finished IR, for whoever must write them down: plans name
-//! the columns of hidden relations, and generated code declares them.
+//! The types of variables and of aggregate arguments in a finished IR. Plans need them for the columns of hidden
+//! relations, and generated code for type annotations.
 //!
-//! It is the inference of [`super::infer`] once more, over columns that are all known by now. What it cannot
-//! tell is absent: functions of the user's and fields of the user's types are rustc's affair.
+//! This reruns [`super::infer`] with all column types known. Types that it cannot infer are absent, such as the results
+//! of user functions and the fields of user types. rustc infers those.
 
 use super::expr_type::Env;
 use super::infer::{self, Inference};
@@ -16,10 +16,10 @@ use syn::parse::Parser;
 /// Types by name of variable.
 pub type Vars = BTreeMap<String, Told>;
 
-/// The type of a variable.
+/// The inferred type of a variable.
 #[derive(Clone, Debug)]
 pub struct Told {
-    /// As Rust.
+    /// The type as Rust tokens.
     pub ty: Tokens,
     /// How well it is known.
     pub known: Known,
@@ -28,27 +28,28 @@ pub struct Told {
 /// How well a type is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Known {
-    /// The rule tells it, and it is made of types that every protocol has. Generated code writes it down where the variable is bound:
-    /// by itself, rustc might make an `i32` of a literal.
+    /// The rule determines the type, and it consists of built-in types. Generated code annotates the binding with it,
+    /// since rustc might otherwise infer `i32` for a literal.
     Sure,
-    /// It has a type of the user's in it, whose name may be incomplete.
+    /// It contains a user-defined type, whose name may be incomplete.
     Foreign,
-    /// Nothing tells the type of a literal in it, so that is `u64` here. To rustc it may be another one.
+    /// It contains a literal whose type nothing determines, and which defaults to `u64` here. rustc may infer another
+    /// type.
     Guessed,
 }
 
-/// What is known of a protocol's variables.
+/// The inferred types of a protocol's variables.
 #[derive(Clone, Default, Debug)]
 pub struct Typed {
-    /// By rule.
+    /// The variables of each rule.
     pub rules: Vec<Vars>,
-    /// By relation: variables of a timer's rows; empty for others.
+    /// For each relation, the variables of its rows if it is a timer, and otherwise none.
     pub relations: Vec<Vars>,
     /// Arguments of aggregates that are more than a variable.
     pub args: BTreeMap<LeafId, Tokens>,
 }
 
-/// Infers them. The protocol's leaves must be numbered as [`crate::ir::number_leaves`] does.
+/// Infers the types. The protocol's leaves must be numbered as by [`crate::ir::number_leaves`].
 pub fn typed(protocol: &Protocol) -> Typed {
     let mut types = Types::default();
     for role in &protocol.roles {
@@ -122,7 +123,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
         };
         for arg in arguments(&rule.head) {
             let ty = env.leaf(arg);
-            // What an aggregate gives as it is has the type of its place.
+            // A bare aggregate has the type of its column.
             for (e, place) in &places {
                 let given = given(e, arg, &ty);
                 given.iter().for_each(|given| _ = env.types.unify(given, place));
@@ -135,7 +136,7 @@ pub fn typed(protocol: &Protocol) -> Typed {
     out
 }
 
-/// The type of an expression that is just an aggregate of `arg`, as far as it follows from that one's.
+/// If `e` is a bare aggregate of `arg`, its type as far as that follows from the type `ty` of `arg`.
 fn given(e: &Expr, arg: &Expr, ty: &Ty) -> Option<Ty> {
     use AggregateFn::*;
     let [Hole::Aggregate(a)] = &e.holes[..] else { return None };

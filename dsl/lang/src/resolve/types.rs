@@ -1,7 +1,7 @@
 //! Column types as far as a macro can know them, and their unification.
 //!
-//! Rust types that we do not know ([`Ty::Opaque`]) agree with everything: rustc has the last word. So a
-//! mismatch is reported only between types that every protocol knows (integers, tuples, addresses, …).
+//! Unknown Rust types ([`Ty::Opaque`]) unify with everything, and rustc checks them later. A mismatch is therefore
+//! reported only between built-in types (integers, tuples, addresses, …).
 
 use proc_macro2::TokenStream;
 use quote::{ToTokens, format_ident, quote};
@@ -14,7 +14,7 @@ pub enum Ty {
     Var(usize),
     /// A tuple.
     Tuple(Vec<Ty>),
-    /// A type that every protocol knows, or an address (its role's name).
+    /// A built-in type, or an address (named by its role).
     Known(String, Vec<Ty>),
     /// A declared alias and what it stands for.
     Alias(String, Box<Ty>),
@@ -44,13 +44,13 @@ const KNOWN: &[(&str, usize)] = &[
     ("Vec", 1),
 ];
 
-/// Whether every protocol has a type of that name.
+/// Whether `name` is a built-in type.
 pub fn is_known(name: &str) -> bool {
     KNOWN.iter().any(|(known, _)| *known == name)
         || matches!(name, "Max" | "Min" | "f32" | "f64" | "usize" | "isize")
 }
 
-/// Whether a name stands for the type that every protocol has, and not for one that a `use` hides it by.
+/// Whether `name` refers to a built-in type, and is not shadowed by a `use`.
 pub fn is_everybodys(p: &crate::ir::Protocol, name: &str) -> bool {
     is_known(name) && !p.uses.iter().any(|u| crate::names::imported(&u.0).contains(name))
 }
@@ -80,13 +80,13 @@ pub struct Types {
     integer: Vec<bool>,
     /// Names of roles.
     pub roles: BTreeSet<String>,
-    /// The role at the root of each part's family: a part's addresses are those of the whole.
+    /// For each part, the role that it was split from, whose addresses it shares.
     pub wholes: BTreeMap<String, String>,
     /// Names of roles, by number.
     pub role_order: Vec<String>,
     /// Aliases, resolved.
     pub aliases: BTreeMap<String, Ty>,
-    /// Names that `use` declares: they hide what we would know under that name.
+    /// The names that `use` imports. They shadow built-in types.
     pub imported: BTreeSet<String>,
 }
 
@@ -105,11 +105,11 @@ impl Types {
         }
         ty
     }
-    /// The type of a role's addresses: that of its whole.
+    /// The address type of a role. A part has that of the role that it was split from.
     pub fn address(&self, role: &str) -> Ty {
         Ty::known(self.wholes.get(role).map_or(role, String::as_str))
     }
-    /// From a written type.
+    /// Converts a type as written in the source.
     pub fn parse(&self, ty: &syn::Type) -> Ty {
         match ty {
             syn::Type::Paren(p) => self.parse(&p.elem),
@@ -144,7 +144,7 @@ impl Types {
             _ => Ty::Opaque(ty.to_token_stream()),
         }
     }
-    /// What is known of a type at the top, aliases kept.
+    /// Resolves the outermost constructor of a type, and keeps aliases.
     pub fn shallow(&self, ty: &Ty) -> Ty {
         let mut ty = ty.clone();
         while let Ty::Var(v) = ty {
@@ -155,7 +155,7 @@ impl Types {
         }
         ty
     }
-    /// What is known of a type at the top, aliases expanded.
+    /// Resolves the outermost constructor of a type, and expands aliases.
     pub fn expand(&self, ty: &Ty) -> Ty {
         match self.shallow(ty) {
             Ty::Alias(_, inner) => self.expand(&inner),
@@ -178,7 +178,7 @@ impl Types {
             Ty::Alias(..) | Ty::Opaque(_) => true,
         }
     }
-    /// Whether something in it is a type that we do not know.
+    /// Whether a type contains an unknown or user-defined type.
     pub fn is_foreign(&self, ty: &Ty) -> bool {
         match self.expand(ty) {
             Ty::Known(name, _) if self.imported.contains(&name) => true,
@@ -227,7 +227,7 @@ impl Types {
             Ty::Alias(..) | Ty::Opaque(_) => false,
         }
     }
-    /// Integer literals that nothing else determines are `u64`, like all that the language counts.
+    /// Defaults undetermined integer literals to `u64`, the type of all counts in the language.
     pub fn default_integers(&mut self) {
         for v in 0..self.bound.len() {
             if self.bound[v].is_none() && self.integer[v] {
@@ -235,7 +235,7 @@ impl Types {
             }
         }
     }
-    /// As Rust; `_` for what is not known.
+    /// The type as Rust tokens, with `_` for unknown parts.
     pub fn tokens(&self, ty: &Ty) -> TokenStream {
         match self.shallow(ty) {
             Ty::Var(v) if self.integer[v] => quote!(u64),
@@ -256,7 +256,7 @@ impl Types {
             Ty::Opaque(tokens) => tokens,
         }
     }
-    /// For messages.
+    /// The type as text for diagnostics.
     pub fn text(&self, ty: &Ty) -> String {
         match self.shallow(ty) {
             Ty::Var(v) if self.integer[v] => "an integer".into(),

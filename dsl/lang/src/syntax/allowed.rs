@@ -1,4 +1,5 @@
-//! `#[allow(code)]` before a statement: warnings are guesses, and whoever knows better says so where it is.
+//! Implements `#[allow(code)]`, which silences a warning for one statement. Warnings are heuristic, so users can
+//! override them.
 
 use super::rules::docs_of;
 use super::statements::{statements, whole};
@@ -6,7 +7,7 @@ use crate::diag::{Diagnostic, Severity};
 use crate::token::cursor::{flatten, is_word};
 use proc_macro2::{Delimiter, Span, TokenTree};
 
-/// The codes that an attribute allows, if it is one that does.
+/// The codes of an `allow` attribute. `None` for other attributes.
 pub(super) fn codes(attribute: &TokenTree) -> Option<Vec<String>> {
     let TokenTree::Group(attribute) = attribute else { return None };
     let inside = flatten(attribute.stream());
@@ -15,10 +16,10 @@ pub(super) fn codes(attribute: &TokenTree) -> Option<Vec<String>> {
     is_word(Some(word), "allow").then(|| text.split_terminator(',').map(String::from).collect())
 }
 
-/// Takes out the warnings that a block allows, and warns of each attribute that takes out none.
+/// Removes the warnings that a block's attributes allow, and warns of each attribute that removes none.
 pub(crate) fn silence(block: &[TokenTree], diagnostics: &mut Vec<Diagnostic>) {
     for statement in statements(block, &mut Vec::new()) {
-        // The innermost attribute has the first word.
+        // Inner attributes apply first.
         if let Some(TokenTree::Group(inner)) = statement.last()
             && inner.delimiter() == Delimiter::Brace
         {

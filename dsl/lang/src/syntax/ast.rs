@@ -1,7 +1,7 @@
-//! The syntax tree: what was written, before any name is resolved.
+//! The syntax tree of a protocol, before name resolution.
 //!
-//! Types, patterns and expressions are still tokens ([`Raw`]): what they mean depends on which names are
-//! relations, and that is known only when the whole protocol has been read.
+//! Types, patterns and expressions are still tokens ([`Raw`]). Their meaning depends on which names are relations,
+//! which is known only after the whole protocol is parsed.
 
 use crate::ir::{Constant, Delivery, PropertyKind, Schedule, Version};
 use crate::token::cursor::Raw;
@@ -41,9 +41,9 @@ pub enum Item {
     Rule(Rule),
     /// `on body { … }`
     On(On),
-    /// `never n(..) <= …;` and its kin.
+    /// A property, such as `never n(..) <= …;`.
     Never(Never),
-    /// A declaration that could not be read: uses of its name are not mistakes of their own.
+    /// A declaration that failed to parse. Uses of its name cause no further errors.
     Broken(Ident),
 }
 
@@ -84,7 +84,7 @@ pub struct Relation {
     pub name: Ident,
     /// Doc comment.
     pub docs: Vec<String>,
-    /// What it is.
+    /// The kind of relation.
     pub kind: Kind,
     /// `durable`.
     pub durable: Option<Span>,
@@ -113,9 +113,9 @@ pub enum Kind {
     Message(Ident),
     /// `request r(..) -> (..) else E at role by k, resend, early;`
     Request {
-        /// Who takes it.
+        /// The role that takes the request.
         at: Ident,
-        /// Columns of the answer.
+        /// The columns of the reply.
         reply: Vec<Column>,
         /// Type of a refusal.
         error: Option<Raw>,
@@ -128,7 +128,7 @@ pub enum Kind {
     },
     /// `call f(..) -> (..) at role;`
     Call {
-        /// Who makes it.
+        /// The role that makes the call.
         at: Ident,
         /// Columns of the result.
         reply: Vec<Column>,
@@ -137,11 +137,12 @@ pub enum Kind {
     Event,
     /// `table`.
     Table,
-    /// `var`, with its first value.
+    /// `var`, with its initial value.
     Var(Option<Raw>),
     /// `view`.
     View,
-    /// `timer`: its schedule, the expressions in it by the column that is to carry them, and the rows.
+    /// `timer`: its schedule, each computed duration with the name of the column that will hold it, and its `while`
+    /// body.
     Timer(Schedule, Vec<(&'static str, Raw)>, Vec<Literal>),
 }
 
@@ -156,16 +157,16 @@ pub struct Column {
     pub first: Option<Constant>,
 }
 
-/// A machine.
+/// A state machine.
 #[derive(Debug)]
 pub struct Machine {
     /// Its name.
     pub name: Ident,
     /// `durable`.
     pub durable: bool,
-    /// What it is fed with.
+    /// The input columns: slot and command.
     pub feed: Vec<Column>,
-    /// What it answers.
+    /// The output column.
     pub done: Vec<Column>,
     /// The Rust type.
     pub implementation: Raw,
@@ -178,9 +179,9 @@ pub struct Machine {
 /// A relation's name in a rule: `r` or `m.done`.
 #[derive(Clone, Debug)]
 pub struct Name {
-    /// `r`, or the machine.
+    /// `r`, or the name before the dot.
     pub base: Ident,
-    /// What follows the dot.
+    /// The name after the dot.
     pub part: Option<Ident>,
 }
 
@@ -192,7 +193,7 @@ impl Name {
             None => self.base.to_string(),
         }
     }
-    /// Where.
+    /// The span of the whole name.
     pub fn span(&self) -> Span {
         self.part
             .as_ref()
@@ -200,7 +201,7 @@ impl Name {
     }
 }
 
-/// What a head does.
+/// The keyword before a head, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verb {
     /// `r(..) op`.
@@ -255,9 +256,9 @@ pub struct Head {
     pub to: Option<Raw>,
     /// The operator.
     pub op: Op,
-    /// Where it stands.
+    /// The span of the operator.
     pub op_span: Span,
-    /// All before the operator.
+    /// The span of everything before the operator.
     pub span: Span,
 }
 
@@ -270,7 +271,7 @@ pub struct Rule {
     pub head: Head,
     /// Right side, without the prefix of an enclosing `on`.
     pub body: Vec<Literal>,
-    /// The whole.
+    /// The span of the whole rule.
     pub span: Span,
 }
 
@@ -279,7 +280,7 @@ pub struct Rule {
 pub struct On {
     /// Doc comment.
     pub docs: Vec<String>,
-    /// What all rules inside begin with.
+    /// The literals that begin the body of every rule in the block.
     pub prefix: Vec<Literal>,
     /// The rules.
     pub rules: Vec<Rule>,
@@ -300,7 +301,7 @@ pub enum Literal {
     Let(Raw, Raw),
     /// `for p in e`.
     For(Raw, Raw),
-    /// What could not be read. It may have bound anything.
+    /// A literal that failed to parse. It may have bound any variable.
     Broken,
 }
 
@@ -322,7 +323,7 @@ pub struct Atom {
 }
 
 impl Atom {
-    /// `at every role`: that role.
+    /// The role of `at every role`, if the atom has that form.
     pub fn every(&self) -> Option<&Ident> {
         match &self.at.as_ref()?.tokens[..] {
             [TokenTree::Ident(every), TokenTree::Ident(role)] if every == "every" => Some(role),
@@ -338,12 +339,12 @@ pub struct Never {
     pub kind: PropertyKind,
     /// Its name.
     pub name: Ident,
-    /// What to report.
+    /// The values to report.
     pub args: Raw,
-    /// When it is violated.
+    /// The condition that `kind` refers to.
     pub body: Vec<Literal>,
     /// Doc comment.
     pub docs: Vec<String>,
-    /// The whole.
+    /// The span of the whole property.
     pub span: Span,
 }

@@ -1,4 +1,4 @@
-//! What is declared outside of `at` blocks: `use`, types, roles, parameters, messages, requests and calls.
+//! Parses the declarations outside `at` blocks: `use`, types, roles, parameters, messages, requests and calls.
 
 use super::ast::{Column, Item, Kind, Relation, Role};
 use super::items::{global, reserved};

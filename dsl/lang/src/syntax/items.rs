@@ -1,4 +1,4 @@
-//! Declarations.
+//! Parses a protocol, and dispatches each statement to its parser.
 
 use super::ast::{Item, Protocol};
 use super::globals::{alias, communication, param, role, use_};
@@ -9,7 +9,7 @@ use crate::diag::Diagnostic;
 use crate::token::cursor::{Cursor, Raw};
 use proc_macro2::{Delimiter, Ident, Span, TokenTree};
 
-/// Reads a whole protocol. Mistakes in one statement leave the others in place.
+/// Parses a whole protocol. An error in one statement does not affect the others.
 pub fn protocol(tokens: &[TokenTree], errors: &mut Vec<Diagnostic>) -> Option<Protocol> {
     let all = statements(tokens, errors);
     let mut items = Vec::new();
@@ -48,7 +48,7 @@ pub fn protocol(tokens: &[TokenTree], errors: &mut Vec<Diagnostic>) -> Option<Pr
     }
 }
 
-/// One statement; `inside` says that it stands in an `at` block.
+/// Parses one statement. `inside` means that it is in an `at` block.
 fn item(
     docs: Vec<String>,
     tokens: &[TokenTree],
@@ -180,7 +180,7 @@ fn item(
     }
 }
 
-/// The name that a declaration is about: the first word that is none of its keywords.
+/// The name that a declaration declares: its first word that is not a keyword.
 fn declared_name(tokens: &[TokenTree]) -> Option<Ident> {
     let keywords = [
         "durable",
@@ -217,7 +217,7 @@ pub(super) fn global(word: &str, span: Span) -> Diagnostic {
     Diagnostic::error("syntax", span, format!("`{word}` stands outside of `at` blocks"))
 }
 
-/// The error for what later versions will understand.
+/// The error for reserved syntax.
 pub(super) fn reserved(span: Span, word: &str) -> Diagnostic {
     Diagnostic::error("reserved", span, format!("`{word}` is reserved and not yet available"))
 }

@@ -1,4 +1,4 @@
-//! What is declared inside `at` blocks: tables, vars, events, views and machines.
+//! Parses the declarations inside `at` blocks: tables, vars, events, views and state machines.
 
 use super::ast::{Column, Item, Kind, Machine, Relation};
 use super::items::reserved;
@@ -9,7 +9,7 @@ use crate::diag::Diagnostic;
 use crate::token::cursor::{Cursor, Raw, find_fat_arrow, split_commas};
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenTree};
 
-/// What belongs to a role: `table`, `var`, `event`, `view`, `timer`, `machine`.
+/// Parses a `table`, `var`, `event`, `view`, `timer` or `machine`.
 pub(super) fn local(
     docs: Vec<String>,
     tokens: &[TokenTree],
@@ -63,7 +63,7 @@ pub(super) fn local(
     if matches!(what.as_str(), "event" | "view") && rules::find_op(c.rest()).is_some() {
         let from = tokens.len() - c.rest().len() - 1;
         let Some(rule) = rules::rule(Vec::new(), &tokens[from..], false, true, errors) else {
-            // Declared all the same, so that its uses are not reported too.
+            // Declare it anyway, to avoid follow-on errors at its uses.
             return Ok(Item::Relation(Box::new(Relation {
                 name,
                 docs,
@@ -191,7 +191,7 @@ fn machine(
     })
 }
 
-/// `(a: A, b: B => c: C)`: the columns and how many stand before `=>`.
+/// Parses `(a: A, b: B => c: C)`. Returns the columns and the number of them before `=>`.
 pub(super) fn columns(group: &Group) -> Result<(Vec<Column>, Option<usize>), Diagnostic> {
     let inside = Raw::inside(group);
     let column = |tokens: &[TokenTree]| -> Result<Column, Diagnostic> {

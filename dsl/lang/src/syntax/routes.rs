@@ -1,7 +1,7 @@
-//! `routed ..`, `once`, `ordered`, `logged`, `sealed`: how what is sent to a role reaches its nodes.
+//! Parses routings (`routed ..`) and delivery options (`once`, `ordered`, `logged`, `sealed`).
 //!
-//! Canonically the words stand between commas (`to ender routed by txn, ordered, logged`); after the role and
-//! after a routing the comma may be left out.
+//! In canonical text the options are separated by commas (`to ender routed by txn, ordered, logged`). The comma after
+//! the role or after a routing is optional.
 
 use super::ast::Routing;
 use crate::diag::Diagnostic;
@@ -29,7 +29,7 @@ pub(super) fn routing(c: &mut Cursor) -> Result<Option<Routing>, Diagnostic> {
     };
     let span = c.span();
     let mut n = split_commas(c.rest(), false).first().map_or(0, |part| part.len());
-    // The first value of a var, and words of delivery, may follow without a comma.
+    // The initial value of a var, or a delivery option, may follow without a comma.
     n = find_assign(&c.rest()[..n]).unwrap_or(n);
     while n > 1 && is_delivery(c.look(n - 1)) {
         n -= 1;

@@ -1,4 +1,4 @@
-//! Rules, bodies, `on` blocks and invariants.
+//! Parses rules, bodies, `on` blocks and properties.
 
 use super::ast::{Atom, Head, Literal, Name, Never, On, Op, Rule, Verb};
 use super::statements::{statements, whole};
@@ -8,7 +8,7 @@ use crate::ir::{PropertyKind, Version};
 use crate::token::cursor::{Cursor, Raw, find_assign, is_punct, is_word, join, span_of, split_commas};
 use proc_macro2::{Delimiter, Spacing, Span, TokenTree};
 
-/// The first rule operator outside of groups: its place and kind.
+/// The position and kind of the first rule operator outside brackets.
 pub fn find_op(tokens: &[TokenTree]) -> Option<(usize, Op)> {
     (0..tokens.len()).find_map(|i| {
         let TokenTree::Punct(p) = &tokens[i] else { return None };
@@ -27,8 +27,8 @@ pub fn find_op(tokens: &[TokenTree]) -> Option<(usize, Op)> {
     })
 }
 
-/// A rule. `declared` allows `=>` among the arguments. `rest_only` says that it stands in an `on` block,
-/// where the body may be empty.
+/// Parses a rule. `declared` allows `=>` among the arguments. `in_on` means that the rule is in an `on` block, where
+/// its body may be empty.
 pub fn rule(
     docs: Vec<String>,
     tokens: &[TokenTree],
@@ -68,7 +68,7 @@ pub fn rule(
 fn head(tokens: &[TokenTree], op: Op, op_span: Span, declared: bool) -> Result<Head, Diagnostic> {
     let span = span_of(tokens).unwrap_or(op_span);
     let mut c = Cursor::new(tokens, op_span);
-    // A verb is followed by a name; a relation may be called `reply` all the same.
+    // These words are keywords only before a name, so `reply(..)` still parses as a relation.
     let followed_by_name = matches!(c.look(1), Some(TokenTree::Ident(_)));
     let verb = match c.peek() {
         Some(TokenTree::Ident(i)) if followed_by_name => match i.to_string().as_str() {
@@ -132,7 +132,7 @@ fn name(c: &mut Cursor, what: &str) -> Result<Name, Diagnostic> {
     Ok(Name { base, part })
 }
 
-/// A body: literals between commas.
+/// Parses a body of comma-separated literals.
 pub fn body(tokens: &[TokenTree], outer: Span, errors: &mut Vec<Diagnostic>) -> Vec<Literal> {
     let mut out = Vec::new();
     for part in split_commas(tokens, false) {
@@ -254,7 +254,7 @@ fn atom(mut c: Cursor, span: Span) -> Result<Atom, Diagnostic> {
     Ok(Atom { negated, version, name, args, at, span })
 }
 
-/// `on body { rules }`; the cursor stands after `on`.
+/// Parses `on body { rules }`. `tokens` begins with `on`.
 pub fn on(docs: Vec<String>, tokens: &[TokenTree], errors: &mut Vec<Diagnostic>) -> Option<On> {
     let (Some(TokenTree::Group(block)), prefix) = (tokens.last(), &tokens[1..tokens.len().max(2) - 1]) else {
         errors.push(Diagnostic::error("syntax", whole(tokens), "expected `on body { rules }`"));
@@ -295,7 +295,7 @@ pub fn on(docs: Vec<String>, tokens: &[TokenTree], errors: &mut Vec<Diagnostic>)
         }
         rules.extend(rule(docs, tokens, true, false, errors));
     }
-    // A block's comment belongs to its first rule: the rule IR knows no blocks.
+    // A block's doc comment moves to its first rule, because the IR has no node for blocks.
     if let Some(first) = rules.first_mut() {
         first.docs.splice(0..0, docs.iter().cloned());
     }
@@ -383,7 +383,7 @@ pub fn never(docs: Vec<String>, tokens: &[TokenTree], errors: &mut Vec<Diagnosti
     })
 }
 
-/// Parts a statement into its doc comment and the rest.
+/// Splits a statement into its doc comment and the rest.
 pub fn docs_of(tokens: &[TokenTree]) -> (Vec<String>, &[TokenTree]) {
     let mut docs = Vec::new();
     let mut i = 0;

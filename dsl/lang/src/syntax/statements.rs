@@ -1,4 +1,4 @@
-//! Splits the inside of a block into statements, so that a mistake in one leaves the others alone.
+//! Splits the contents of a block into statements, so that an error in one does not affect the others.
 //!
 //! A statement ends at `;`, except `at role { … }` and `on body { … }`, which end with their block.
 
@@ -73,7 +73,7 @@ pub fn statements<'a>(tokens: &'a [TokenTree], errors: &mut Vec<Diagnostic>) -> 
     out
 }
 
-/// How many tokens the doc comments at the front take.
+/// The number of tokens in the leading doc comments and attributes.
 fn docs_len(tokens: &[TokenTree]) -> usize {
     let mut n = 0;
     while is_punct(tokens.get(n), '#')
@@ -84,14 +84,14 @@ fn docs_len(tokens: &[TokenTree]) -> usize {
     n
 }
 
-/// Whether `at role {` is here.
+/// Whether `at role {` starts at position `i`.
 fn starts_at(tokens: &[TokenTree], i: usize) -> bool {
     is_word(tokens.get(i), "at")
         && matches!(tokens.get(i + 1), Some(TokenTree::Ident(_)))
         && matches!(tokens.get(i + 2), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Brace)
 }
 
-/// Whether `) view name` or the like is here.
+/// Whether a declaration such as `view name` starts at position `i`, directly after a closing bracket.
 fn declares_after_atom(tokens: &[TokenTree], i: usize) -> bool {
     matches!(&tokens[i - 1..], [TokenTree::Group(_), TokenTree::Ident(word), TokenTree::Ident(_), ..]
         if ["durable", "ghost", "table", "var", "event", "view", "timer"].iter().any(|known| word == known))
@@ -107,7 +107,7 @@ fn block_of_on(tokens: &[TokenTree], from: usize) -> Option<usize> {
             TokenTree::Punct(p) if p.as_char() == ';' => return None,
             TokenTree::Punct(p) if p.as_char() == ',' => literal_start = true,
             TokenTree::Ident(word) => {
-                // The `if`, `let`, `for` of a literal are ours; those further inside are Rust's.
+                // An `if`, `let` or `for` that starts a literal is rule syntax. Any later one is Rust.
                 let takes_block = match word.to_string().as_str() {
                     "match" | "loop" | "unsafe" => true,
                     "if" => !literal_start,
@@ -133,7 +133,7 @@ fn block_of_on(tokens: &[TokenTree], from: usize) -> Option<usize> {
     None
 }
 
-/// The span of a statement. What was given to a module stands where that is used, and does not count at either end.
+/// The span of a statement. A module argument has its span at the use of the module, so it is ignored at either end.
 pub fn whole(tokens: &[TokenTree]) -> Span {
     let apart = |a: &TokenTree, b: &TokenTree| a.span().end().line.abs_diff(b.span().start().line) > 1;
     let tokens = match tokens {

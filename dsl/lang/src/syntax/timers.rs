@@ -1,4 +1,4 @@
-//! Timers and durations.
+//! Parses timers and durations.
 
 use super::ast::Kind;
 use super::rules;
@@ -54,7 +54,8 @@ pub(super) fn timer(c: &mut Cursor, errors: &mut Vec<Diagnostic>) -> Result<Kind
     Ok(Kind::Timer(schedule, computed, rows))
 }
 
-/// A duration: a literal, or an expression up to the next part of the schedule, whose value is to be in this column.
+/// Parses a duration: a literal, or an expression up to the next part of the schedule. An expression's value will be
+/// stored in `column`.
 fn delay(
     c: &mut Cursor,
     column: &'static str,

@@ -1,7 +1,7 @@
 //! A cursor over token trees, and the splitters that find commas and operators without parsing Rust.
 //!
-//! Groups without delimiters (a `macro_rules!` capture leaves them) are opened on the way in, so that the
-//! grammar never meets them.
+//! Groups without delimiters (which a `macro_rules!` capture leaves) are flattened on input, so the grammar never sees
+//! them.
 
 // A diagnostic is large, and made once for each error.
 #![allow(clippy::result_large_err)]
@@ -14,7 +14,7 @@ use proc_macro2::{Delimiter, Group, Ident, Literal, Spacing, Span, TokenStream, 
 pub struct Raw {
     /// The tokens, without surrounding delimiters.
     pub tokens: Vec<TokenTree>,
-    /// From the first to the last token; the delimiters or the place before where it is empty.
+    /// The span from the first to the last token. Without tokens, it is that of the delimiters or of a nearby token.
     pub span: Span,
 }
 
@@ -55,7 +55,7 @@ pub fn span_of(tokens: &[TokenTree]) -> Option<Span> {
     Some(join(tokens.first()?.span(), tokens.last()?.span()))
 }
 
-/// The span that covers both where the compiler can tell, otherwise the first.
+/// The span that covers both, if the compiler can join them, and otherwise `a`.
 pub fn join(a: Span, b: Span) -> Span {
     a.join(b).unwrap_or(a)
 }
@@ -76,7 +76,8 @@ pub fn is_pair(tokens: &[TokenTree], at: usize, pair: [char; 2]) -> bool {
         && is_punct(tokens.get(at + 1), pair[1])
 }
 
-/// Whether the name at a place is a field, a method or the end of a path. Behind two dots it is none: it ends a range.
+/// Whether the name at position `at` is a field, a method or a later segment of a path. After `..` it ends a range
+/// instead.
 pub fn is_member(tokens: &[TokenTree], at: usize) -> bool {
     let dot = |back: usize| at >= back && is_punct(tokens.get(at - back), '.');
     (dot(1) && !dot(2)) || (at > 1 && is_pair(tokens, at - 2, [':', ':']))
@@ -109,7 +110,7 @@ pub fn split_commas(tokens: &[TokenTree], types: bool) -> Vec<&[TokenTree]> {
     parts
 }
 
-/// The place of a single `=` outside of groups: neither part of a comparison nor of `=>` or `..=`.
+/// The position of a single `=` outside groups that is not part of a comparison, `=>` or `..=`.
 pub fn find_assign(tokens: &[TokenTree]) -> Option<usize> {
     (0..tokens.len()).find(|&i| {
         let TokenTree::Punct(p) = &tokens[i] else { return false };
@@ -122,7 +123,7 @@ pub fn find_assign(tokens: &[TokenTree]) -> Option<usize> {
     })
 }
 
-/// The place of `=>` outside of groups.
+/// The position of `=>` outside groups.
 pub fn find_fat_arrow(tokens: &[TokenTree]) -> Option<usize> {
     (0..tokens.len()).find(|&i| is_pair(tokens, i, ['=', '>']))
 }
@@ -145,7 +146,7 @@ impl<'a> Cursor<'a> {
     pub fn peek(&self) -> Option<&'a TokenTree> {
         self.tokens.get(self.at)
     }
-    /// The one `n` further on.
+    /// The token tree `n` positions ahead, not taken.
     pub fn look(&self, n: usize) -> Option<&'a TokenTree> {
         self.tokens.get(self.at + n)
     }
@@ -247,7 +248,7 @@ impl<'a> Cursor<'a> {
             _ => None,
         }
     }
-    /// Complains if anything is left.
+    /// Returns an error if any tokens are left.
     pub fn finish(&self, what: &str) -> Result<(), Diagnostic> {
         if self.is_empty() { Ok(()) } else { Err(self.expected(what)) }
     }

@@ -1,11 +1,12 @@
-//! Lexing with comments kept: Rust's tokens as text, operators whole, and where each began.
+//! A lexer that keeps comments. It yields Rust tokens as text, with multi-character operators whole, and their
+//! positions.
 //!
-//! `proc_macro2` drops comments, and inside a real macro its spans give no byte offsets; so the formatter
-//! and the printer share this small lexer. It knows no syntax: brackets are tokens like any other.
+//! `proc_macro2` drops comments, and inside a real macro its spans have no byte offsets, so the formatter and the
+//! printer share this small lexer. It knows no syntax: brackets are ordinary tokens.
 
 use proc_macro2::{Delimiter, Spacing, TokenStream, TokenTree};
 
-/// What a token is.
+/// The kind of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// An identifier, keyword or lifetime.
@@ -24,10 +25,10 @@ pub enum Kind {
     BlockComment,
 }
 
-/// A token and where it stood.
+/// A token and its source position.
 #[derive(Clone, Debug)]
 pub struct Tok {
-    /// What it is.
+    /// Its kind.
     pub kind: Kind,
     /// Its text.
     pub text: String,
@@ -40,7 +41,7 @@ pub struct Tok {
 }
 
 impl Tok {
-    /// A token that stands nowhere yet.
+    /// A token without a source position.
     pub fn new(kind: Kind, text: impl Into<String>) -> Tok {
         Tok { kind, text: text.into(), newlines: 0, column: 0, start: 0 }
     }
@@ -57,9 +58,9 @@ impl Tok {
 /// Text that is not a sequence of tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LexError {
-    /// Where, in bytes.
+    /// The byte offset of the error.
     pub offset: usize,
-    /// What is wrong there.
+    /// A description of the error.
     pub message: &'static str,
 }
 
@@ -85,7 +86,7 @@ pub(crate) fn advance(column: usize, c: char) -> usize {
     }
 }
 
-/// Cuts source text into tokens and comments. A byte order mark is skipped, and CRLF within a token becomes LF.
+/// Splits source text into tokens and comments. A byte order mark is skipped, and CRLF within a token becomes LF.
 pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
     let mut toks: Vec<Tok> = Vec::new();
     let mut at = if source.starts_with(super::BOM) { super::BOM.len() } else { 0 };
@@ -115,7 +116,7 @@ pub fn lex(source: &str) -> Result<Vec<Tok>, LexError> {
     Ok(toks)
 }
 
-/// The tokens of a stream. They stand nowhere: no line breaks, no comments.
+/// The tokens of a stream. They have no positions, line breaks or comments.
 pub fn from_stream(stream: &TokenStream) -> Vec<Tok> {
     let mut toks = Vec::new();
     walk(stream, &mut toks, &mut Angles::default());
@@ -159,7 +160,8 @@ fn walk(stream: &TokenStream, out: &mut Vec<Tok>, angles: &mut Angles) {
                 let mut joint = punct.spacing() == Spacing::Joint;
                 while let (true, Some(TokenTree::Punct(next))) = (joint, trees.peek()) {
                     let longer = format!("{text}{}", next.as_char());
-                    // `..=` passes through `..`; no operator needs a prefix that is none itself.
+                    // Every prefix of an operator is itself an operator (`..` of `..=`), so extend one character at a
+                    // time.
                     if operator(&longer).len() != longer.len() || angles.cut(&longer) != longer.len() {
                         break;
                     }
@@ -174,10 +176,10 @@ fn walk(stream: &TokenStream, out: &mut Vec<Tok>, angles: &mut Angles) {
     }
 }
 
-/// Angle brackets of generic arguments that are open: within them `>>` is two tokens.
+/// Tracks the open angle brackets of generic arguments, within which `>>` is two tokens.
 #[derive(Default)]
 pub(crate) struct Angles {
-    /// For each bracket around, how many angles are open in it.
+    /// For each enclosing bracket, the number of angle brackets open in it.
     open: Vec<usize>,
 }
 
@@ -189,18 +191,18 @@ impl Angles {
             _ => {}
         }
     }
-    /// No type goes on over these words.
+    /// Resets the count at keywords that cannot occur in a type.
     fn word(&mut self, word: &str) {
         if let (Some(open), "if" | "let" | "for") = (self.open.last_mut(), word) {
             *open = 0;
         }
     }
-    /// How much of an operator is one token here.
+    /// The length of the prefix of `op` that is one token here.
     pub(crate) fn cut(&self, op: &str) -> usize {
         let inside = self.open.last().is_some_and(|n| *n > 0);
         if inside && matches!(op, ">>" | ">=" | ">>=") { 1 } else { op.len() }
     }
-    /// Takes note of an operator, as cut, after `previous`.
+    /// Records the operator `op`, as split by `cut`, which follows `previous`.
     pub(crate) fn note(&mut self, previous: Option<&Tok>, op: &str) {
         if self.open.is_empty() {
             self.open.push(0);
@@ -215,8 +217,8 @@ impl Angles {
     }
 }
 
-/// Whether `<` after this token opens generic arguments: after `::`, after a type's name, or where no
-/// operand stands before it.
+/// Whether `<` after this token opens generic arguments: after `::`, after a type's name, or where no operand precedes
+/// it.
 pub(crate) fn opens_generics(previous: Option<&Tok>) -> bool {
     match previous {
         None => true,
@@ -329,7 +331,7 @@ fn character_or_lifetime(rest: &str) -> Result<(Kind, usize), &'static str> {
     quoted(rest, 1, '\'').map(|len| (Kind::Literal, len)).map_err(|_| "this character does not end")
 }
 
-/// A number with its suffix; a point belongs to it only before a digit (so `1..2`, `1.max(2)` are cut).
+/// The length of a number with its suffix. A dot that starts a range or a method call (`1..2`, `1.max(2)`) is excluded.
 fn number(rest: &str) -> usize {
     let mut end = word(rest);
     let digits = rest[end..].strip_prefix('.').filter(|r| r.starts_with(|c: char| c.is_ascii_digit()));
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_end_is_refused() {
+    fn unterminated_tokens_are_rejected() {
         for source in ["\"abc", "/* /* */", "r#\"x\"", "'\\"] {
             assert!(lex(source).is_err(), "{source}");
         }

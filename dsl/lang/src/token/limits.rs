@@ -33,7 +33,7 @@ struct Level {
     trees: Vec<TokenTree>,
     /// The position of the next tree.
     at: usize,
-    /// How many brackets are around.
+    /// The number of enclosing brackets.
     depth: usize,
     /// Whether a comma ends an item. Between the literals of a rule it does not, since they become nested loops.
     is_list: bool,
@@ -62,7 +62,7 @@ impl Level {
                 match punct.as_char() {
                     '<' if opens_generics(trees, at) => self.angles += 1,
                     '>' if !is_punct(before, '-') => self.angles = self.angles.saturating_sub(1),
-                    // No type goes on over these, so the open `<` were comparisons.
+                    // These operators cannot occur in a type, so the open `<` were comparisons.
                     '&' | '|' if pair(['&', '&']) || pair(['|', '|']) => self.angles = 0,
                     _ => {}
                 }

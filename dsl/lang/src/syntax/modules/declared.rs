@@ -1,4 +1,4 @@
-//! `module name(parameters) { … }`, and what is given for the parameters.
+//! Parses `module name(parameters) { … }` and the arguments of its uses.
 
 use super::moved;
 use crate::diag::Diagnostic;
@@ -8,7 +8,7 @@ use crate::syntax::statements::whole;
 use crate::token::cursor::{Cursor, Raw, find_assign, flatten, is_punct, split_commas};
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenTree};
 
-/// Words of declarations and rules. They keep their meaning within a module, so nothing in it may be called so.
+/// Keywords of declarations and rules. They keep their meaning within a module, so nothing in it may have these names.
 pub(super) const WORDS: &[&str] = &[
     "after",
     "all",
@@ -60,7 +60,7 @@ pub(super) const WORDS: &[&str] = &[
     "within",
 ];
 
-/// What a parameter stands for.
+/// The kind of a parameter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Relation,
@@ -89,11 +89,11 @@ impl Kind {
 pub(super) struct Param {
     pub name: Ident,
     pub kind: Kind,
-    /// What it stands for unless something is given.
+    /// The default argument.
     pub default: Option<Vec<TokenTree>>,
 }
 
-/// Where a module was written, from near to far. It sees what is as far away as itself, or farther.
+/// Where a module is defined, from nearest to farthest. A module can use modules of the same or a farther origin.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Origin {
     #[default]
@@ -109,26 +109,26 @@ pub(super) struct Module {
     pub params: Vec<Param>,
     pub body: Vec<TokenTree>,
     pub origin: Origin,
-    /// Its braces, if it stands in the protocol that uses it.
+    /// The span of its body, if it is defined in the protocol that uses it.
     pub span: Option<Span>,
 }
 
-/// What a parameter stands for in one use.
+/// The argument for a parameter in one use.
 #[derive(Clone, Debug)]
 pub(super) enum Bound {
     Tokens(Vec<TokenTree>),
     Columns(Vec<Column>),
 }
 
-/// A column that was given.
+/// A column in a `columns` argument.
 #[derive(Clone, Debug)]
 pub(super) struct Column {
     pub name: Ident,
     /// Its type, if that was given too.
     pub ty: Vec<TokenTree>,
-    /// What it is called in this use of the module.
+    /// Its variable name in this use of the module.
     pub variable: String,
-    /// What it is called in durable tables, whatever else the protocol says.
+    /// Its name in durable tables, which does not depend on the rest of the protocol.
     pub stored: String,
 }
 
@@ -161,7 +161,7 @@ impl Module {
                     let text = format!("`{}` is a parameter twice", param.name);
                     errors.push(Diagnostic::error("duplicate", param.name.span(), text));
                 }
-                // With a wrong name it is a parameter all the same, so that uses are not reported too.
+                // Keep a parameter with an invalid name, to avoid follow-on errors at its uses.
                 Ok(param) => {
                     errors.extend(named(&param.name).err());
                     read.push(param);
@@ -178,7 +178,7 @@ impl Module {
         })
     }
 
-    /// The modules in a text of its own.
+    /// Parses all modules in the text of a module file.
     pub fn all(text: &str, origin: Origin, errors: &mut Vec<Diagnostic>) -> Vec<Module> {
         let tokens = match crate::token::tokenize(text) {
             Ok(tokens) if let Some(error) = crate::token::limits::exceeded(&tokens) => {
@@ -208,7 +208,7 @@ impl Module {
         out
     }
 
-    /// The same module, all of it at one place: where a module stands that was written elsewhere.
+    /// A copy of the module in which every token has the span `at`, for using an external module.
     pub fn placed(&self, at: Span) -> Module {
         let moved = |tokens: &[TokenTree]| moved(tokens.iter().cloned().collect(), at);
         let name = |name: &Ident| {
@@ -229,7 +229,7 @@ impl Module {
         }
     }
 
-    /// What is given for each parameter, by place or by name.
+    /// The argument for each parameter, given by position or by name.
     pub fn arguments(&self, used: &Ident, group: &Group, errors: &mut Vec<Diagnostic>) -> Vec<Option<Raw>> {
         let inside = flatten(group.stream());
         let mut given: Vec<Option<Raw>> = self.params.iter().map(|_| None).collect();
@@ -268,7 +268,7 @@ impl Module {
         given
     }
 
-    /// How the module is used.
+    /// The syntax for using the module, for help messages.
     pub fn usage(&self) -> String {
         let params: Vec<String> = self.params.iter().map(|p| p.name.to_string()).collect();
         format!("`use module {}({})`", self.name, params.join(", "))
@@ -276,7 +276,7 @@ impl Module {
 }
 
 impl Param {
-    /// Takes what is given for the parameter.
+    /// Checks an argument against the parameter's kind, and binds it.
     pub fn bind(&self, given: &Raw) -> Result<Bound, Diagnostic> {
         match (self.kind, &given.tokens[..]) {
             (Kind::Relation | Kind::Role, [TokenTree::Ident(_)]) => {}
@@ -327,7 +327,7 @@ fn param(tokens: &[TokenTree], outer: Span) -> Result<Param, Diagnostic> {
     Ok(Param { name, kind: *kind, default })
 }
 
-/// Refuses names that are words of the language.
+/// Rejects names that are keywords of the language or of Rust.
 pub(super) fn named(name: &Ident) -> Result<(), Diagnostic> {
     let text = name.to_string();
     let of_rust = !crate::names::is_name(&text);
@@ -361,7 +361,7 @@ fn columns(group: &Group) -> Result<Vec<Column>, Diagnostic> {
     split_commas(&flatten(group.stream()), true).into_iter().map(column).collect()
 }
 
-/// A value for the inside of an expression: in parentheses, unless it is one operand or a range.
+/// A value for substitution into an expression. It is parenthesised unless it is a single operand or a range.
 fn operand(given: &Raw) -> Vec<TokenTree> {
     let tight = |t: &TokenTree| !matches!(t, TokenTree::Punct(p) if !".:".contains(p.as_char()));
     let words = |pair: &[TokenTree]| matches!(pair, [TokenTree::Ident(_), TokenTree::Ident(_)]);

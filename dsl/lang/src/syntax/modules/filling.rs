@@ -1,13 +1,13 @@
-//! One use of a module: its text with arguments in place of parameters, in which every name means what it meant before.
+//! Hygienic substitution for one use of a module: arguments replace parameters, and every name keeps its meaning.
 //!
-//! Four things could go wrong, and each has its remedy:
-//! - What the module declares could meet a declaration of the protocol, or of another use: it gets the name of the use in
-//!   front.
-//! - A variable of the module could meet a name that an argument brings along, or, in a module of the library, a role or
-//!   parameter that its author did not know: the variable gets a number.
-//! - A column that is given could meet a variable of the module: then the column gets a number.
-//! - A closure, block or `match` in a module of the protocol could bind a param's name around a value that speaks of the
-//!   param. The module may mean the param elsewhere, so no name can change: that is an error.
+//! Four kinds of name collision are possible:
+//! - A declaration of the module may collide with one of the protocol, or of another use. It is prefixed with the name
+//!   of the use.
+//! - A variable of the module may collide with a name in an argument or, in an external module, with a role or
+//!   parameter of the protocol. The variable gets a numeric suffix.
+//! - A column argument may collide with a variable of the module. The column gets a numeric suffix.
+//! - In a module of the protocol, a closure, block or `match` may shadow a param that a value argument uses. The module
+//!   may use the param elsewhere, so nothing can be renamed, and this is an error.
 
 use super::declared::{Bound, Column, Kind, Module, WORDS, named};
 use super::group;
@@ -21,26 +21,26 @@ use proc_macro2::{Delimiter, Group, Ident, Punct, Spacing, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 use syn::parse::{ParseStream, Parser};
 
-/// What stands for which name of a module.
+/// The substitution for the names of a module.
 #[derive(Default)]
 pub(super) struct Filling {
     params: BTreeMap<String, Bound>,
-    /// What the module declares.
+    /// The new names of the module's own declarations.
     own: BTreeMap<String, String>,
-    /// Variables that would mean something else.
+    /// The new names of variables that would collide.
     variables: BTreeMap<String, String>,
 }
 
-/// Where tokens stand, which decides how columns that are given are written there.
+/// The syntactic context of tokens, which decides how column arguments are written there.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// A declaration outside of its parentheses: words of the language are no names.
+    /// A declaration outside its parentheses, where keywords are never names.
     Declaration,
     /// The columns of a declaration: each with its type.
     Columns,
     /// `use module name(…)`.
     Use,
-    /// The arguments of such: columns as they were given.
+    /// The arguments of a `use module`: columns as they were given.
     Given,
     /// Anything else: variables.
     Rule,
@@ -59,7 +59,7 @@ impl Filling {
     ) -> Option<Filling> {
         let before = errors.len();
         let mut filling = Filling::default();
-        // Defaults may speak of what the module declares.
+        // Defaults may refer to the module's own declarations.
         let own = declares.iter().filter(|name| module.params.iter().all(|param| param.name != **name));
         filling.own = own.map(|name| (name.to_string(), hidden(called, name))).collect();
         let mut words = BTreeSet::new();
@@ -80,7 +80,7 @@ impl Filling {
                     filling.own.insert(param.name.to_string(), hidden(called, &param.name));
                     continue;
                 }
-                // The user has not written it, so it does not speak of his columns by their names.
+                // The module's author wrote the default, so it cannot refer to the user's column names.
                 (None, Some(default)) if matches!(param.kind, Kind::Value | Kind::Type) => {
                     filling.params.insert(param.name.to_string(), Bound::Tokens(Vec::new()));
                     defaults.push((param, default));
@@ -144,7 +144,7 @@ impl Filling {
         (errors.len() == before).then_some(filling)
     }
 
-    /// The relations that are given, and that the module looks up: a variable of such a name would be indexed instead.
+    /// The relation arguments that the module looks up. A variable with such a name would be indexed instead.
     fn looked_up(&self, module: &Module) -> BTreeSet<String> {
         let mut read = Vec::new();
         relations_in(&module.body, false, &BTreeSet::new(), &mut read);
@@ -155,7 +155,8 @@ impl Filling {
         given.collect()
     }
 
-    /// Gives the columns names that differ from `here`, the module's variables, and from each other; returns them.
+    /// Names the column arguments so that they differ from each other and from `here`, the module's variables. Returns
+    /// the names.
     fn name_columns(
         &mut self,
         module: &Module,
@@ -184,7 +185,7 @@ impl Filling {
                 renamed.entry(name).or_insert_with(|| column.variable.clone());
             }
         }
-        // A value may speak of the columns that are given beside it.
+        // A value argument may refer to the column arguments of the same use.
         renamed.retain(|name, variable| name != variable);
         let names = Filling { variables: renamed, ..Filling::default() };
         for param in module.params.iter().filter(|p| p.kind == Kind::Value) {
@@ -207,7 +208,7 @@ impl Filling {
         variables
     }
 
-    /// Gives other names to those of the module's variables that arguments bring along.
+    /// Renames the module's variables that collide with names in the arguments.
     fn name_variables(
         &mut self,
         module: &Module,
@@ -224,7 +225,7 @@ impl Filling {
                 brought.extend(looked_up.iter().map(ToString::to_string));
             }
         }
-        // A module of the protocol sees the protocol's names; one of the library was written without them.
+        // A module in the protocol sees the protocol's names, but an external module does not.
         if module.span.is_some() {
             brought.retain(|name| !globals.contains(name));
         } else {
@@ -236,7 +237,8 @@ impl Filling {
         }
     }
 
-    /// The same for the declaration of a durable table. Folders know its columns by name, and there these meet no variable.
+    /// The substitution for declaring a durable table. Data directories identify its columns by name, and they cannot
+    /// collide with a variable there.
     fn for_storage(&self) -> Filling {
         let (mut params, mut names) = (self.params.clone(), Filling::default());
         for bound in params.values_mut() {
@@ -255,12 +257,12 @@ impl Filling {
         Filling { params, own: self.own.clone(), variables: BTreeMap::new() }
     }
 
-    /// What the names that the module declares, and nobody else sees, are called.
+    /// The new names of the module's private declarations.
     pub fn hidden(&self) -> impl Iterator<Item = &String> {
         self.own.values()
     }
 
-    /// The module's text.
+    /// The module's body, with all names substituted.
     pub fn fill(&self, body: &[TokenTree], errors: &mut Vec<Diagnostic>) -> Vec<TokenTree> {
         let mut out = Vec::new();
         for statement in statements(body, errors) {
@@ -289,7 +291,7 @@ impl Filling {
         out
     }
 
-    /// Puts in what stands for each name; `fields` says that the tokens are those of a struct's braces.
+    /// Substitutes each name in `tokens`. `fields` means that they are the fields of a struct literal or pattern.
     fn tokens(
         &self,
         tokens: &[TokenTree],
@@ -322,7 +324,7 @@ impl Filling {
                             if fields && first && (next.is_none() || is_punct(next, ',')) {
                                 out.extend([tree.clone(), Punct::new(':', Spacing::Alone).into()]);
                             }
-                            // An empty list takes a comma with it.
+                            // An empty list also removes an adjacent comma.
                             if new.is_empty() && is_punct(next, ',') {
                                 at += 1;
                             } else if new.is_empty() && is_punct(out.last(), ',') {
@@ -367,7 +369,7 @@ impl Filling {
         out
     }
 
-    /// What stands for the name at a place, if anything does.
+    /// The substitution for the name at position `at`, if any.
     fn instead(
         &self,
         tokens: &[TokenTree],
@@ -397,7 +399,7 @@ impl Filling {
         Some(vec![Ident::new(new, name.span()).into()])
     }
 
-    /// Refuses strings in macros that name what may have another name here.
+    /// Rejects format strings that capture a name which may be substituted.
     fn strings(&self, tokens: &[TokenTree], errors: &mut Vec<Diagnostic>) {
         for tree in tokens {
             let TokenTree::Literal(literal) = tree else { continue };
@@ -418,7 +420,7 @@ impl Filling {
     }
 }
 
-/// Where a parameter stands within an expression that binds a name.
+/// Finds a use of `param` inside an expression that binds `name`.
 fn hidden_at(tokens: &[TokenTree], param: &str, name: &str) -> Option<Ident> {
     let leading = |input: ParseStream<'_>| {
         let expr: syn::Expr = input.parse()?;
@@ -436,12 +438,12 @@ fn hidden_at(tokens: &[TokenTree], param: &str, name: &str) -> Option<Ident> {
     })
 }
 
-/// The name of what a use hides.
+/// The name of a module's private declaration in the use `called`.
 fn hidden(called: &Ident, name: &Ident) -> String {
     if !is_constant(name) {
         return format!("{called}_{name}");
     }
-    // Types are written in another way.
+    // Type names are in CamelCase.
     let called = called.to_string();
     let words = called.split('_').map(|word| {
         let mut letters = word.chars();
@@ -451,7 +453,7 @@ fn hidden(called: &Ident, name: &Ident) -> String {
     format!("{}{front}{name}", if front.starts_with(char::is_alphabetic) { "" } else { "Of" })
 }
 
-/// Columns that were given, between commas.
+/// Column arguments as a comma-separated list.
 fn list(param: &Ident, columns: &[Column], part: Part, errors: &mut Vec<Diagnostic>) -> Vec<TokenTree> {
     let mut out: Vec<TokenTree> = Vec::new();
     for column in columns {
@@ -512,7 +514,8 @@ pub(super) fn relations(body: &[TokenTree]) -> Vec<Ident> {
     out
 }
 
-/// `literals` says that the tokens are no part of an expression, where `f(x)` calls a function.
+/// Collects the relation names in `tokens`. `literals` means that they are not inside an expression, where `f(x)` is a
+/// call.
 fn relations_in(tokens: &[TokenTree], literals: bool, variables: &BTreeSet<String>, out: &mut Vec<Ident>) {
     for (at, tree) in tokens.iter().enumerate() {
         match (tree, tokens.get(at + 1)) {
@@ -532,7 +535,7 @@ fn relations_in(tokens: &[TokenTree], literals: bool, variables: &BTreeSet<Strin
     }
 }
 
-/// The word that a declaration begins with, and the tokens behind it.
+/// The keyword of a declaration, and the tokens after it.
 fn declaration(statement: &[TokenTree]) -> Option<(String, &[TokenTree])> {
     let modifier = |t: &&TokenTree| ["durable", "ghost", "replicated"].iter().any(|w| is_word(Some(t), w));
     let skipped = statement.iter().take_while(modifier).count();
@@ -564,7 +567,7 @@ pub(super) fn declared(statement: &[TokenTree]) -> Option<&Ident> {
     }
 }
 
-/// How a statement is to be read outside of its brackets.
+/// The context of a statement's tokens outside its brackets.
 fn part(statement: &[TokenTree]) -> Part {
     match declaration(statement).as_ref().map(|(word, _)| word.as_str()) {
         Some("use") => Part::Use,
@@ -604,7 +607,7 @@ fn variables(tokens: &[TokenTree], part: Part, out: &mut BTreeSet<String>) {
     }
 }
 
-/// Whether the name at a place is that of a relation, function, macro or Rust module.
+/// Whether the name at position `at` is that of a relation, function, macro or Rust module.
 fn is_called(tokens: &[TokenTree], at: usize) -> bool {
     match tokens.get(at + 1) {
         Some(TokenTree::Group(g)) => g.delimiter() == Delimiter::Parenthesis,
@@ -615,8 +618,8 @@ fn is_called(tokens: &[TokenTree], at: usize) -> bool {
     }
 }
 
-/// Whether a word of the language has its meaning at a place: everywhere in a declaration outside of brackets, elsewhere
-/// before a name or number.
+/// Whether the word at position `at` acts as a keyword: anywhere in a declaration outside brackets, and elsewhere
+/// before a name or literal.
 fn is_keyword(tokens: &[TokenTree], at: usize, part: Part) -> bool {
     WORDS.iter().any(|word| is_word(tokens.get(at), word))
         && (part == Part::Declaration

@@ -1,9 +1,9 @@
-//! Modules: rules that are written once and put into protocols in place of each `use module`.
+//! Expands modules: reusable rules that replace each `use module`.
 //!
-//! It is done on tokens, before anything else is read, so that whatever may be written in a protocol may be written in a
-//! module, and nothing behind this file knows of modules. `declared` reads declarations and arguments, [`filling`] puts the
-//! arguments in place of the parameters and gives the module's own names others. Names that the module declares begin with
-//! the name of the use. They do not depend on what else the protocol says, since durable tables are found by name.
+//! Expansion works on tokens, before parsing, so a module may contain anything that a protocol may, and later stages
+//! know nothing of modules. `declared` parses declarations and arguments. [`filling`] substitutes the arguments for the
+//! parameters, and prefixes the module's own names with the name of the use. These names do not depend on the rest of
+//! the protocol, since durable tables are identified by name.
 
 mod declared;
 mod filling;
@@ -37,20 +37,20 @@ pub const LIBRARY: &[(&str, &str)] = &[
     ("turns", include_str!("../../../library/turns.anabranch")),
 ];
 
-/// One use of a module, by which a mistake is reported with the places of both.
+/// One use of a module, recorded so that diagnostics can point at both the use and the definition.
 #[derive(Debug)]
 pub(crate) struct Used {
     /// The module's name.
     name: String,
-    /// Where its text stands, if that is in this protocol.
+    /// The span of the module's body, if it is defined in this protocol.
     body: Option<Span>,
-    /// Its name after `use module`. What was written elsewhere has this place.
+    /// The span of its name after `use module`. All tokens of an external module get this span.
     at: Span,
-    /// What was given for which parameter, and where that is declared.
+    /// The span of each argument, with the name of its parameter.
     arguments: Vec<(Span, Ident)>,
 }
 
-/// The same protocol without modules.
+/// Expands all modules in a protocol. Returns the tokens and the uses.
 pub(crate) fn expand(
     trees: Vec<TokenTree>,
     files: Files,
@@ -79,7 +79,7 @@ pub(crate) fn expand(
     let out = loop {
         let mut out = expander.uses(&rest, &Scope::default());
         out.append(&mut expander.top);
-        // A module may declare a role or parameter, of which all uses have to know.
+        // A module may declare a role or parameter that other uses must see. If so, expand again.
         let known = expander.globals.len();
         expander.globals(&out);
         if expander.globals.len() == known || expander.errors.len() > before {
@@ -91,17 +91,17 @@ pub(crate) fn expand(
     (out, expander.used)
 }
 
-/// Adds to each diagnostic where the module is used, or declared, whose text or argument it is about. What a module from
-/// elsewhere has and nobody reads is no mistake of the user's.
+/// Labels each diagnostic about a module's text or argument with the module's use or declaration. Drops `unused`
+/// warnings about external modules, which are not the user's errors.
 pub(crate) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
     let foreign = |u: &Used, span: Span| u.body.is_none() && within(span, u.at);
     diagnostics.retain(|d| d.code != "unused" || !used.iter().any(|u| foreign(u, d.primary.0)));
-    // An argument that does not fit its parameter does not fit the module's text either.
+    // An argument of the wrong kind also causes a syntax error in the module's text. Drop that error.
     let misfits: Vec<Span> = diagnostics.iter().filter(|d| d.code == "module").map(|d| d.primary.0).collect();
     diagnostics.retain(|d| {
         d.code != "syntax" || !misfits.iter().any(|at| within(*at, d.primary.0) && within(d.primary.0, *at))
     });
-    // A module's rules do not fit a second declaration of what it declares itself.
+    // If the user redeclares something that the module declares, all other errors are follow-on errors.
     for u in used {
         let given = |span: Span| u.arguments.iter().any(|(at, _)| within(span, *at));
         let is_cause = |d: &Diagnostic| {
@@ -147,7 +147,7 @@ pub(crate) fn places(used: &[Used], diagnostics: &mut Vec<Diagnostic>) {
     }
 }
 
-/// A module does not know whether its roles are partitioned: what it says of routing counts where they are.
+/// Removes a module's routings from roles that are not partitioned, which the module cannot know in advance.
 pub(crate) fn unroute(used: &[Used], p: &mut Protocol) {
     let (mut changed, is_sharded) = (false, p.is_sharded());
     for relation in p.relations.iter_mut().filter(|r| r.routing.is_some()) {
@@ -178,7 +178,7 @@ fn has_use(tokens: &[TokenTree]) -> bool {
         || tokens.iter().any(|t| matches!(t, TokenTree::Group(g) if g.delimiter() == Delimiter::Brace && has_use(&flatten(g.stream()))))
 }
 
-/// Every name with a place where it stands.
+/// Collects every name, with the span of its first occurrence.
 fn mentioned(tokens: &[TokenTree], out: &mut BTreeMap<String, Span>) {
     for tree in tokens {
         match tree {
@@ -191,40 +191,40 @@ fn mentioned(tokens: &[TokenTree], out: &mut BTreeMap<String, Span>) {
     }
 }
 
-/// Where a `use module` stands.
+/// The context of a `use module`.
 #[derive(Clone, Default)]
 struct Scope {
     /// In an `at` block.
     inside: bool,
     /// Where the text was written.
     origin: Origin,
-    /// The use around it.
+    /// The name of the enclosing use.
     name: Option<String>,
-    /// The modules around it.
+    /// The enclosing modules.
     around: Vec<(String, Origin)>,
 }
 
 struct Expander<'a> {
     /// The protocol's modules, and those of files that it names.
     own: BTreeMap<String, Rc<Module>>,
-    /// Its roles, parameters and imports, which are no variables anywhere.
+    /// The protocol's roles, parameters and imports, which are never variables.
     globals: BTreeSet<String>,
-    /// All that it declares.
+    /// All names that the protocol declares.
     declared: BTreeSet<String>,
-    /// All names in its text.
+    /// All names in the protocol's text.
     mentioned: BTreeMap<String, Span>,
     /// The names of uses.
     names: BTreeMap<String, Span>,
     used: Vec<Used>,
-    /// What modules that are used in `at` blocks say outside of them.
+    /// The global statements of modules that are used inside `at` blocks.
     top: Vec<TokenTree>,
-    /// Whether the modules of some file are missing.
+    /// Whether some module file could not be read.
     unread: bool,
     errors: &'a mut Vec<Diagnostic>,
 }
 
 impl Expander<'_> {
-    /// Takes the declarations of modules out of a protocol.
+    /// Removes the declarations of modules from a protocol, and records them.
     fn declarations(&mut self, tokens: &[TokenTree], files: Files) -> Vec<TokenTree> {
         let mut out = Vec::new();
         let mut at = 0;
@@ -265,7 +265,7 @@ impl Expander<'_> {
         for module in Module::all(&text, Origin::File, &mut errors) {
             self.declare(module.placed(literal.span()));
         }
-        // Places in another file mean nothing in this one.
+        // Spans in another file are meaningless in this one.
         let told = |d: Diagnostic| Diagnostic::error(d.code, literal.span(), d.message).here("in this file");
         self.errors.extend(errors.into_iter().map(told));
     }
@@ -303,7 +303,7 @@ impl Expander<'_> {
         }
     }
 
-    /// Puts in place of each `use module` what the module says.
+    /// Replaces each `use module` by its expansion.
     fn uses(&mut self, tokens: &[TokenTree], scope: &Scope) -> Vec<TokenTree> {
         let mut out: Vec<TokenTree> = Vec::new();
         let mut at = 0;
@@ -358,7 +358,7 @@ impl Expander<'_> {
         out
     }
 
-    /// What one use of a module says.
+    /// The expansion of one use of a module.
     fn instance(&mut self, name: &Ident, arguments: &Group, called: &Ident, scope: &Scope) -> Vec<TokenTree> {
         let text = name.to_string();
         let Some(module) = self.find(name, scope.origin) else {
@@ -382,7 +382,7 @@ impl Expander<'_> {
             );
             return Vec::new();
         }
-        // It only stands in front of other names, so it may be a word of the language.
+        // The name of a use is only a prefix of other names, so it may be a keyword.
         if let (Err(error), true) = (named(called), called.to_string().starts_with("r#")) {
             self.errors.push(error);
             return Vec::new();
@@ -414,7 +414,7 @@ impl Expander<'_> {
                 .collect(),
         });
         let declares = self.declares(&module, std::slice::from_ref(&text));
-        // Otherwise its meaning would depend on who uses it.
+        // An external module must not read the user's relations, or its meaning would depend on its user.
         if origin != Origin::Protocol {
             let known =
                 |name: &Ident| declares.contains(name) || module.params.iter().any(|p| p.name == *name);
@@ -449,7 +449,7 @@ impl Expander<'_> {
         self.place(name, &filled, scope.inside)
     }
 
-    /// The module that a name means in a text from there.
+    /// Resolves a module name in text whose origin is `from`.
     fn find(&self, name: &Ident, from: Origin) -> Option<Rc<Module>> {
         let own = self.own.get(&name.to_string()).filter(|module| module.origin >= from).cloned();
         own.or_else(|| {
@@ -461,7 +461,8 @@ impl Expander<'_> {
         })
     }
 
-    /// The names that a module declares, also by giving them to modules that it uses. `around` are the modules that ask.
+    /// The names that a module declares, directly or through modules that it uses. `around` lists the enclosing
+    /// modules.
     fn declares(&self, module: &Module, around: &[String]) -> Vec<Ident> {
         let mut out = Vec::new();
         for statement in said(&module.body) {
@@ -489,7 +490,7 @@ impl Expander<'_> {
         out
     }
 
-    /// Gives a module's statements their places: what belongs to a role stays, all else stands outside of `at` blocks.
+    /// Positions a module's statements: those of a role stay in place, and global ones move out of `at` blocks.
     fn place(&mut self, name: &Ident, tokens: &[TokenTree], inside: bool) -> Vec<TokenTree> {
         let mut out = Vec::new();
         for statement in statements(tokens, self.errors) {
@@ -516,7 +517,7 @@ impl Expander<'_> {
         out
     }
 
-    /// Warns of modules that nothing uses: nobody has looked at what they say.
+    /// Warns of unused modules, whose contents have not been checked.
     fn unused(&mut self) {
         for module in self.own.values().filter(|module| module.span.is_some()) {
             let name = &module.name;
@@ -528,7 +529,7 @@ impl Expander<'_> {
     }
 }
 
-/// Whether a statement stands outside of `at` blocks.
+/// Whether a statement belongs outside `at` blocks.
 fn is_global(statement: &[TokenTree]) -> bool {
     const WORDS: [&str; 9] =
         ["message", "request", "call", "role", "param", "type", "never", "sometimes", "eventually"];
@@ -542,7 +543,7 @@ fn is_global(statement: &[TokenTree]) -> bool {
     }
 }
 
-/// Takes away the comment of what is taken away behind it.
+/// Removes the doc comment at the end of `out`, whose item is being removed.
 fn undocument(out: &mut Vec<TokenTree>) {
     while let [.., hash, TokenTree::Group(doc)] = &out[..]
         && is_punct(Some(hash), '#')
@@ -552,14 +553,14 @@ fn undocument(out: &mut Vec<TokenTree>) {
     }
 }
 
-/// The same brackets around something else.
+/// A group with the brackets and span of `around`, and the contents `inside`.
 fn group(around: &Group, inside: Vec<TokenTree>) -> TokenTree {
     let mut group = Group::new(around.delimiter(), inside.into_iter().collect());
     group.set_span(around.span());
     group.into()
 }
 
-/// Tokens that all stand at one place.
+/// Gives all tokens the span `to`.
 fn moved(tokens: TokenStream, to: Span) -> Vec<TokenTree> {
     let one = |tree| {
         let mut tree = match tree {
