@@ -1,7 +1,7 @@
-//! What a function does, step by step.
+//! [`Ctx`], through which a workflow function takes its steps, and the types that those steps use.
 
 use crate::failure;
-use crate::replay::{PATIENCE, Past, Scope, Workflow, locked};
+use crate::replay::{Past, Scope, TURN_TIMEOUT, Workflow, locked};
 use crate::step::{
     ABORT, BEGIN, CANCEL, Given, Job, NOTED, Op, Owner, Place, READ, RUN, Step, Text, child, marked,
 };
@@ -20,15 +20,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// What is done outside within a time limit fails after so long: before the node gives it up, which knows nothing of the limit.
-const LONGEST: Duration = PATIENCE.saturating_sub(Duration::from_secs(1));
+/// Maximum duration of an external step under a timeout. It expires before the node's own limit, which ignores the
+/// timeout.
+const LONGEST: Duration = TURN_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
-/// Whole milliseconds, and no more than a thousand years.
+/// Rounds up to whole milliseconds, capped at about a thousand years.
 fn millis(time: Duration) -> u64 {
     time.as_micros().div_ceil(1000).min(1 << 45) as u64
 }
 
-/// The name of a table with its types. Who has it can change the table: keep it private to the module whose table it is.
+/// A typed handle to a table. Any code with the handle can change the table, so keep it private to the owning module.
 pub struct Table<K, V> {
     name: &'static str,
     types: PhantomData<fn(K) -> V>,
@@ -42,7 +43,7 @@ impl<K, V> Clone for Table<K, V> {
 impl<K, V> Copy for Table<K, V> {}
 
 impl<K: Data, V: Data> Table<K, V> {
-    /// Rows are kept under this name.
+    /// Declares a table. Its rows are stored under `name`.
     pub const fn new(name: &'static str) -> Table<K, V> {
         Table { name, types: PhantomData }
     }
@@ -51,7 +52,7 @@ impl<K: Data, V: Data> Table<K, V> {
     }
 }
 
-/// The name of a question with the type of its answer, which a run waits for and somebody outside gives.
+/// A typed name for a value that a run waits for, and that a client sends.
 pub struct Signal<T> {
     name: &'static str,
     types: PhantomData<fn() -> T>,
@@ -65,7 +66,7 @@ impl<T> Clone for Signal<T> {
 impl<T> Copy for Signal<T> {}
 
 impl<T: Data> Signal<T> {
-    /// Answers are kept under this name. It contains no `/`.
+    /// Declares a signal. Its values are stored under `name`, which must not be empty or contain a `/`.
     pub const fn new(name: &'static str) -> Signal<T> {
         assert!(!name.is_empty(), "a signal has a name");
         let mut i = 0;
@@ -76,13 +77,13 @@ impl<T: Data> Signal<T> {
         Signal { name, types: PhantomData }
     }
 
-    /// The name.
+    /// The signal's name.
     pub const fn name(self) -> &'static str {
         self.name
     }
 }
 
-/// A run that this one has begun.
+/// A handle to a child run.
 pub struct Child<R> {
     key: Text,
     types: PhantomData<fn() -> R>,
@@ -95,15 +96,15 @@ impl<R> Clone for Child<R> {
 }
 
 impl<R> Child<R> {
-    /// Its key, by which it is known outside as well.
+    /// The child's key, by which clients can also address it.
     pub fn key(&self) -> &str {
         &self.key
     }
 }
 
-/// What a run can wait for beside other things ([`Ctx::first`]): a run that it has begun, or a signal.
+/// An event that [`Ctx::first`] can wait for: the end of a child run, or a signal.
 pub trait Awaited: Sync {
-    /// The name under which its end, or its answer, comes.
+    /// The name under which the child's result or the signal's value is delivered.
     fn mail(&self) -> &str;
 }
 
@@ -119,7 +120,7 @@ impl<T> Awaited for Signal<T> {
     }
 }
 
-/// The run was cancelled, or the one that it waited for.
+/// The run was cancelled, or a child that it awaited was.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cancelled;
 
@@ -130,10 +131,10 @@ impl Display for Cancelled {
 }
 impl std::error::Error for Cancelled {}
 
-/// A time limit has ended ([`Ctx::within`]).
+/// The timeout of [`Ctx::within`] has expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimedOut {
-    /// The id of the step outside that was given up, if it ended at one. That may have been done, or may yet be.
+    /// The ID of the external step that was abandoned, if any. Its effect may have happened, or may still happen.
     pub unknown: Option<CallId>,
 }
 
@@ -150,7 +151,7 @@ pub(crate) enum Interrupt {
     TimedOut(TimedOut),
 }
 
-/// Runs steps until they are over or interrupted. For callers that keep track of their own [`Scope`].
+/// Runs `steps` until they complete or are interrupted. For callers that manage their own [`Scope`].
 pub(crate) async fn interruptible<F: Future>(past: &Mutex<Past>, steps: F) -> Result<F::Output, Interrupt> {
     let mut steps = pin!(steps);
     poll_fn(|cx| {
@@ -168,14 +169,15 @@ pub(crate) async fn interruptible<F: Future>(past: &Mutex<Past>, steps: F) -> Re
     .await
 }
 
-/// See [`Ctx::way`].
+/// Lets an external step yield while it waits; see [`Ctx::way`].
 pub(crate) struct Way {
     past: Arc<Mutex<Past>>,
     name: &'static str,
 }
 
 impl Way {
-    /// Comes back when it may go on. Other functions of the node have their turn meanwhile, and who cancels the run is heard.
+    /// Yields to the node, and returns when the step may continue. Meanwhile, other functions run and cancellation is
+    /// processed.
     pub async fn give(&self) {
         let outside = |cx: &mut Context<'_>| match locked(&self.past).outside(self.name, cx.waker()) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
@@ -185,7 +187,8 @@ impl Way {
     }
 }
 
-/// What a function does everything through. Each method is a step: it happens once, and is not waited for again after a crash.
+/// A function's access to state, time and external effects. Each method is a *step*: its result is recorded once, and
+/// is returned immediately on replay.
 pub struct Ctx {
     past: Arc<Mutex<Past>>,
 }
@@ -203,12 +206,12 @@ impl Ctx {
         locked(&self.past).scope
     }
 
-    /// Sets the scope of the following steps, and gives the previous one.
+    /// Sets the scope of the following steps, and returns the previous scope.
     pub(crate) fn enter(&mut self, scope: Scope) -> Scope {
         std::mem::replace(&mut locked(&self.past).scope, scope)
     }
 
-    /// For what is done outside in the step of this name, and has to wait there.
+    /// Returns a handle with which the external step `name` can yield while it waits.
     pub(crate) fn way(&self, name: &'static str) -> Way {
         Way { past: self.past.clone(), name }
     }
@@ -218,9 +221,10 @@ impl Ctx {
         locked(&self.past).run.to_string()
     }
 
-    /// Does something outside, and keeps the one result that it gives. After an error, and after a crash that comes before the
-    /// result is kept, it is done again, after pauses that grow: hand the id to whoever must recognise that. An error that is
-    /// final is a result: `Ok(Err(..))`.
+    /// Performs an external side effect at least once, and records one result.
+    ///
+    /// The effect is retried with backoff after an `Err`, and after a crash that precedes the recording. Pass the ID on
+    /// as an idempotency key. Return a final error as a result: `Ok(Err(..))`.
     pub async fn run<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce(CallId) -> O) -> T
     where
         O: Future<Output = Result<T, E>>,
@@ -235,8 +239,8 @@ impl Ctx {
         self.result(at, name, given, unknown).await
     }
 
-    /// Finds out something outside, and changes nothing there. It is like [`run`](Ctx::run), and faster: it need not wait until the steps before it are
-    /// on the disk.
+    /// Performs an external read that has no side effects. It is like [`run`](Ctx::run), but faster, because it does
+    /// not wait for earlier steps to be durable.
     pub async fn read<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce() -> O) -> T
     where
         O: Future<Output = Result<T, E>>,
@@ -250,7 +254,7 @@ impl Ctx {
         self.result(at, name, given, None).await
     }
 
-    /// What comes of this within the time limit is what the step gave.
+    /// Performs an external operation within the current timeout, and records its outcome as a step.
     async fn keep<T: Data, E: Display, O>(
         &mut self,
         name: &str,
@@ -260,7 +264,7 @@ impl Ctx {
     where
         O: Future<Output = Result<T, E>>,
     {
-        // Neither value nor error is held while the function waits: they need not be `Send`.
+        // Neither the value nor the error is held across an await, so they need not be `Send`.
         let done = async || match outside().await {
             Ok(value) => Ok(Step::Ran(kept::encode(&value))),
             Err(error) => Err(format!("`{name}`: {error}")),
@@ -268,7 +272,7 @@ impl Ctx {
         let step = match self.time_left() {
             None => done().await,
             Some(0) => Ok(Step::Late),
-            // A simulated world has no runtime, and nothing that takes time.
+            // Deterministic simulation has no runtime, and its operations take no time.
             Some(_) if Handle::try_current().is_err() => done().await,
             Some(ms) => match timeout(Duration::from_millis(ms).min(LONGEST), done()).await {
                 Ok(done) => done,
@@ -285,13 +289,13 @@ impl Ctx {
         }
     }
 
-    /// Milliseconds until the time limit ends, if there is one.
+    /// Milliseconds until the current timeout expires, if there is one.
     fn time_left(&self) -> Option<u64> {
         let past = locked(&self.past);
         Some(past.scope.limit?.saturating_sub(past.now))
     }
 
-    /// What a step gave, unless the time limit ended there.
+    /// Returns a step's value, or interrupts the function if the timeout expired at that step.
     async fn result<T: Data>(&self, at: u64, name: &str, given: Given, unknown: Option<CallId>) -> T {
         match (given, self.time_left()) {
             (Given::Late, Some(_)) => self.time_out(unknown).await,
@@ -310,8 +314,10 @@ impl Ctx {
         pending().await
     }
 
-    /// Steps with a time limit, which goes on whether anything runs meanwhile or not. It ends a wait (`sleep`, `signal`, `join`, `call`), and what
-    /// is done outside or fails there; the steps behind that one do not happen. Steps on tables are waited for, as is what is `uninterrupted`.
+    /// Runs `steps` with a timeout, which elapses even while the program is stopped.
+    ///
+    /// The timeout interrupts a wait (`sleep`, `signal`, `join`, `call`) or a running or failing external step, and the
+    /// remaining steps are skipped. It does not interrupt table steps or `uninterrupted` blocks.
     ///
     /// ```
     /// # use anabranch_workflows::Ctx;
@@ -325,7 +331,7 @@ impl Ctx {
     /// ```
     ///
     /// # Errors
-    /// [`TimedOut`]. A run that was waited for goes on: see [`cancel`](Ctx::cancel).
+    /// [`TimedOut`]. An awaited child keeps running; see [`cancel`](Ctx::cancel).
     pub async fn within<T>(
         &mut self,
         time: Duration,
@@ -333,19 +339,19 @@ impl Ctx {
     ) -> Result<T, TimedOut> {
         let until = self.deadline(time).await;
         let outer = locked(&self.past).scope;
-        // Of two limits the earlier one ends first.
+        // Of nested timeouts, the earliest fires.
         let is_first = outer.limit.is_none_or(|limit| until < limit);
         let scope = Scope { limit: if is_first { Some(until) } else { outer.limit }, ..outer };
         self.scoped(scope, steps, |past| past.timed_out.take_if(|_| is_first)).await
     }
 
-    /// When a time limit ends that begins at this step.
+    /// Records and returns the deadline of a timeout that starts at this step.
     pub(crate) async fn deadline(&mut self, time: Duration) -> u64 {
         let now = locked(&self.past).now;
         self.noted("time limit", now + millis(time)).await
     }
 
-    /// Runs steps until they are over, or `ends` finds a reason to drop them.
+    /// Runs `steps` in `scope` until they complete, or until `ends` returns a reason to drop them.
     async fn scoped<T, E>(
         &mut self,
         scope: Scope,
@@ -364,7 +370,7 @@ impl Ctx {
         ended
     }
 
-    /// A value that follows from the time, as it was when the function came here first.
+    /// Records a time-dependent value, so that replay returns the value of the first execution.
     async fn noted<T: Data>(&mut self, name: &str, value: T) -> T {
         let value = kept::encode(&value);
         self.leave().await;
@@ -372,8 +378,8 @@ impl Ctx {
         self.value(at, name, given).await
     }
 
-    /// Does something that can be cancelled ([`Workflows::cancel`](crate::Workflows::cancel)): its next step does not happen then, and
-    /// what is behind `unless_cancelled` undoes what there is to undo. A run that is cancelled elsewhere ends there.
+    /// Runs `steps`, and catches a [cancellation](crate::Workflows::cancel). The block then ends in place of its next
+    /// step, and the code after it can compensate. A run that is cancelled outside such a block ends there.
     ///
     /// ```
     /// # use anabranch_workflows::{Ctx, Signal};
@@ -398,7 +404,7 @@ impl Ctx {
     /// ```
     ///
     /// # Errors
-    /// [`Cancelled`], once in a run's life, but for runs that it waits for: each that was cancelled says so to who waits.
+    /// [`Cancelled`]. A run is cancelled only once, but each wait for a cancelled child also causes this error.
     pub async fn unless_cancelled<T>(
         &mut self,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
@@ -407,21 +413,21 @@ impl Ctx {
         self.scoped(scope, steps, |past| past.take_cancelled().then_some(Cancelled)).await
     }
 
-    /// Steps that neither cancelling nor a time limit around them interrupts: these wait until they are over. For steps that undo something, and those
-    /// after which something is to be undone.
+    /// Runs `steps`, and defers cancellation and outer timeouts until they complete. Use it for compensation, and for
+    /// steps that may need to be compensated.
     pub async fn uninterrupted<T>(&mut self, steps: impl AsyncFnOnce(&mut Ctx) -> T) -> T {
         let Ok(value) = self.scoped(Scope::UNINTERRUPTED, steps, |_| None::<Infallible>).await;
         value
     }
 
-    /// The time at the run's node, as it was when the function came here first.
+    /// Returns the time at the run's node. Replay returns the same value.
     pub async fn now(&mut self) -> SystemTime {
         let now = Duration::from_millis(locked(&self.past).now);
         UNIX_EPOCH + self.noted("now", now).await
     }
 
-    /// A random number, drawn once. Not for secrets: it follows from the run's key, its beginning and the step, so that a simulated world
-    /// draws the same when it is run again.
+    /// Returns a random number, which is the same on replay. It is not for secrets: it derives from the run's key, its
+    /// start time and the step, so that simulations are reproducible.
     pub async fn random(&mut self) -> u64 {
         let mut hasher = StableHasher::new(0);
         self.owner().stable_hash(&mut hasher);
@@ -443,7 +449,7 @@ impl Ctx {
         let _: Option<V> = self.touch("remove", table, key.into(), Op::Put(None)).await;
     }
 
-    /// Writes a row if it is as expected (`None`: if there is none). Says whether it was.
+    /// Compare-and-swap: writes a row if its value is `expected` (`None` means absent). Returns whether it wrote.
     pub async fn replace<K: Data, V: Data>(
         &mut self,
         table: Table<K, V>,
@@ -456,35 +462,36 @@ impl Ctx {
         was == expected
     }
 
-    /// Adds to a number, which is 0 if there is none, and gives the sum.
+    /// Adds `n` to a row, and returns the sum. An absent row counts as 0.
     pub async fn add<K: Data>(&mut self, table: Table<K, i64>, key: impl Into<K>, n: i64) -> i64 {
         self.touch("add", table, key.into(), Op::Add(n)).await.unwrap_or_default()
     }
 
-    /// Begins a transaction. Until it has ended there is nothing else to do: what happens outside could not be taken back.
+    /// Begins a transaction. It borrows the `Ctx`, so no other step can run in it: an external effect could not be
+    /// rolled back.
     pub fn begin(&mut self) -> Tx<'_> {
         Tx::new(self)
     }
 
-    /// Waits for so long, whether anything runs meanwhile or not.
+    /// Waits for `time`, which elapses even while the program is stopped.
     pub async fn sleep(&mut self, time: Duration) {
         self.wait("sleep", Text::default(), time).await;
     }
 
-    /// Waits until somebody outside answers ([`Workflows::signal`](crate::Workflows::signal)). A run has one answer to each signal: the
-    /// first that comes, also if it came before.
+    /// Waits until a client sends the signal ([`Workflows::signal`](crate::Workflows::signal)). A run receives one
+    /// value per signal: the first to arrive, even if it arrived before this step.
     pub async fn signal<T: Data>(&mut self, signal: Signal<T>) -> T {
         let step = format!("signal {}", signal.name);
         let (at, given) = self.wait(&step, signal.name.into(), Duration::ZERO).await;
         self.value(at, &step, given).await
     }
 
-    /// The same for so long at most.
+    /// Like [`signal`](Ctx::signal), but returns `None` after `time`.
     pub async fn signal_within<T: Data>(&mut self, signal: Signal<T>, time: Duration) -> Option<T> {
         self.answer(signal.name, time.max(Duration::from_millis(1))).await
     }
 
-    /// The same for a name that is known only now, and without an end if the time is none.
+    /// Like `signal_within`, for a name that is known only at run time. A `time` of zero means no timeout.
     pub(crate) async fn answer<T: Data>(&mut self, signal: &str, time: Duration) -> Option<T> {
         let step = format!("signal {signal}");
         match self.wait(&step, signal.into(), time).await {
@@ -493,14 +500,14 @@ impl Ctx {
         }
     }
 
-    /// Begins a run of a function and goes on. Several of them run at the same time.
+    /// Starts a child run, and does not wait for it. Children run concurrently.
     pub async fn spawn<A: Data, R: Data>(&mut self, workflow: Workflow<A, R>, args: A) -> Child<R> {
         let args = kept::encode(&args);
         let key = self.begin_run(workflow.name(), args).await;
         Child { key, types: PhantomData }
     }
 
-    /// Begins a child run, and gives its key.
+    /// Starts a child run, and returns its key.
     pub(crate) async fn begin_run(&mut self, function: &str, args: Bytes) -> Text {
         self.leave().await;
         if let Some(left) = self.time_left()
@@ -515,15 +522,17 @@ impl Ctx {
         key
     }
 
-    /// Waits for its result. If it was cancelled, it is here as if this run were ([`Ctx::unless_cancelled`]). If this run is cancelled
-    /// meanwhile, so is that one, and its end is waited for.
+    /// Waits for a child's result.
+    ///
+    /// If the child was cancelled, this run is cancelled at this step ([`Ctx::unless_cancelled`]). If this run is
+    /// cancelled while it waits, the child is cancelled too, and is still awaited.
     pub async fn join<R: Data>(&mut self, run: Child<R>) -> R {
         let (at, given) = self.wait("join", run.key, Duration::ZERO).await;
         self.value(at, "join", given).await
     }
 
-    /// Waits until one of these runs is over, or one of these signals has its answer, and says which. Of several that are there it is the foremost. The others
-    /// go on; `join` and `signal` give the values.
+    /// Waits until one of the children has ended or one of the signals has arrived, and returns its index. If several
+    /// are ready, the lowest index wins. The other children keep running. Use `join` or `signal` to get the value.
     ///
     /// ```
     /// # use anabranch_workflows::{Ctx, Workflow};
@@ -540,7 +549,7 @@ impl Ctx {
         if of.is_empty() {
             return self.fail("`first` of nothing would wait for ever".into()).await;
         }
-        // Who changes the list changes the step.
+        // The step's name includes the list, so that replay detects a changed list.
         let shown: Vec<&str> =
             of.iter().map(|one| one.mail().rsplit('/').next().unwrap_or_default()).collect();
         let step = format!("first of {}", shown.join(", "));
@@ -549,8 +558,8 @@ impl Ctx {
         self.value::<u64>(at, &step, given).await as usize
     }
 
-    /// Cancels a run that this one has begun, and waits for its end. Gives its result if it has one all the same: it was too late, or its function has
-    /// undone things and returned something.
+    /// Cancels a child, and waits for its end. Returns the child's result if it has one anyway, because the
+    /// cancellation came too late, or because the child compensated and returned a value.
     pub async fn cancel<R: Data>(&mut self, run: Child<R>) -> Option<R> {
         match self.wait(CANCEL, run.key, Duration::ZERO).await {
             (_, Given::Nothing) => None,
@@ -558,7 +567,8 @@ impl Ctx {
         }
     }
 
-    /// Runs a function as a run of its own and waits for its result. (Plain functions that take a `&mut Ctx` need none of this.)
+    /// Runs a function as a child run, and waits for its result. A helper that takes `&mut Ctx` can be called directly
+    /// instead.
     pub async fn call<A: Data, R: Data>(&mut self, workflow: Workflow<A, R>, args: A) -> R {
         let run = self.spawn(workflow, args).await;
         self.join(run).await
@@ -573,7 +583,7 @@ impl Ctx {
         if mail.is_empty() && either.is_empty() && ms == 0 {
             return (self.number(), Given::Late);
         }
-        // It is a step, so that a function which is played again knows which of the two times ran out.
+        // This is recorded as a step, so that replay knows whether the wait's own limit or the outer timeout expired.
         let left = match self.time_left() {
             Some(left) => self.noted("time left", Some(left).filter(|left| ms == 0 || *left < ms)).await,
             None => None,
@@ -592,14 +602,14 @@ impl Ctx {
         }
     }
 
-    /// One operation on a row, as the step of this name.
+    /// Executes one operation on a row, as the step `name`.
     pub(crate) async fn touch_row(&mut self, name: &str, place: Place, op: Op) -> (u64, Given) {
         self.leave().await;
         let job = Job { owner: self.owner(), at: self.number(), op };
         self.step(name, Step::Touch(place, job.into())).await
     }
 
-    /// A transaction that begins now, or a step that is one by itself.
+    /// The lock owner for a transaction that begins now, or for a single table step.
     pub(crate) fn owner(&self) -> Owner {
         let past = locked(&self.past);
         Owner { born: past.born, run: past.run.clone(), first: past.number() }
@@ -613,24 +623,24 @@ impl Ctx {
         locked(&self.past).known(name)
     }
 
-    /// One step. Where it is not known yet, the function waits here until a node has carried it out.
+    /// Takes one step. Unless its result is already recorded, the function suspends until a node has executed the step.
     pub(crate) async fn step(&mut self, name: &str, step: Step) -> (u64, Given) {
         poll_fn(|cx| locked(&self.past).step(name, &step, cx.waker())).await
     }
 
-    /// The function ends here for now, and is tried again.
+    /// Fails this attempt. The function is retried later.
     pub(crate) async fn fail<T>(&self, why: String) -> T {
         locked(&self.past).fail(why);
         pending().await
     }
 
-    /// The run ends as one that was cancelled.
+    /// Ends the run as cancelled.
     pub(crate) async fn give_up<T>(&self) -> T {
         locked(&self.past).cancelled = true;
         pending().await
     }
 
-    /// A transaction was dropped without `commit`: its rows are freed.
+    /// Releases the locks of a transaction that was dropped without `commit`, if there is one.
     pub(crate) async fn leave(&mut self) {
         let left = locked(&self.past).leave();
         if let Some(release) = left {
@@ -643,7 +653,7 @@ impl Ctx {
         locked(&self.past).left = Some((owner, places));
     }
 
-    /// What a step gave, as the function's program understands it now.
+    /// Decodes a step's result as the type that the current program expects. A mismatch fails the function.
     pub(crate) async fn value<T: Data>(&self, at: u64, name: &str, given: Given) -> T {
         let decoded = match &given {
             Given::Value(bytes) => failure::decode(bytes),

@@ -33,15 +33,16 @@ const ASK: &str = "ask";
 /// A recorded response. Stored runs hold a fingerprint of this type, so it must not change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 enum Said {
-    /// It is over, with this result.
+    /// The function has finished with this result.
     Done(Json),
-    /// It has done something of this name outside, with this result. Under the name [`VERSION_2`], a whole [`Reply`].
+    /// The function has performed the named external step, with this result. The name [`VERSION_2`] marks a whole
+    /// [`Reply`].
     Did(String, Json),
-    /// It sleeps for so many milliseconds.
+    /// The function sleeps for this number of milliseconds.
     Sleep(u64),
-    /// It waits for a signal, for so many milliseconds; 0: for ever.
+    /// The function waits for a signal, with a timeout in milliseconds; 0 means no timeout.
     Signal(String, u64),
-    /// It is over, since it was cancelled.
+    /// The function has ended as cancelled.
     Cancelled,
 }
 
@@ -59,7 +60,7 @@ impl Said {
 }
 
 impl<A: Data, R: Data> Workflow<A, R> {
-    /// The function of this name is elsewhere, and answers HTTP requests at this URL.
+    /// Defines this workflow as an HTTP function at `url`.
     ///
     /// # Errors
     /// If the URL does not begin with `http://` or `https://` and a host. HTTPS needs the feature `tls`.
@@ -90,12 +91,12 @@ async fn run(mut ctx: Ctx, function: Arc<Signature>, arguments: Value) -> Bytes 
     }
 }
 
-/// A time in a response. A negative one is what remains of a deadline that has passed.
+/// Converts a time in a response to milliseconds. A negative time is a deadline that has passed, and becomes 0.
 fn millis(seconds: f64) -> u64 {
     (seconds.max(0.0) * 1000.0).ceil() as u64
 }
 
-/// What a function elsewhere said in a step, for people: the name of what it did, and its value. `None`: this is none of its steps.
+/// Formats a recorded step of an HTTP function for display, as a name and a value. Returns `None` for any other step.
 pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
     if let Ok(Json(text)) = kept::decode::<Json>(value) {
         return Some((step.into(), text));

@@ -19,7 +19,7 @@ pub fn final_error(result: &[u8]) -> Option<String> {
     kept::decode::<FinalError>(result).ok().map(|error| error.message)
 }
 
-/// Decodes what a step gave. A child's final error becomes `Err(message)`, if the type can express that.
+/// Decodes a step's result. A child's final error becomes `Err(message)`, if the type can express that.
 pub(crate) fn decode<T: Data>(bytes: &[u8]) -> Result<T, String> {
     kept::decode::<T>(bytes).or_else(|why| {
         let message = final_error(bytes).ok_or(why)?;

@@ -1,4 +1,4 @@
-//! Workflows over HTTP, for programs in any language, and a page for people.
+//! The HTTP API of workflows, for programs in any language, and a web page for operators.
 //!
 //! `docs/workflows-operations.md` lists the requests and what each status means.
 //!
@@ -24,15 +24,15 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-/// The longest body.
+/// Maximum size of a request body.
 const BODY: usize = 16 << 20;
-/// So many runs are listed; of the others there is only the number.
+/// Maximum number of runs in a listing. Further runs are only counted.
 const LISTED: usize = 1000;
 
-/// What a node that is there answers sooner.
+/// A healthy node responds within this time.
 const SOON: Duration = Duration::from_secs(5);
 
-/// Takes requests for as long as it is polled.
+/// Serves requests for as long as the future is polled.
 pub async fn serve(listener: TcpListener, workflows: Arc<Workflows>) {
     serve_with(listener, Access::default(), workflows).await
 }
@@ -46,7 +46,7 @@ pub async fn serve_with(listener: TcpListener, access: Access, workflows: Arc<Wo
     anabranch_http::serve_with(listener, access, BODY, respond).await
 }
 
-/// What is wrong with a request.
+/// An error response: its status and message.
 type Wrong = (StatusCode, String);
 
 fn wrong(why: impl Into<String>) -> Wrong {
@@ -57,7 +57,7 @@ fn too_large(why: String) -> Wrong {
     (StatusCode::PAYLOAD_TOO_LARGE, why)
 }
 
-/// Waits for what nodes answer at once. If that does not come, it says why.
+/// Awaits a response that should be immediate. After a timeout, the error names the nodes that do not respond.
 async fn soon<T>(workflows: &Workflows, answer: impl Future<Output = T>) -> Result<T, Wrong> {
     match timeout(SOON, answer).await {
         Ok(answer) => Ok(answer),
@@ -77,7 +77,7 @@ async fn find(workflows: &Workflows, run: &str) -> Result<Run, Wrong> {
         .ok_or_else(|| (StatusCode::NOT_FOUND, format!("there is no run {run:?}")))
 }
 
-/// Whether a run took what it was told. If not, why: `running` is the reason if it is not over.
+/// Responds with 202 if the run accepted the request. Otherwise `running` is the reason, unless the run has finished.
 async fn taken(
     workflows: &Workflows,
     run: &str,
@@ -103,7 +103,7 @@ async fn respond(workflows: &Workflows, request: Request<Bytes>) -> Answer {
     response
 }
 
-/// A status with JSON, or the page.
+/// A status with a JSON body, or with `None` for the web page.
 type Answered = (StatusCode, Option<Value>);
 
 async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answered, Wrong> {
@@ -141,7 +141,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
             let result = match timeout(SOON, &mut result).await {
                 Ok(result) => result,
                 Err(_) => {
-                    // If a node has it, it may take days.
+                    // Checks that a node has the run. If so, the result may take days.
                     find(workflows, run).await?;
                     result.await
                 }
@@ -151,7 +151,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                     if let Some(message) = final_error(&result) {
                         return Err((StatusCode::UNPROCESSABLE_ENTITY, message));
                     }
-                    // Whoever knows what it takes knows what it gives.
+                    // A process that knows the argument type also knows the result type.
                     let shape = workflows.inside(&result_of(function));
                     match shape.map_or(Ok(Value::Null), |shape| shape.decode(&result)) {
                         Ok(result) => Ok((StatusCode::OK, Some(result))),
@@ -224,7 +224,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
     }
 }
 
-/// The body as JSON. Only what has no other value can be left out: else a forgotten body would be an answer.
+/// Parses the body as JSON. Only `()` may be omitted, because a forgotten body must not be taken for a value.
 fn sent(schema: &Schema, body: &[u8]) -> Result<Value, Wrong> {
     match body.is_empty() {
         true if *schema == Schema::Unit => return Ok(Value::Null),
@@ -234,7 +234,7 @@ fn sent(schema: &Schema, body: &[u8]) -> Result<Value, Wrong> {
     parse(body).map_err(|error| wrong(format!("the body: {error}")))
 }
 
-/// A value whose shape may be known. Otherwise it is told how long it is.
+/// Decodes a value if its type is known, and otherwise shows its length.
 fn told(workflows: &Workflows, name: &str, bytes: &[u8]) -> Value {
     let known = workflows.inside(name).and_then(|shape| shape.decode(bytes).ok());
     known.unwrap_or_else(|| json!(format!("{} bytes", bytes.len())))
@@ -242,7 +242,7 @@ fn told(workflows: &Workflows, name: &str, bytes: &[u8]) -> Value {
 
 const STATES: [&str; 5] = ["fails", "waits", "runs", "cancelled", "done"];
 
-/// What it does in a word, what there is to say about that, and the place in a list.
+/// Returns a state's name, its details, and its rank in listings.
 fn state(state: &State) -> (&'static str, Option<&str>, usize) {
     let (place, about) = match state {
         State::Fails(why) => (0, Some(&**why)),
@@ -256,7 +256,7 @@ fn state(state: &State) -> (&'static str, Option<&str>, usize) {
 }
 
 fn list(mut runs: Vec<(String, String, u64, State)>, wanted: Option<&str>) -> Value {
-    // Those that need somebody first, then the newest.
+    // Runs that need attention come first, then the newest.
     runs.sort_by_key(|(_, _, born, does)| (state(does).2, std::cmp::Reverse(*born)));
     let mut counts = serde_json::Map::new();
     for (.., does) in &runs {
@@ -277,7 +277,7 @@ fn list(mut runs: Vec<(String, String, u64, State)>, wanted: Option<&str>) -> Va
 
 fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
     let (word, about, _) = state(&found.state);
-    // Functions elsewhere give their steps names of their own.
+    // HTTP functions name their own steps.
     let elsewhere = workflows.inside(&answer_to(ANY, &found.function)).is_some();
     if !elsewhere && !found.steps.is_empty() {
         workflows.learn(run, found);
@@ -300,7 +300,7 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
             Some(message) => all["error"] = json!(message),
             None => all["result"] = told(workflows, &result_of(&found.function), result),
         },
-        // One that was cancelled before it began has none.
+        // A run that was cancelled before it started has no arguments.
         State::Cancelled if found.function.is_empty() => return all,
         _ => {}
     }
@@ -316,7 +316,7 @@ fn gave(given: &Given) -> String {
             None => format!("{} bytes", value.len()),
         },
         Given::Died => "an older run has the row: back".into(),
-        Given::Back(step) => format!("anew from step {step}"),
+        Given::Back(step) => format!("restarts from step {step}"),
         Given::Late => "time ran out".into(),
         Given::Cancelled => "cancelled".into(),
     }

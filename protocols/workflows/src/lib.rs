@@ -30,10 +30,10 @@
 //! # }
 //! ```
 //!
-//! A function runs on a worker: beside a node, or [in another process](Workflows::work). Whatever it does goes through its [`Ctx`] and is a *step*: the node carries the step
-//! out, keeps its result, and has the function go on. A function that was interrupted runs again from its beginning and gets the
-//! results that are kept, so that it comes to where it was. Hence it must be deterministic between its steps. The
-//! [rules](mod@rules) are written for one node, and shared out by the rewriter.
+//! A function runs on a worker, either in a node's process or [in a separate one](Workflows::work). Each operation on
+//! its [`Ctx`] is a *step*: the node executes the step, records its result, and resumes the function. An interrupted
+//! function is *replayed*: it runs from the start, and completed steps return their recorded results. It must therefore
+//! be deterministic between steps. The [rules](mod@rules) are written for one node, and sharded by the rewriter.
 
 mod ctx;
 mod elsewhere;

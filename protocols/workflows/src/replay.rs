@@ -1,8 +1,8 @@
-//! Running a function up to its next step.
+//! Runs a function up to its next step, and replays it when needed.
 //!
-//! At a step that is not known yet the function waits, and a node hears what the step is. Its future is kept until the node says what the
-//! step gave, so that a step costs the same however many there were. If the future is gone, after a crash, say, a new one is played
-//! all steps so far, and comes to the same place.
+//! At a step without a recorded result, the function suspends, and the worker reports the step to a node. The worker
+//! keeps the future until the node sends the result, so a step's cost does not depend on the number of earlier steps.
+//! If the future is lost, for example in a crash, a new one replays the recorded steps to reach the same point.
 
 use crate::ctx::{Ctx, Signal, TimedOut};
 use crate::elsewhere::Remote;
@@ -27,14 +27,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// How long a function may take from one step to the next, and what it does outside with it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
-/// How many functions a node has run at a time.
+/// Timeout for running a function from one step to the next, including any external effect.
+pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(90);
+/// Maximum number of functions that a node runs concurrently.
 const AT_ONCE: usize = 1024;
-/// How many functions that wait for their next step are kept. The others are played their steps again.
+/// Maximum number of suspended functions that are kept. The others are replayed.
 pub(crate) const KEPT: usize = 10_000;
 
-/// The name of a function with its types: what a run is begun by.
+/// The typed name of a workflow function, used to start runs.
 pub struct Workflow<A, R> {
     name: &'static str,
     types: PhantomData<fn(A) -> R>,
@@ -48,19 +48,19 @@ impl<A, R> Clone for Workflow<A, R> {
 impl<A, R> Copy for Workflow<A, R> {}
 
 impl<A: Data, R: Data> Workflow<A, R> {
-    /// Runs are kept under this name: it must not change while there are any.
+    /// Declares a workflow. Runs are stored under `name`, so it must not change while any exist.
     pub const fn new(name: &'static str) -> Workflow<A, R> {
         Workflow { name, types: PhantomData }
     }
 
-    /// The name.
+    /// The workflow's name.
     pub const fn name(self) -> &'static str {
         self.name
     }
 
-    /// The function that has this name.
+    /// Binds this name to `function`.
     ///
-    /// Of what is not `Send` (an `Rc`, a lock's guard), it must have let go when it awaits something.
+    /// The function must not hold a value that is not `Send`, such as an `Rc` or a lock guard, across an await.
     pub fn is<O>(self, function: impl Fn(Ctx, A) -> O + Send + Sync + 'static) -> Definition
     where
         O: Future<Output = R> + Send + 'static,
@@ -78,10 +78,10 @@ impl<A: Data, R: Data> Workflow<A, R> {
     }
 }
 
-/// A function with its name.
+/// A workflow function, bound to its name.
 pub struct Definition {
     signature: Arc<Signature>,
-    /// The shapes of what it takes, gives and is told, for tools.
+    /// The types of its arguments, result and signals, for tools.
     pub(crate) shapes: Vec<(String, Shape)>,
     begin: Begin,
 }
@@ -97,54 +97,57 @@ impl Definition {
         Definition { signature, shapes, begin }
     }
 
-    /// Says that the function waits for this signal, so that people can answer it with `anabranch workflows signal` and over HTTP.
+    /// Declares that the function waits for `signal`, so that `anabranch workflows signal` and the HTTP API can send
+    /// it.
     pub fn hears<T: Data>(mut self, signal: Signal<T>) -> Definition {
         self.shapes.push((answer_to(signal.name(), self.signature.name), Shape::of::<T>()));
         self
     }
 
-    /// It waits for signals that only it knows.
+    /// Declares that the function accepts signals of any name, with JSON values.
     pub(crate) fn hears_anything(mut self) -> Definition {
         self.shapes.push((answer_to(ANY, self.signature.name), Shape::of::<Json>()));
         self
     }
 }
 
-/// In the place of a signal's name.
+/// The wildcard for a signal's name.
 pub(crate) const ANY: &str = "any signal";
 
-/// Under which name tools find the shape of a function's arguments ([`Functions::inside`](anabranch::core::node::Functions::inside)).
+/// The name under which tools find a function's argument type
+/// ([`Functions::inside`](anabranch::core::node::Functions::inside)).
 pub(crate) fn args_of(function: &str) -> String {
     format!("arguments of {function}")
 }
 
-/// The same for its result.
+/// Like [`args_of`], for the result type.
 pub(crate) fn result_of(function: &str) -> String {
     format!("result of {function}")
 }
 
-/// The same for the answer to a signal that it waits for.
+/// Like [`args_of`], for the type of a signal.
 pub(crate) fn answer_to(signal: &str, function: &str) -> String {
     format!("answer to {signal} in {function}")
 }
 
 pub(crate) type Running = Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
-/// The arguments of the calls: a [`Turn`], but for what it may do.
+/// The arguments of the calls `advance` and `outside`: a [`Turn`] without `may`.
 type Advance = (Text, u64, u64, u64, Told);
 
-/// The protocol with these functions: for `anabranch_cli::main!`, and for simulators, which run the functions themselves.
+/// Returns the protocol with these functions, for `anabranch_cli::main!` and for simulators, which run the functions
+/// too.
 ///
 /// # Panics
-/// If two functions have one name.
+/// If two functions have the same name.
 pub fn protocol(definitions: impl IntoIterator<Item = Definition>) -> &'static dyn Protocol {
     with_rules(workflows::protocol(), definitions)
 }
 
-/// The same with rules that were changed, to see that a test finds mistakes in them.
+/// Like [`protocol`], with modified rules. Tests use it to check that they find injected bugs.
 ///
 /// # Panics
-/// If two functions have one name.
+/// If two functions have the same name.
 pub fn with_rules(
     rules: &'static dyn Protocol,
     definitions: impl IntoIterator<Item = Definition>,
@@ -163,11 +166,11 @@ pub fn with_rules(
                 };
                 let next =
                     if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await };
-                // That a function fails says nothing of its node.
+                // A function's failure is returned as a value, because it says nothing about the node's health.
                 Ok::<_, String>(next.unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)))
             }
         });
-        function.model(move |args| pure.model(turn(args))).within(PATIENCE).at_once(AT_ONCE)
+        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).at_once(AT_ONCE)
     };
     let mut advance = function("advance", false).early();
     for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
@@ -191,7 +194,7 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// # Panics
-    /// If two functions have one name.
+    /// If two functions have the same name.
     pub fn new(definitions: impl IntoIterator<Item = Definition>) -> Worker {
         let (mut all, mut signatures) = (BTreeMap::new(), BTreeMap::new());
         for definition in definitions {
@@ -202,17 +205,17 @@ impl Worker {
         Worker { all, signatures: Arc::new(signatures), kept: Mutex::default() }
     }
 
-    /// The names of its functions.
+    /// The names of the worker's functions.
     pub fn functions(&self) -> Vec<Text> {
         self.all.keys().map(|&name| name.into()).collect()
     }
 
-    /// What a function does next. Of two turns of one run the later one counts, by the order of these calls.
+    /// Runs a function to its next step. If two turns of one run overlap, the one whose call began later wins.
     pub fn advance(self: Arc<Worker>, turn: Turn) -> impl Future<Output = Result<Next, String>> {
         let key = (turn.run.clone(), turn.born);
-        let (number, kept, gives_way) = self.kept().lend(&key);
+        let (number, kept, evicted) = self.kept().lend(&key);
         async move {
-            drop(gives_way);
+            drop(evicted);
             let went = self.go_on(kept, turn).await;
             let (next, replay) =
                 went.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
@@ -222,7 +225,8 @@ impl Worker {
         }
     }
 
-    /// What a simulator asks must not depend on what it has asked before: nothing is kept, and all is played again after each step.
+    /// Like `advance`, for simulators. Its result must not depend on earlier calls, so it keeps nothing and always
+    /// replays.
     fn model(&self, turn: Turn) -> Result<Next, String> {
         let may = turn.may;
         let Some(mut replay) = self.resume(None, turn)? else { return Ok(Next::Forgotten) };
@@ -236,7 +240,7 @@ impl Worker {
         }
     }
 
-    /// What the function does next, and the function, unless it is over.
+    /// Returns the function's next action and, unless it has finished or failed, the suspended function.
     async fn go_on(&self, kept: Option<Replay>, turn: Turn) -> Result<(Next, Option<Replay>), String> {
         let Some(mut replay) = self.resume(kept, turn)? else { return Ok((Next::Forgotten, None)) };
         let mut polled = |cx: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| replay.poll(cx)));
@@ -246,16 +250,16 @@ impl Worker {
         Ok((next, (!over).then_some(replay)))
     }
 
-    /// The function, ready for its turn; `None` if it has to be told everything.
+    /// Prepares the function for its turn. Returns `None` if the worker needs the whole history.
     fn resume(&self, kept: Option<Replay>, turn: Turn) -> Result<Option<Replay>, String> {
         let Turn { run, born, at, now, may, told } = turn;
         let (replay, last) = match told {
-            // What a function that was kept has been told may never have come to the disk.
+            // Discards a suspended function, because it may have seen results that never became durable.
             Told::All(function, args, log) => {
                 drop(kept);
                 (Some(self.begin(run, born, &function, &args, log, at)?), None)
             }
-            // Who goes back begins anew.
+            // A transaction restarts, so the function must be replayed.
             Told::Last(_, Given::Back(_)) => (None, None),
             Told::Last(name, given) => {
                 (kept.filter(|replay| replay.is_at(at.wrapping_sub(1))), Some((name, given)))
@@ -265,7 +269,7 @@ impl Worker {
         Ok(replay.inspect(|replay| replay.tell(may, at, now, last)))
     }
 
-    /// Nobody's code runs while this is held: what is taken out is dropped after it.
+    /// User code must not run under this lock, so removed futures are dropped after it is released.
     fn kept(&self) -> MutexGuard<'_, Kept> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -281,27 +285,27 @@ impl Worker {
     ) -> Result<Replay, String> {
         let definition =
             self.all.get(function).ok_or_else(|| format!("the program has no workflow `{function}`"))?;
-        let (steps, functions) = (what_counts(log), self.signatures.clone());
+        let (steps, functions) = (without_rolled_back(log), self.signatures.clone());
         let past = Arc::new(Mutex::new(Past { run, born, functions, at, steps, ..Past::default() }));
         let running = (definition.begin)(Ctx::new(past.clone()), args)?;
         Ok(Replay { past, running, over: false })
     }
 }
 
-/// Functions that wait for what their last step gives, by run. If there are too many, the one that has waited for longest gives way.
+/// Suspended functions that wait for a step's result, by run. If there are too many, the oldest is evicted.
 ///
-/// Where nodes speculate, a call from a void state may still be at work when the next one for its run begins. What that function was told
-/// never happened, so only the last call that began gives one back.
+/// Under speculative durability, a call from a rolled-back state may still be running when the run's next call begins.
+/// Its function has seen results that never happened, so only the latest call may put its function back.
 #[derive(Default)]
 struct Kept {
-    /// The number of the last call, and the function unless that call has it.
+    /// The number of the run's latest call, and its function unless that call is using it.
     functions: HashMap<(Text, u64), (u64, Option<Replay>)>,
     by_age: BTreeMap<u64, (Text, u64)>,
     count: u64,
 }
 
 impl Kept {
-    /// A call begins: gives its number, the run's function, and one that is no longer kept.
+    /// Begins a call. Returns its number, the run's suspended function, and any function that was evicted.
     fn lend(&mut self, run: &(Text, u64)) -> (u64, Option<Replay>, Option<Replay>) {
         self.count += 1;
         self.by_age.insert(self.count, run.clone());
@@ -313,7 +317,7 @@ impl Kept {
         (self.count, None, oldest.and_then(|(_, run)| self.functions.remove(&run)?.1))
     }
 
-    /// The call with this number ends. Gives the function if it is not kept.
+    /// Ends the call `number`. Returns the function if it is not kept.
     fn give_back(&mut self, run: &(Text, u64), number: u64, replay: Option<Replay>) -> Option<Replay> {
         let Some((_, place)) = self.functions.get_mut(run).filter(|(last, _)| *last == number) else {
             return replay;
@@ -327,21 +331,21 @@ impl Kept {
     }
 }
 
-/// A function on its way.
+/// A running or suspended function.
 struct Replay {
     past: Arc<Mutex<Past>>,
     running: Running,
-    /// It has ended, and is not polled again.
+    /// Whether the function has ended, and must not be polled again.
     over: bool,
 }
 
 impl Replay {
-    /// Whether this step is its next.
+    /// Whether the function's next step has the number `at`.
     fn is_at(&self, at: u64) -> bool {
         locked(&self.past).at == at
     }
 
-    /// Its next step has this number, and the one before it gave this, unless it knows that already.
+    /// Moves the function to step `at`. `last` is the result of the previous step, unless the function already has it.
     fn tell(&self, may: bool, at: u64, now: u64, last: Option<(Text, Given)>) {
         let waker = {
             let mut past = locked(&self.past);
@@ -349,7 +353,7 @@ impl Replay {
             (past.at, past.may, past.now) = (at, may, now);
             past.waker.take()
         };
-        // Who waits may be one of several futures that the function has joined.
+        // The waiting step may be in one of several futures that the function has joined.
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -369,14 +373,14 @@ impl Replay {
         }
         let Poll::Ready(result) = result else { return Poll::Pending };
         self.over = true;
-        // Its transaction, if it was in one, is left as it is dropped.
+        // Dropping the future also drops any open transaction, which marks its locks for release.
         self.running = Box::pin(pending());
         Poll::Ready(locked(&self.past).end(result.is_none()).unwrap_or(Ok(Next::Done(result))))
     }
 }
 
-/// Without the steps of transactions that went back.
-fn what_counts(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Given)> {
+/// Removes the steps of restarted transactions from the log.
+fn without_rolled_back(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Given)> {
     let mut steps: VecDeque<(u64, Text, Given)> = VecDeque::new();
     for step in log {
         match step.2 {
@@ -387,15 +391,15 @@ fn what_counts(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Given)> {
     steps
 }
 
-/// What a function does whose step has its old name and another mark.
+/// Describes a replay mismatch in which the step has the same name but a different mark.
 const ANOTHER: &str = "that with another row or run, or another kind of step of that name";
 
-/// What holds for the steps within `uninterrupted` and `within`.
+/// The settings that `uninterrupted` and `within` apply to the steps inside them.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scope {
-    /// They cannot be cancelled.
+    /// Whether cancellation is deferred.
     pub sheltered: bool,
-    /// When their time is over.
+    /// The deadline, in milliseconds since 1970.
     pub limit: Option<u64>,
 }
 
@@ -403,39 +407,39 @@ impl Scope {
     pub const UNINTERRUPTED: Scope = Scope { sheltered: true, limit: None };
 }
 
-/// What a function has behind it.
+/// A function's history and replay state, shared between its [`Ctx`] and the worker.
 #[derive(Default)]
 pub(crate) struct Past {
     /// The run's key.
     pub run: Text,
-    /// When it began.
+    /// The run's start time.
     pub born: u64,
-    /// The functions that it can call by name.
+    /// The functions that this one can call by name.
     pub functions: Signatures,
-    /// The time at its node when this turn began.
+    /// The node's time at the start of this turn.
     pub now: u64,
-    /// It may do one thing outside.
+    /// Whether the function may perform one external effect in this turn.
     may: bool,
-    /// By name, how many steps outside it has behind it.
+    /// The number of completed external steps, by name.
     done: BTreeMap<String, u64>,
-    /// The number of the first step that is not known.
+    /// The number of the first step without a recorded result.
     at: u64,
-    /// Steps that it has still to be played.
+    /// Recorded steps that remain to be replayed.
     steps: VecDeque<(u64, Text, Given)>,
-    /// A transaction that was dropped, with its rows.
+    /// A dropped transaction, with the rows that it still locks.
     pub left: Option<(Owner, Vec<Place>)>,
-    /// Why the function goes no further now.
+    /// The next step or the error at which the function has stopped.
     next: Option<Result<Next, String>>,
-    /// It goes no further since the run is cancelled, and has not heeded that yet.
+    /// Whether the function has stopped at a cancellation that it has not handled yet.
     pub cancelled: bool,
-    /// It goes no further since a time limit has ended, and has not heeded that yet.
+    /// Set if the function has stopped at a timeout that it has not handled yet.
     pub timed_out: Option<TimedOut>,
     pub scope: Scope,
-    /// Of who waits for a step.
+    /// Wakes the future that waits for a step.
     waker: Option<Waker>,
 }
 
-/// Nothing panics while it holds this; and if something did, the function is run anew.
+/// Ignores poisoning: nothing panics under this lock, and a function that did would be replayed from the start.
 pub(crate) fn locked(past: &Mutex<Past>) -> MutexGuard<'_, Past> {
     past.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -446,18 +450,19 @@ impl Past {
         self.steps.front().map_or(self.at, |(at, ..)| *at)
     }
 
-    /// The next step with what it gave, if it is known. If it was another one, the function cannot go on.
+    /// Takes the next recorded step's number and result, if there is one. Fails the function if that step has another
+    /// name.
     pub fn known(&mut self, name: &str) -> Option<(u64, Given)> {
         if self.cancelled {
             return None;
         }
         let (at, was, given) = self.steps.pop_front()?;
         if given == Given::Cancelled {
-            // It stands in the place of any step, and the function did not get to that one.
+            // A cancellation can replace any step, so the names are not compared.
             self.cancelled = true;
             return None;
         }
-        // Earlier versions kept no marks.
+        // Existing logs may have step names without marks.
         if was == name || was == shown(name) {
             return Some((at, given));
         }
@@ -467,7 +472,7 @@ impl Past {
         None
     }
 
-    /// What the next step gave, or what it is if that is not known.
+    /// Returns the next step's recorded result. If there is none, reports the step to the node and suspends.
     pub fn step(&mut self, name: &str, step: &Step, waker: &Waker) -> Poll<(u64, Given)> {
         let name = step.named(name);
         if let Some(known) = self.known(&name) {
@@ -480,7 +485,7 @@ impl Past {
         Poll::Pending
     }
 
-    /// What a step outside gave, or the id with which it is to be done now.
+    /// Returns an external step's recorded result, or `Err` with the ID under which to perform the step now.
     pub fn outside(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
         if let Some(known) = self.known(&marked(name, RUN)) {
             return Poll::Ready(Ok(known));
@@ -495,8 +500,8 @@ impl Past {
         Poll::Pending
     }
 
-    /// What the next step of this name is known by outside. It does not go by the step's number: a step that fails may be tried again by
-    /// a program that does something else before it.
+    /// The idempotency key of the next external step called `name`. It does not depend on the step's number, because a
+    /// failing step may be retried by a changed program that inserts steps before it.
     pub fn id(&self, name: &str) -> CallId {
         let half = |seed| {
             let mut hasher = StableHasher::new(seed);
@@ -509,24 +514,25 @@ impl Past {
         CallId(half(0) << 64 | half(1))
     }
 
-    /// A step outside has its result.
+    /// Counts an external step as completed.
     pub fn did(&mut self, name: &str) {
         *self.done.entry(name.into()).or_default() += 1;
     }
 
-    /// Takes back the last [`did`](Past::did): the next step of this name gets the same id.
+    /// Reverts the last [`did`](Past::did), so that the next step of this name gets the same ID.
     pub fn did_not(&mut self, name: &str) {
         if let Some(count) = self.done.get_mut(name) {
             *count = count.saturating_sub(1);
         }
     }
 
-    /// The function fails: the first reason counts.
+    /// Fails the function. Only the first reason is kept.
     pub fn fail(&mut self, why: String) {
         self.next.get_or_insert(Err(why));
     }
 
-    /// A step outside fails. A time limit ends that, so it must be tried again by then.
+    /// Fails an external step. Under a timeout, the retry must come by the deadline, so that the timeout can end the
+    /// step.
     pub fn fail_outside(&mut self, why: String) {
         self.next.get_or_insert(match self.scope.limit {
             Some(until) => Ok(Next::Fails(why, until)),
@@ -538,18 +544,19 @@ impl Past {
         self.next.is_some() || self.cancelled
     }
 
-    /// Whether the function was just cancelled. Who asks heeds it.
+    /// Takes the pending cancellation. If this returns true, the caller must handle it.
     pub fn take_cancelled(&mut self) -> bool {
         std::mem::take(&mut self.cancelled)
     }
 
-    /// The step that frees the rows of a transaction that was dropped. They are `left` until it is done.
+    /// The step that releases the locks of a dropped transaction. `left` stays set until that step has completed.
     pub fn leave(&self) -> Option<Step> {
         let (owner, places) = self.left.clone()?;
         Some(Step::Release(owner, places.into_iter().map(|place| (place, Write::Keep)).collect()))
     }
 
-    /// The function has ended, perhaps since it was `cancelled`. Gives what there is still to do, or what is wrong with that.
+    /// Handles the function's end, which may be a cancellation. Returns a step that is still needed, or a replay
+    /// mismatch.
     fn end(&mut self, cancelled: bool) -> Option<Result<Next, String>> {
         self.too_late();
         if let Some(step) = self.leave()
@@ -564,7 +571,7 @@ impl Past {
         Some(Err(format!("step {at} was `{}`, and the function now ends before it{place}", shown(name))))
     }
 
-    /// Who has nothing left to do is not cancelled any more.
+    /// Discards cancellations that came after the function's last step.
     fn too_late(&mut self) {
         self.cancelled = false;
         while self.steps.front().is_some_and(|(.., given)| *given == Given::Cancelled) {
@@ -581,7 +588,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     #[test]
-    fn steps_of_a_transaction_that_went_back_do_not_count() {
+    fn steps_of_a_restarted_transaction_are_not_replayed() {
         let step = |at: u64, given| (at, Text::from(format!("step {at}")), given);
         let log = vec![
             step(0, Given::Nothing),
@@ -591,7 +598,7 @@ mod tests {
             step(4, Given::Back(1)),
             step(5, Given::Late),
         ];
-        let numbers: Vec<u64> = what_counts(log).iter().map(|(at, ..)| *at).collect();
+        let numbers: Vec<u64> = without_rolled_back(log).iter().map(|(at, ..)| *at).collect();
         assert_eq!(numbers, [0, 5]);
     }
 
@@ -599,7 +606,7 @@ mod tests {
     const TABLE: Table<u64, i64> = Table::new("table");
     const ANSWER: Signal<i64> = Signal::new("answer");
 
-    /// Steps of all kinds; it is cancelled while it waits for an answer.
+    /// Takes steps of all kinds, and is cancelled while it waits for a signal.
     async fn function(mut ctx: Ctx, _: ()) -> i64 {
         ctx.put(TABLE, 1u64, 1).await;
         let two = ctx.run("two", |_| ready(Ok::<i64, String>(2))).await;
@@ -609,7 +616,7 @@ mod tests {
         tx.commit().await;
         ctx.sleep(Duration::from_secs(1)).await;
         let answer = ctx.unless_cancelled(async |ctx| {
-            // It is dropped with its row, which the next step frees.
+            // The transaction is dropped with its lock, which the next step releases.
             let mut tx = ctx.begin();
             tx.get(TABLE, 3u64).await;
             drop(tx);
@@ -621,7 +628,7 @@ mod tests {
         answer.unwrap_or(n)
     }
 
-    /// It is cancelled at the same place, and hears of it later.
+    /// Is cancelled at the same point, but defers the cancellation.
     async fn patient(mut ctx: Ctx, _: ()) -> i64 {
         let done = ctx.unless_cancelled(async |ctx| {
             let both = ctx.uninterrupted(async |ctx| {
@@ -642,7 +649,7 @@ mod tests {
         Turn { run: "run".into(), born: 7, at, now: 7, may, told }
     }
 
-    /// What a function does, if it is kept between its steps or played from the beginning each time.
+    /// Returns a function's steps, either with the function `kept` between steps or replayed for each.
     fn steps(definition: Definition, kept: bool) -> Vec<Next> {
         let worker = Arc::new(Worker::new([definition]));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -667,7 +674,7 @@ mod tests {
             }
             all.push(next.clone());
             let Next::Step(name, step, sheltered) = next else { return all };
-            // It is cancelled while it waits for the answer, and hears of it at the next step that can be.
+            // The cancellation arrives during the wait for the signal, and is delivered at the next interruptible step.
             let waited = shown(&name) == "signal answer"
                 || log.iter().any(|(_, name, _)| shown(name) == "signal answer");
             let heard = log.iter().any(|(.., given)| *given == Given::Cancelled);
@@ -694,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_that_was_kept_does_the_same() {
+    fn suspended_and_replayed_functions_take_the_same_steps() {
         let expected = "put table, two, lock table, lock table, commit, sleep, lock table, abort, signal answer, lock table, abort";
         let last = does(|| FUNCTION.is(function), expected);
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&5i64)))));
@@ -718,14 +725,14 @@ mod tests {
         let differs = |at, name| format!("step {at} was `{name}`, and the function now does {ANOTHER}");
         assert_eq!(next(1, 0, &log), Err(differs(2, "lock table")));
         assert_eq!(next(0, 1, &log), Err(differs(4, "join")));
-        // Folders have such names.
+        // Existing data directories contain such names, so the mark must not change.
         assert_eq!(log[2].1, "lock table\x1f=_GLF");
         log.iter_mut().for_each(|(_, name, _)| *name = shown(name).into());
         assert_eq!(next(0, 0, &log), Ok(Next::Done(Some(kept::encode(&5i64)))));
     }
 
     #[test]
-    fn what_was_read_was_not_run() {
+    fn a_recorded_read_does_not_match_a_run_step() {
         let reads =
             FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.read("x", || ready(Ok::<_, String>(1))).await);
         let runs = FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.run("x", |_| ready(Ok::<_, String>(1))).await);
@@ -739,9 +746,9 @@ mod tests {
         assert!(next.is_err_and(|why| why.contains(ANOTHER)));
     }
 
-    /// A node went back while a call was at work, and has told the function something else since.
+    /// A node rolled back during a call, and has since given the function a different result.
     #[test]
-    fn a_call_that_was_overtaken_keeps_nothing() {
+    fn a_superseded_call_does_not_keep_its_function() {
         static SLOW: AtomicBool = AtomicBool::new(true);
         let function = async |mut ctx: Ctx, _: ()| {
             let n = ctx.get(TABLE, 1u64).await.unwrap_or(0);
@@ -759,19 +766,19 @@ mod tests {
             Told::All(FUNCTION.name().into(), kept::encode(&()), log)
         };
         let cx = &mut Context::from_waker(Waker::noop());
-        let mut void = call(1, found(1));
-        assert!(void.as_mut().poll(cx).is_pending());
+        let mut rolled_back = call(1, found(1));
+        assert!(rolled_back.as_mut().poll(cx).is_pending());
         let Poll::Ready(Ok(Next::Step(name, step, _))) = call(1, found(2)).as_mut().poll(cx) else {
             panic!("it looks")
         };
         SLOW.store(false, Relaxed);
-        assert!(void.as_mut().poll(cx).is_ready());
+        assert!(rolled_back.as_mut().poll(cx).is_ready());
         let last = call(2, Told::Last(name, step.at_once().expect("what it found"))).as_mut().poll(cx);
         assert_eq!(last, Poll::Ready(Ok(Next::Done(Some(kept::encode(&2i64))))));
     }
 
     #[test]
-    fn cancelling_waits_for_what_it_must_not_interrupt() {
+    fn cancellation_waits_for_an_uninterrupted_block() {
         let last = does(|| FUNCTION.is(patient), "signal answer, put table, put table, put table");
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&0i64)))));
     }

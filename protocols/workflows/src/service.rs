@@ -1,4 +1,4 @@
-//! Workflows in a program.
+//! [`Workflows`], the handle with which a program embeds a node, or connects to nodes, and controls runs.
 
 use crate::ctx::Signal;
 use crate::failure::final_error;
@@ -22,12 +22,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Until a node is asked again that gave no answer.
+/// The delay before retrying a request that got no response.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
-/// Until whoever waits for a result asks anew. Nodes keep a request that waits for twice as long.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// A request that waits for a result is resent after this time. Nodes keep such a request for twice as long.
+const RESEND_AFTER: Duration = Duration::from_secs(300);
 
-/// The deployment file in a program's folder.
+/// The name of the deployment file in a data directory.
 const FILE: &str = "workflows.toml";
 
 /// What a request needs besides its texts and its value: headers and length prefixes.
@@ -35,19 +35,19 @@ const ENVELOPE: usize = 128;
 /// Arguments leave this much of a frame free.
 const HEAD: usize = 4096;
 
-/// Begins runs and waits for them. Tasks and threads can share it.
+/// A handle that starts runs and waits for them. Tasks and threads can share it.
 pub struct Workflows {
     client: Client,
-    /// A node in this process, if it has its own, and what [`tell_tools`] locks.
+    /// The embedded node, if any, and the file that [`tell_tools`] has locked.
     node: Option<(Tended, File)>,
     deployment: Deployment,
-    /// With the functions that this process knows.
+    /// The protocol, with the functions that this process knows.
     protocol: &'static dyn Protocol,
-    /// What those functions take, give and are told.
+    /// The argument, result and signal types of those functions.
     shapes: BTreeMap<String, Shape>,
 }
 
-/// The protocol with these functions, and their shapes.
+/// Returns the protocol with these functions, and their types.
 fn with(
     definitions: impl IntoIterator<Item = Definition>,
 ) -> (&'static dyn Protocol, BTreeMap<String, Shape>) {
@@ -66,7 +66,7 @@ impl fmt::Display for NoResult {
 }
 impl std::error::Error for NoResult {}
 
-/// A request that makes no sense, with the reason.
+/// The reason why a request is invalid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused(pub String);
 
@@ -77,27 +77,29 @@ impl fmt::Display for Refused {
 }
 impl std::error::Error for Refused {}
 
-/// What [`Workflows::list`] finds.
+/// The result of [`Workflows::list`].
 #[derive(Clone, Debug, Default)]
 pub struct Listed {
-    /// Of each run its key, its function, when it began in milliseconds since 1970, and what it does. Results are empty here:
-    /// [`Workflows::show`] has them.
+    /// Each run's key, function, start time in milliseconds since 1970, and state. Results are empty here; use
+    /// [`Workflows::show`] for them.
     pub runs: Vec<(String, String, u64, State)>,
-    /// Nodes that did not answer, each with the reason. Their runs are missing.
+    /// The nodes that did not respond, each with the reason. Their runs are missing from `runs`.
     pub silent: Vec<String>,
 }
 
 impl Workflows {
-    /// Runs functions in this process and keeps everything in a folder. Runs that an earlier process left there go on.
+    /// Runs functions in this process, with all state in the data directory `folder`. Unfinished runs there are
+    /// resumed.
     ///
     /// # Errors
-    /// If the folder cannot be used, or another process uses it.
+    /// If the directory cannot be used, or another process is using it.
     pub async fn open(
         folder: impl AsRef<Path>,
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
         let (protocol, shapes) = with(definitions);
-        // It may have been rescaled, and workers look for it where it was.
+        // Reuses the previous partitions and addresses: the directory may have been rescaled, and workers know the old
+        // addresses.
         let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
         let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
         let anywhere =
@@ -124,13 +126,13 @@ impl Workflows {
         Ok(Workflows { node: Some((node.tended()?, told)), protocol, shapes, ..found })
     }
 
-    /// Uses nodes that run elsewhere, and their functions.
+    /// Connects to the nodes of a deployment, which have their own functions.
     ///
     /// # Errors
-    /// If none can be reached.
+    /// If no node can be reached.
     pub async fn connect(deployment: &Deployment) -> Result<Workflows, ConnectError> {
         let Client(client) = Client::connect(deployment).await?;
-        let client = Client(client.with_timeout(PATIENCE));
+        let client = Client(client.with_timeout(RESEND_AFTER));
         Ok(Workflows {
             client,
             node: None,
@@ -140,20 +142,22 @@ impl Workflows {
         })
     }
 
-    /// Knows what functions that run elsewhere take and give, to speak of them [over HTTP](crate::http).
+    /// Registers the types of functions that run in other processes, so that the [HTTP API](crate::http) can convert
+    /// their values.
     pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
         let (protocol, shapes) = with(definitions);
         Workflows { protocol, shapes, ..self }
     }
 
-    /// Runs functions for the nodes, in this process, until `stop` is over; then it ends the steps that it has begun, and comes back. Any number of
-    /// workers may come and go. They are given the runs whose function the program of the nodes lacks.
+    /// Makes this process a worker until `stop` completes. It then finishes the steps that it has begun, and returns.
+    ///
+    /// Any number of workers may join and leave. They get the runs whose function is not in the nodes' own program.
     ///
     /// # Errors
-    /// If no node can be reached at the beginning. Later it waits for them.
+    /// If no node can be reached at the start. Later, the worker waits for nodes to return.
     ///
     /// # Panics
-    /// If two functions have one name.
+    /// If two functions have the same name.
     pub async fn work(
         &self,
         definitions: impl IntoIterator<Item = Definition>,
@@ -162,11 +166,12 @@ impl Workflows {
         crate::workers::work(&self.deployment, Worker::new(definitions), stop).await
     }
 
-    /// Has this program learn the types of what a run's steps gave ([`kept::shape`]), by playing them to its function, if it has that.
+    /// Learns the types of a run's recorded results ([`kept::shape`]) by replaying its function, if this program has
+    /// it.
     pub(crate) fn learn(&self, key: &str, run: &Run) {
         let mut log: Vec<_> =
             run.steps.iter().map(|(at, name, given, _)| (*at, name.clone(), given.clone())).collect();
-        // No function does this step, so it stops there.
+        // No function has this step, so the replay stops here.
         log.push((u64::MAX, "\0".into(), Given::Nothing));
         let mut turn = Vec::new();
         (Text::from(key), run.born, 0_u64, 0_u64, Told::All(run.function.clone(), run.args.clone(), log))
@@ -175,13 +180,14 @@ impl Workflows {
         let _ = catch_unwind(AssertUnwindSafe(play));
     }
 
-    /// The shape of what a run takes, gives, or is told.
+    /// Looks up the type of a function's arguments, result or signal.
     pub(crate) fn inside(&self, name: &str) -> Option<&Shape> {
         self.shapes.get(name)
     }
 
-    /// Begins a run. When this returns, it will come to its end, whatever happens. A run with this key that there is already is
-    /// that run: whoever does not know whether it was begun begins it again.
+    /// Starts a run. Once this returns, the run is durable, and continues after any crash.
+    ///
+    /// Retrying is safe, because the same key names the same run.
     ///
     /// # Errors
     /// If the key is empty or contains a `/`.
@@ -228,10 +234,12 @@ impl Workflows {
         }
     }
 
-    /// The same, and waits for the result, as long as it takes. Results are known for a day (the deployment's `keep`).
+    /// Like [`start`](Self::start), but waits for the result without a timeout. Results are retained for a day (the
+    /// parameter `keep`).
     ///
     /// # Errors
-    /// If the run was cancelled or ended with a [final error](crate::final_error), if the key contains a `/`, or if it is that of a run of another function.
+    /// If the run was cancelled or ended with a [final error](crate::final_error), if the key contains a `/`, or if the
+    /// key belongs to a run of another function.
     pub async fn run<A: Data, R: Data>(
         &self,
         workflow: Workflow<A, R>,
@@ -249,15 +257,18 @@ impl Workflows {
         loop {
             match self.client.run(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(why),
-                // It goes on, whoever waits for it.
+                // The run continues whether or not a client waits for it.
                 Err(_) => tokio::time::sleep(PAUSE).await,
                 Ok(result) => return Ok(result),
             }
         }
     }
 
-    /// Answers a run that waits for this, now or later ([`Ctx::signal`](crate::Ctx::signal)). The first answer counts. `false`: there is
-    /// no such run, it is over, or the value is too large for a request.
+    /// Sends a signal to a run, which may wait for it now or later ([`Ctx::signal`](crate::Ctx::signal)). The first
+    /// value wins.
+    ///
+    /// Returns false if the run does not exist, has finished or already has a different value, or if the value is too
+    /// large for a request.
     pub async fn signal<T: Data>(&self, key: &str, signal: Signal<T>, value: T) -> bool {
         let value = kept::encode(&value);
         if let Err(why) = self.fits_request(key.len() + signal.name().len() + value.len()) {
@@ -271,30 +282,31 @@ impl Workflows {
         again(|| self.client.signal(key.into(), signal.into(), value.clone())).await
     }
 
-    /// Cancels a run and those that it has begun. Where its function next waits for a step, it hears of that
-    /// ([`Ctx::unless_cancelled`](crate::Ctx::unless_cancelled)), or ends. That happens once in a run's life. `false`: there is no such run,
-    /// or it is over.
+    /// Cancels a run and its children. At its next interruptible step, the function ends or handles the cancellation
+    /// ([`Ctx::unless_cancelled`](crate::Ctx::unless_cancelled)). A run is cancelled only once. Returns false if the
+    /// run does not exist or has finished.
     pub async fn cancel(&self, key: &str) -> bool {
         again(|| self.client.cancel(key.into(), false)).await
     }
 
-    /// Ends a run without its function, which undoes nothing: for one that fails for ever. What a transaction holds is free
-    /// again, and nothing of it was written. `false`: there is no such run, or it is over.
+    /// Ends a run by force, without compensation. Use it for a function that fails forever. An open transaction
+    /// releases its locks and writes nothing. Returns false if the run does not exist or has finished.
     pub async fn end(&self, key: &str) -> bool {
         again(|| self.client.cancel(key.into(), true)).await
     }
 
-    /// Has a function that failed tried again at once, and not after its pause. `false`: it is not its turn.
+    /// Retries a failed function now, instead of after its backoff. Returns false if the run is waiting for a step, has
+    /// finished or does not exist.
     pub async fn retry(&self, key: &str) -> bool {
         again(|| self.client.retry(key.into())).await
     }
 
-    /// What a run does, and its steps so far.
+    /// Returns a run's state and its steps so far.
     pub async fn show(&self, key: &str) -> Option<Run> {
         again(|| self.client.show(key.into())).await
     }
 
-    /// All runs, those that are over last. Nodes send their tables for that, so it is for people.
+    /// Lists all runs, finished ones last. Nodes send whole tables for this, so it is meant for operators.
     pub async fn list(&self) -> Listed {
         let (runs, silent) = self
             .of_nodes(|node| {
@@ -326,12 +338,12 @@ impl Workflows {
         Listed { runs, silent }
     }
 
-    /// Nodes that do not answer, each with the reason.
+    /// The nodes that do not respond, each with the reason.
     pub(crate) async fn silent(&self) -> Vec<String> {
         self.of_nodes(|_| Ok(())).await.1
     }
 
-    /// Asks all nodes. Of those that do not answer it says why.
+    /// Queries all nodes. Returns the responses, and the reason for each node that did not respond.
     async fn of_nodes<T: Send + 'static>(
         &self,
         ask: fn(&mut Control) -> Result<T, AskError>,
@@ -347,7 +359,7 @@ impl Workflows {
             match answer.await.unwrap_or_else(|error| Err(AskError::Malformed(error.to_string()))) {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
-                    // Of its own node this process knows more.
+                    // For an embedded node, this process knows why it stopped.
                     let why = self.node.as_ref().and_then(|(own, _)| own.why_ended(node));
                     let why = why.unwrap_or_else(|| error.to_string());
                     let name = format!("{}: ", deployment.node_name(node));
@@ -358,7 +370,7 @@ impl Workflows {
         (answers, silent)
     }
 
-    /// Why a run does not get on: what its function failed with. It is tried again, after pauses that grow.
+    /// Returns the error of a run whose function is failing. The function is retried with backoff.
     pub async fn trouble(&self, key: &str) -> Option<String> {
         match self.show(key).await?.state {
             State::Fails(why) => Some(why),
@@ -366,14 +378,14 @@ impl Workflows {
         }
     }
 
-    /// Stops the node of this process, if there is one. Its runs go on when the folder is opened again.
+    /// Stops the embedded node, if there is one. Its runs continue when the data directory is next opened.
     pub fn close(self) {
         drop(self);
     }
 }
 
-/// Writes down where the node of a folder listens, as a deployment file for `anabranch workflows`. As long as this process runs the file is
-/// locked: that of a copied folder is not, and names the node of the first one.
+/// Writes the node's addresses to a deployment file for `anabranch workflows`. The file stays locked while this process
+/// runs. That distinguishes it from the file in a copied directory, which names the original's node.
 fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
     let addresses = deployment.addresses().unwrap_or_default();
     let text = format!(
@@ -393,7 +405,7 @@ fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
     Ok(told)
 }
 
-/// Rows of a table that has these columns.
+/// Decodes a table's rows as tuples of type `T`.
 fn typed<T: Data>(rows: &[Value]) -> Vec<T> {
     let schema = T::schema();
     let row = |row: &Value| {
@@ -404,7 +416,7 @@ fn typed<T: Data>(rows: &[Value]) -> Vec<T> {
     rows.iter().filter_map(row).collect()
 }
 
-/// Asks until there is an answer: twice does no harm.
+/// Retries an idempotent request until it gets a response.
 async fn again<T, E, F: Future<Output = Result<T, E>>>(ask: impl Fn() -> F) -> T {
     loop {
         match ask().await {

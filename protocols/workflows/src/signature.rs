@@ -15,7 +15,7 @@ pub(crate) struct Signature {
     pub name: &'static str,
     pub arguments: Shape,
     pub result: Shape,
-    /// Where the function is, if it is behind HTTP.
+    /// The function's endpoint, if it is an HTTP function.
     pub remote: Option<Remote>,
 }
 

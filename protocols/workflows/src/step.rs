@@ -1,4 +1,4 @@
-//! What functions ask of nodes, and what they are given.
+//! The types that functions, workers and nodes exchange about steps, and the helper functions that the rules call.
 
 use anabranch::core::data::StableHasher;
 use anabranch::{Bytes, Data, kept};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use crate::text::Text;
 
-/// A row of a table that functions share.
+/// The address of a row in a workflow table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Place {
     /// The table's name.
@@ -16,185 +16,189 @@ pub struct Place {
     pub key: Bytes,
 }
 
-/// Who holds a row, or wants it. The order is that of age: who is less is older.
+/// A transaction that holds or requests a lock. Owners sort by age, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Owner {
-    /// When the run began, in milliseconds since 1970.
+    /// The run's start time, in milliseconds since 1970.
     pub born: u64,
     /// The run's key.
     pub run: Text,
-    /// The number of the transaction's first step. Numbers are never used again, so that no two transactions are equal.
+    /// The number of the transaction's first step. Step numbers are never reused, so no two transactions are equal.
     pub first: u64,
 }
 
-/// What is done to a row.
+/// An operation on a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Op {
-    /// Reads it.
+    /// Reads the row.
     Get,
-    /// Writes or removes it.
+    /// Writes or removes the row.
     Put(Option<Bytes>),
-    /// Writes or removes it if it is as expected. Gives what it was.
+    /// Compare-and-swap with an expected and a new value. Returns the previous value.
     Replace(Option<Bytes>, Option<Bytes>),
-    /// Adds to a number, which is 0 if there is none. Gives the sum.
+    /// Adds to an integer, and returns the sum. An absent row counts as 0.
     Add(i64),
-    /// Reads it and keeps it for a transaction. `true`: the transaction holds no other row yet, and may wait for anybody.
+    /// Reads and locks the row. `true` means that the transaction holds no other lock yet, and so may wait for any
+    /// holder.
     Lock(bool),
-    /// Waits until nobody holds it; then the run goes back to before the step with this number.
+    /// Waits until the row is unlocked. The run then rolls back to before the step with this number.
     GoBack(u64),
 }
 
-/// A step that waits for a row.
+/// A step's request for an operation on a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Job {
-    /// On whose behalf.
+    /// The requesting transaction.
     pub owner: Owner,
     /// The step's number.
     pub at: u64,
-    /// What is to be done.
+    /// The operation.
     pub op: Op,
 }
 
-/// What becomes of a row.
+/// The effect of an operation or a transaction on a row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Write {
-    /// It stays.
+    /// The row is unchanged.
     Keep,
-    /// It has this value.
+    /// The row gets this value.
     Put(Bytes),
-    /// It is removed.
+    /// The row is removed.
     Remove,
 }
 
-/// What a function does next.
+/// A worker's response: the function's next action.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Next {
-    /// A step, with its name. `true`: it cannot be cancelled.
+    /// A step, with its name. `true` means that cancellation does not interrupt it.
     Step(Text, Step, bool),
-    /// Nothing: this is its result. `None`: it was cancelled.
+    /// The function has finished with this result, or with `None` if it was cancelled.
     Done(Option<Bytes>),
-    /// It wants to do something outside, which must not happen before all that came before is on the disk. `true`: it cannot be cancelled.
+    /// The function requests an external side effect, which must wait until all earlier steps are durable. `true` means
+    /// that cancellation does not interrupt it.
     Outside(bool),
-    /// The worker has not kept the function: it must be told everything.
+    /// The worker does not have the suspended function, and needs the whole history.
     Forgotten,
-    /// It has failed for this reason, and is to be tried again at this time at the latest.
+    /// The function has failed with this error, and must be retried by this time at the latest.
     Fails(String, u64),
 }
 
-/// A function's turn, as a worker is told of it.
+/// A request for a worker to run a function to its next step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Turn {
     /// The run's key.
     pub run: Text,
-    /// When it began.
+    /// The run's start time.
     pub born: u64,
-    /// The number of its next step.
+    /// The number of the run's next step.
     pub at: u64,
-    /// The time at its node, in milliseconds since 1970.
+    /// The node's time, in milliseconds since 1970.
     pub now: u64,
-    /// It may do one thing outside.
+    /// Whether the function may perform one external side effect.
     pub may: bool,
-    /// What is known of its earlier steps.
+    /// The results of earlier steps.
     pub told: Told,
 }
 
-/// What a worker in another process says to a node.
+/// A message from a remote worker to a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Report {
-    /// The worker with this id asks for turns of these functions. It numbers its questions: one that it repeats has the same answer.
+    /// A poll for turns: the worker's ID, the poll's number, and the worker's functions. A repeated poll gets the same
+    /// response.
     Ready(u64, u64, Vec<Text>),
-    /// What came of the turn with this number.
+    /// The outcome of the turn with this number.
     Did(u64, Arc<Result<Next, String>>),
 }
 
-/// What a worker is told when a function may go on.
+/// The history that a worker receives with a turn.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Told {
-    /// Everything: the function's name, its arguments, and its steps so far.
+    /// The whole history: the function's name, its arguments, and its steps so far.
     All(Text, Bytes, Vec<(u64, Text, Given)>),
-    /// The last step, and what it gave. The worker may have kept the function since.
+    /// Only the last step's name and result, for a worker that still has the suspended function.
     Last(Text, Given),
-    /// What it wants to do outside may happen. The worker may have kept it here, too.
+    /// Only the permission for the requested external effect, for a worker that still has the suspended function.
     Go,
 }
 
-/// A step.
+/// A step that a function asks a node to execute or record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Step {
-    /// Something outside was done, with this result.
+    /// Records the result of an external operation.
     Ran(Bytes),
-    /// Does something to a row.
+    /// Executes an operation on a row.
     Touch(Place, Arc<Job>),
-    /// Ends a transaction: its rows become this, all at once.
+    /// Ends a transaction: applies these writes atomically, and releases the locks.
     Release(Owner, Vec<(Place, Write)>),
-    /// Waits for mail of this name, for so many milliseconds at most; 0: for ever. Or until there is mail of one of these names: gives which.
+    /// Waits for mail (a signal or a child's result) of this name, with a timeout in milliseconds; 0 means no timeout.
+    /// If the list is not empty, waits for any name in it, and returns that name's index.
     Wait(Text, u64, Vec<Text>),
-    /// Begins a run: its key, the function's name and its arguments.
+    /// Starts a child run, given its key, its function's name and its arguments.
     Begin(Text, Text, Bytes),
-    /// Something outside had no result when a time limit ended.
+    /// Records that an external operation had no result when a timeout expired.
     Late,
 }
 
-/// What a step gave.
+/// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Given {
-    /// Nothing, or there was no row.
+    /// The step has no value, or the row is absent.
     Nothing,
     /// A value.
     Value(Bytes),
-    /// An older transaction holds the row: this one must let go of its own.
+    /// An older transaction holds the row, so this transaction must abort and release its locks (wait-die).
     Died,
-    /// The steps from this number on count no more.
+    /// The steps from this number on are rolled back.
     Back(u64),
-    /// Time ran out.
+    /// The time has expired.
     Late,
-    /// Nothing, since the run is cancelled, or the one that it waited for was.
+    /// The run was cancelled, or a child that it awaited was.
     Cancelled,
 }
 
 /// Why a run has no result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum NoResult {
-    /// The request makes no sense, for this reason.
+    /// The request is invalid, for this reason.
     Refused(String),
     /// The run was cancelled.
     Cancelled,
 }
 
-/// What a run does.
+/// The state of a run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum State {
-    /// Its function runs.
+    /// The function is running.
     Runs,
-    /// The step of this name is not over.
+    /// The run waits for the named step.
     Waits(Text),
-    /// Its function fails, for this reason, and is tried again.
+    /// The function is failing with this error, and is being retried.
     Fails(String),
-    /// It is being cancelled: for what it does outside is waited. In words.
+    /// The run is being cancelled, and waits for its current step. Holds a description.
     Stops(String),
-    /// It is over, with this result.
+    /// The run has finished with this result.
     Done(Bytes),
-    /// It is over without a result.
+    /// The run has ended without a result.
     Cancelled,
 }
 
-/// A run as it is now.
+/// The current state and history of a run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub struct Run {
     /// The function's name.
     pub function: Text,
-    /// Its arguments.
+    /// The encoded arguments.
     pub args: Bytes,
-    /// When it began, in milliseconds since 1970.
+    /// The start time, in milliseconds since 1970.
     pub born: u64,
-    /// What it does.
+    /// The run's state.
     pub state: State,
-    /// Its steps so far, which are forgotten some time after its end: number, name, what it gave, and when it was over.
+    /// The steps so far: number, name, result and completion time. They are deleted some time after the run ends.
     pub steps: Vec<(u64, Text, Given, u64)>,
 }
 
 impl State {
-    /// Of a run that goes on, by the step that is not over and the reason why its function fails.
+    /// The state of an unfinished run, given its pending step and its function's error.
     pub fn of(step: Option<(u64, Text)>, trouble: Option<String>) -> State {
         match (step, trouble) {
             (Some((_, name)), _) => State::Waits(shown(&name).into()),
@@ -203,7 +207,7 @@ impl State {
         }
     }
 
-    /// Of a run that is being cancelled, and has not heard of it.
+    /// The state of a run whose cancellation has not been delivered yet.
     pub fn stops(trouble: Option<String>) -> State {
         match trouble {
             Some(why) => State::Fails(format!("it is being cancelled, and {why}")),
@@ -211,14 +215,14 @@ impl State {
         }
     }
 
-    /// Of a run that is over.
+    /// The state of a finished run.
     pub fn over(result: Option<Bytes>) -> State {
         result.map_or(State::Cancelled, State::Done)
     }
 }
 
 impl Run {
-    /// With its steps, if it has any.
+    /// Builds a `Run`, and removes the marks from its steps' names.
     pub fn of(
         function: Text,
         args: Bytes,
@@ -233,12 +237,12 @@ impl Run {
 }
 
 impl Next {
-    /// Whether the function has come further.
+    /// Whether the function has made progress.
     pub fn gets_on(&self) -> bool {
         matches!(self, Next::Step(..) | Next::Done(_))
     }
-    /// Whether a run that is cancelled hears of it in the place of this step. What was done outside is kept, and another run is waited for.
-    /// One that is ended by `force` takes no further step.
+    /// Whether a pending cancellation replaces this step. The result of an external effect is still recorded, and a
+    /// child is still awaited. A run that is ended by `force` takes no further step.
     pub fn heeds(&self, force: bool) -> bool {
         match self {
             Next::Done(_) => false,
@@ -250,24 +254,25 @@ impl Next {
     }
 }
 
-/// When a function that fails is to be tried again at the latest, if it has no time limit.
+/// The retry deadline in [`Next::Fails`] for a function without a timeout.
 pub const NO_LIMIT: u64 = u64::MAX;
 
-/// What the reason begins with for which a run fails whose function nobody has.
+/// The start of the error of a run whose function neither the node nor any worker has.
 pub const NO_WORKER: &str = "neither the node's program nor a worker has a workflow";
 
-/// Why a run fails whose worker was given up.
+/// The error of a run whose worker has timed out.
 pub const WORKER_GONE: &str = "its worker is gone";
 
-/// What a step gives that has waited for the first of several things.
+/// The result of a `first` step: the index of the alternative that is ready.
 pub fn which(number: u64) -> Given {
     Given::Value(kept::encode(&number))
 }
 
-/// The name of the step that cancels another run, and waits for its end.
+/// The name of the step that cancels a child, and waits for its end.
 pub const CANCEL: &str = "cancel a run";
 
-/// What mail gives to a step. Runs that were cancelled send some without a value: who did not ask for that is cancelled, too.
+/// Converts mail to a step's result. A cancelled child sends no value, which cancels the parent too, unless this is the
+/// step that cancelled the child.
 pub fn arrived(step: &str, value: Option<Bytes>) -> Given {
     value.map_or(if shown(step) == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
 }
@@ -284,23 +289,23 @@ impl From<Option<Bytes>> for Write {
     }
 }
 
-/// In the name of a step as it is kept, before a mark of its kind and of the row or run that it is about. By that a function which has changed is not
-/// given the value of another step with the same name.
+/// Separates a stored step name from its *mark*, which identifies the step's kind, or its row or child. The mark keeps
+/// a changed function from receiving the value of a different step with the same name.
 const MARK: char = '\x1f';
 
-/// The marks of steps that the function does itself: `run`, `read`, and values that follow from the time.
+/// The mark of a `run` step. The function executes this kind of step itself, as it does [`READ`] and [`NOTED`] steps.
 pub const RUN: [char; 1] = ['o'];
-/// See [`RUN`].
+/// The mark of a `read` step.
 pub const READ: [char; 1] = ['r'];
-/// See [`RUN`].
+/// The mark of a step that records a time-dependent value.
 pub const NOTED: [char; 1] = ['n'];
 
-/// The name of a step without its mark.
+/// Returns a step's name without its mark.
 pub fn shown(name: &str) -> &str {
     name.rsplit_once(MARK).map_or(name, |(name, _)| name)
 }
 
-/// The same with one.
+/// Returns a step's name with a mark.
 pub fn marked(name: &str, mark: impl IntoIterator<Item = char>) -> Text {
     let mut marked = String::with_capacity(name.len() + 6);
     marked.push_str(name);
@@ -309,7 +314,7 @@ pub fn marked(name: &str, mark: impl IntoIterator<Item = char>) -> Text {
 }
 
 impl Step {
-    /// Its name as it is kept. Who has done something itself has marked what kind that was.
+    /// The step's name as it is stored, with its mark. Steps that the function executes itself are already marked.
     pub fn named(&self, name: &str) -> Text {
         let mut hasher = StableHasher::new(0);
         match self {
@@ -318,12 +323,12 @@ impl Step {
             Step::Wait(run, ..) if is_child(run) => hasher.bytes(run.as_bytes()),
             _ => return marked(name, []),
         }
-        // Five letters of six bits: most names stay short enough to be kept in place.
+        // Five characters of six bits each, so that most names stay short enough to be stored inline.
         let hash = hasher.finish();
         marked(name, (0..5).map(|at| char::from(b'0' + (hash >> (6 * at) & 63) as u8)))
     }
 
-    /// What it gives if it is over as soon as the node knows of it.
+    /// The step's result, if the step completes as soon as the node records it.
     pub fn at_once(&self) -> Option<Given> {
         match self {
             Step::Ran(value) => Some(Given::Value(value.clone())),
@@ -335,28 +340,29 @@ impl Step {
 }
 
 impl Job {
-    /// The run that waits for it.
+    /// The key of the run that waits for this job.
     pub fn run(&self) -> Text {
         self.owner.run.clone()
     }
 
-    /// Which step of which run it is.
+    /// Identifies the job's step: the run's key, its start time, and the step's number.
     pub fn step(&self) -> (Text, u64, u64) {
         (self.run(), self.owner.born, self.at)
     }
 
-    /// The transaction that holds the row afterwards.
+    /// The transaction that holds the row's lock after this job, if any.
     pub fn holds(&self) -> Option<Owner> {
         matches!(self.op, Op::Lock(_)).then(|| self.owner.clone())
     }
 
-    /// Whether it must not wait for this owner: *wait-die*. Who holds rows waits for younger ones only, so that nobody waits in a
-    /// circle. An earlier transaction of the same run is over: its rows are about to be free.
+    /// Whether this job must abort instead of waiting for `holder` (*wait-die*). A transaction that holds locks waits
+    /// only for younger ones, which prevents deadlock. It may also wait for an earlier transaction of the same run,
+    /// which has ended and is about to release its locks.
     pub fn dies(&self, holder: &Owner) -> bool {
         self.op == Op::Lock(false) && *holder < self.owner && holder.run != self.owner.run
     }
 
-    /// Carries it out on a row.
+    /// Applies the operation to a row's value. Returns the step's result and the write.
     pub fn apply(&self, value: Option<Bytes>) -> (Given, Write) {
         match &self.op {
             Op::Get | Op::Lock(_) => (value.into(), Write::Keep),
@@ -369,7 +375,7 @@ impl Job {
                 let old = match value.as_deref().map(kept::decode::<i64>) {
                     None => 0,
                     Some(Ok(old)) => old,
-                    // The table had another type once. The function finds that out.
+                    // The row was written with another type. The function detects that when it decodes the value.
                     Some(Err(_)) => return (value.into(), Write::Keep),
                 };
                 let new = kept::encode(&old.saturating_add(*n));
@@ -380,52 +386,54 @@ impl Job {
     }
 }
 
-/// What the name of a step that begins a run begins with.
+/// The name prefix of steps that start a child run.
 pub const BEGIN: &str = "begin ";
 
-/// Whether a run was begun with this step. (What a function calls so itself has a value.)
+/// Whether a recorded step started a child run. A user's step with such a name is distinguished by having a value.
 pub fn begins_run(name: &str, given: &Given) -> bool {
     *given == Given::Nothing && name.starts_with(BEGIN)
 }
 
-/// How long after a start a run is taken up: the first go on while the others still wait.
+/// The delay before a run resumes after a restart. Delays are staggered, so that the first runs proceed while others
+/// wait.
 pub fn spread(key: &str) -> Duration {
     let mut hasher = StableHasher::new(0);
     hasher.bytes(key.as_bytes());
     Duration::from_millis(hasher.finish() % 256)
 }
 
-/// The time from one moment to another, if that is later.
+/// The time from `from_ms` to `to_ms`, or zero if `to_ms` is earlier.
 pub fn between(from_ms: u64, to_ms: u64) -> Duration {
     Duration::from_millis(to_ms.saturating_sub(from_ms))
 }
 
-/// The key of the run that a run begins in a step. Another run that has the same key one day has other children.
+/// The key of the child started at step `at`. It includes `born`, so a later run that reuses the key has different
+/// children.
 pub fn child(run: &str, born: u64, at: u64) -> Text {
     format!("{run}/{born}-{at}").into()
 }
 
-/// Whether mail of this name is the result of a run.
+/// Whether `name` is the key of a child run, rather than the name of a signal.
 pub fn is_child(name: &str) -> bool {
     name.contains('/')
 }
 
-/// The run that began this one.
+/// The key of a run's parent, if it has one.
 pub fn parent(run: &str) -> Option<Text> {
     run.rsplit_once('/').map(|(parent, _)| parent.into())
 }
 
-/// The name of the step that ends a transaction whose writes count.
+/// The name of the step that commits a transaction.
 pub const COMMIT: &str = "commit";
-/// The name of the step that ends any other one.
+/// The name of the step that aborts a transaction.
 pub const ABORT: &str = "abort";
 
-/// Whether a run of this key may be begun from outside.
+/// Whether clients may use `key` as the key of a run or the name of a signal.
 pub fn is_free(key: &str) -> bool {
     !key.is_empty() && !key.contains('/')
 }
 
-/// Why a run is not begun.
+/// The error message for a key that [`is_free`] rejects.
 pub fn bad_key(key: &str) -> String {
     match key {
         "" => "a run's key is not empty".into(),
@@ -433,12 +441,12 @@ pub fn bad_key(key: &str) -> String {
     }
 }
 
-/// What is wrong with asking for a run by its key, if it was begun as another function or with other arguments.
+/// The error message if a request names an existing run, but with a different function or different arguments.
 pub fn differs(key: &str, asked: (&Text, &Bytes), begun: (&Text, &Bytes)) -> Option<String> {
     match asked {
         _ if asked == begun => None,
         (function, args) if function == begun.0 => {
-            // They begin with the mark of their type.
+            // Encoded arguments begin with a fingerprint of their type.
             let what = if args.get(..4) == begun.1.get(..4) {
                 "other arguments"
             } else {

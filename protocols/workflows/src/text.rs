@@ -1,4 +1,4 @@
-//! `Text`: an immutable text, short ones in place.
+//! [`Text`], an immutable string that is cheap to clone.
 
 use anabranch::core::data::{Schema, StableHasher};
 use anabranch::core::value::Value;
@@ -8,13 +8,13 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
-/// An immutable text. Unlike a `String`, a copy costs no allocation: short ones are in place, as those of [`Bytes`] are, and copies of long ones share
-/// memory. So it is for what rules copy from row to row, such as keys. In messages and on disk both are alike.
+/// An immutable string that clones without allocating. As in [`Bytes`], short strings are stored inline, and clones of
+/// long ones share memory. Use it for values that rules copy between rows, such as keys. It is encoded like a `String`.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text(Bytes);
 
 impl Hash for Text {
-    // Of equal texts both are in place, or neither is.
+    // Equal strings are either both inline or both on the heap, so they hash alike.
     #[inline]
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self.0.in_place() {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_like_a_string_to_others() {
+    fn encodes_and_formats_like_a_string() {
         let long = "ä".repeat(30);
         for text in ["", "Ada", &long] {
             let (name, string) = (Text::from(text), text.to_string());

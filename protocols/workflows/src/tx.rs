@@ -1,4 +1,4 @@
-//! Transactions: rows that change together, or not at all.
+//! Transactions, which change several rows atomically.
 
 use crate::ctx::{Ctx, Table};
 use crate::step::{ABORT, COMMIT, Given, Job, Op, Owner, Place, Step, Write};
@@ -6,16 +6,16 @@ use anabranch::{Bytes, Data, kept};
 use std::collections::BTreeMap;
 use std::future::pending;
 
-/// A transaction over rows of any tables, made by [`Ctx::begin`]. Functions of other modules take part by taking a `&mut Tx`.
+/// A transaction over rows of any tables, created by [`Ctx::begin`]. Helper functions take part through a `&mut Tx`.
 ///
-/// Others see all of what it writes, from its [`commit`](Tx::commit) on, or nothing: dropped without it, as by a `?`, it has written
-/// nothing. It sees rows as they are at one moment. Where two transactions want each other's rows, the younger one begins
-/// anew, and its function does not notice.
+/// Its writes become visible atomically at [`commit`](Tx::commit). If it is dropped without a commit, for example by
+/// `?`, it writes nothing. Its reads see a consistent state. In a lock conflict, the younger transaction restarts, and
+/// its function sees no error.
 pub struct Tx<'c> {
     ctx: &'c mut Ctx,
-    /// Once it holds a row.
+    /// Set once the transaction has requested its first lock.
     owner: Option<Owner>,
-    /// The rows that it holds.
+    /// The locked rows.
     rows: BTreeMap<Place, Row>,
 }
 
@@ -29,13 +29,13 @@ impl<'c> Tx<'c> {
         Tx { ctx, owner: None, rows: BTreeMap::new() }
     }
 
-    /// Reads a row, as this transaction has left it.
+    /// Reads a row, including this transaction's own writes.
     pub async fn get<K: Data, V: Data>(&mut self, table: Table<K, V>, key: impl Into<K>) -> Option<V> {
         let place = table.place(&key.into());
         let value = self.read(&place).await?;
         match kept::decode(&value) {
             Ok(value) => Some(value),
-            // Says so, and goes no further.
+            // Fails the function with the decoding error.
             Err(_) => Some(self.ctx.value(self.ctx.number(), &place.table, Given::Value(value)).await),
         }
     }
@@ -45,7 +45,7 @@ impl<'c> Tx<'c> {
         self.write(table.place(&key.into()), Some(kept::encode(&value))).await;
     }
 
-    /// Changes a row, which begins as its type's default, and gives what the change gives.
+    /// Applies `change` to a row, and returns the result of `change`. An absent row starts as its type's default.
     ///
     /// ```
     /// # use anabranch_workflows::{Ctx, Table};
@@ -81,17 +81,18 @@ impl<'c> Tx<'c> {
         self.write(table.place(&key.into()), None).await;
     }
 
-    /// Makes what it wrote so, for everybody and at once.
+    /// Commits the transaction: all its writes become visible atomically.
     pub async fn commit(mut self) {
         let Some(owner) = self.owner.clone() else { return };
         let write = |row: &Row| if row.written { row.value.clone().into() } else { Write::Keep };
         let rows = self.rows.iter().map(|(place, row)| (place.clone(), write(row))).collect();
         self.ctx.step(COMMIT, Step::Release(owner, rows)).await;
-        // Until then it may be cancelled, and dropped with its rows.
+        // Cleared only now: before this, a cancellation may drop the transaction, which must then release its locks.
         self.owner = None;
     }
 
-    /// For steps between those on rows. They must have no effect, because the transaction may restart.
+    /// The context, for steps between row operations. Those steps must have no effect, because the transaction may
+    /// restart.
     pub(crate) fn ctx(&mut self) -> &mut Ctx {
         self.ctx
     }
@@ -104,7 +105,7 @@ impl<'c> Tx<'c> {
         *self.row(&place).await = Row { value, written: true };
     }
 
-    /// A row that it holds from now on.
+    /// Returns a row, and locks it first if needed.
     async fn row(&mut self, place: &Place) -> &mut Row {
         if !self.rows.contains_key(place) {
             let value = self.lock(place).await;
@@ -128,7 +129,8 @@ impl<'c> Tx<'c> {
         }
     }
 
-    /// Frees all rows, waits for the one that somebody older holds, and begins anew: then none of these steps counts.
+    /// Releases all locks, waits until the older transaction has released `place`, and restarts. The steps so far are
+    /// rolled back.
     async fn go_back(&mut self, owner: Owner, place: &Place) -> Option<Bytes> {
         let first = owner.first;
         let rows = self.rows.keys().map(|place| (place.clone(), Write::Keep)).collect();

@@ -1,10 +1,10 @@
-//! Workers in other processes, which come and go.
+//! Remote workers, which run functions in other processes, and may join or leave at any time.
 //!
-//! Such a worker is a client. It asks each node for turns, again and again, and says what came of each. The rules only pass both on, to
-//! [`Elsewhere`], where the calls wait whose function the node's own program lacks. Nothing of this is durable: a turn that is lost
-//! has failed, and is tried again as any other.
+//! A remote worker is a client. It polls each node for turns, and reports the outcome of each. The rules only forward
+//! these requests to [`Elsewhere`], which holds the pending calls for functions that the node's program lacks. None of
+//! this is durable: a lost turn counts as failed, and is retried like any other.
 
-use crate::replay::{KEPT, PATIENCE, Worker};
+use crate::replay::{KEPT, TURN_TIMEOUT, Worker};
 use crate::rules::workflows::Client;
 use crate::service::PAUSE;
 use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn, WORKER_GONE, shown};
@@ -24,45 +24,47 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// A worker for which there is nothing to do is told so after this time, and asks again.
+/// The long-poll timeout: an idle worker gets an empty response after this time, and polls again.
 const POLL: Duration = Duration::from_secs(1);
-/// One that has not asked for so long is gone.
+/// A worker that has not polled for this long is considered dead.
 const SILENT: Duration = Duration::from_secs(3);
-/// A worker that has begun nothing for so long gives its turns back.
+/// A worker whose thread has been blocked for this long returns the turns that it has not begun.
 const BLOCKED: Duration = Duration::from_secs(2);
-/// Runs without a worker look for one after so many milliseconds. If they are many, one looks in each millisecond, for which it waits so long at most.
+/// The shortest and longest retry delay, in milliseconds, of a run without a worker. Such runs retry at one per
+/// millisecond.
 const LOOKS: (u64, u64) = (1000, 60_000);
 
 fn random() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// The workers that a node's process has heard of.
+/// The remote workers known to a node's process.
 #[derive(Default)]
 pub(crate) struct Elsewhere(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
     workers: BTreeMap<u64, Remote>,
-    /// Turns that are not over, by number: who has it, and who waits for it.
+    /// The turns in flight, by number: the worker's ID, and the channel to the waiting call.
     open: HashMap<u64, (u64, oneshot::Sender<Result<Next, String>>)>,
-    /// Who had a run's last turn: nobody else may go on with a function that it has kept. The later runs, and those before them.
+    /// The worker of each run's last turn. Only that worker may resume its suspended function. There are two
+    /// generations, the newer first.
     keepers: [HashMap<(Text, u64), u64>; 2],
-    /// When the last run without a worker will look for one.
+    /// The latest retry time assigned to a run without a worker.
     looks_at: u64,
 }
 
-/// A worker, as a node sees it.
+/// A node's view of a remote worker.
 struct Remote {
     functions: Vec<Text>,
     heard: Instant,
-    /// How many turns it has, and when it was last given one.
+    /// The number of its turns in flight, and when it was last assigned one.
     load: (usize, Instant),
-    /// Those that it has yet to ask for.
+    /// Assigned turns that it has not fetched yet.
     waiting: Vec<(u64, Turn)>,
-    /// Its last question that was answered with some, and these.
+    /// The number and the turns of the last poll that was served, in case that poll is repeated.
     told: (u64, Vec<(u64, Turn)>),
-    /// The number of its last question.
+    /// The number of its latest poll.
     asked: u64,
     wake: Arc<Notify>,
 }
@@ -82,7 +84,7 @@ impl Known {
         later.extend(worker.map(|worker| (run, worker)));
     }
 
-    /// Forgets who is silent, which ends the wait for its turns.
+    /// Removes the workers that have timed out, which fails their turns.
     fn expire(&mut self) {
         let before = self.workers.len();
         self.workers.retain(|_, Remote { heard, load: (turns, _), functions, .. }| {
@@ -98,12 +100,12 @@ impl Known {
         if self.workers.len() < before {
             let workers = &self.workers;
             self.open.retain(|_, (worker, _)| workers.contains_key(worker));
-            // It may come back, and lack what it was told last.
+            // A removed worker may return without having received its last turn.
             self.keepers.iter_mut().for_each(|all| all.retain(|_, worker| workers.contains_key(worker)));
         }
     }
 
-    /// Gives a turn to a worker; or says what comes of it, if there is none.
+    /// Assigns a turn to a worker. If there is no suitable worker, returns the turn's outcome as `Err`.
     fn give(&mut self, turn: Turn) -> Result<(u64, oneshot::Receiver<Result<Next, String>>), Box<Next>> {
         self.expire();
         let run = (turn.run.clone(), turn.born);
@@ -121,7 +123,7 @@ impl Known {
             _ => self.keeper(&turn).ok_or(Next::Forgotten)?,
         };
         let worker = self.workers.get_mut(&id).filter(|w| !w.functions.is_empty()).ok_or(Next::Forgotten)?;
-        // A worker may answer a node that has been restarted since.
+        // Turn numbers are random, because a worker may report to a node that has restarted since.
         let (number, (did, done)) = (random(), oneshot::channel());
         worker.load = (worker.load.0 + 1, Instant::now());
         worker.waiting.push((number, turn));
@@ -131,7 +133,7 @@ impl Known {
         Ok((number, done))
     }
 
-    /// A turn is over, or nobody waits for it any more.
+    /// Removes a turn that has completed or was abandoned.
     fn close(&mut self, number: u64) -> Option<oneshot::Sender<Result<Next, String>>> {
         let (id, did) = self.open.remove(&number)?;
         self.workers.entry(id).and_modify(|worker| worker.load.0 -= 1);
@@ -139,7 +141,7 @@ impl Known {
     }
 }
 
-/// Ends a turn also if its call is dropped.
+/// A guard that closes a turn even if its call is dropped.
 struct Open<'e>(&'e Elsewhere, u64);
 
 impl Drop for Open<'_> {
@@ -153,12 +155,12 @@ impl Elsewhere {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether one of them had the run's last turn.
+    /// Whether a remote worker had the run's last turn.
     pub fn keeps(&self, turn: &Turn) -> bool {
         self.known().keeper(turn).is_some()
     }
 
-    /// Has one of them say what a function does next.
+    /// Runs a turn on a remote worker, and returns the function's next action.
     pub async fn advance(&self, turn: Turn) -> Result<Next, String> {
         let now = turn.now;
         let (number, mut done) = match self.known().give(turn) {
@@ -175,7 +177,7 @@ impl Elsewhere {
         }
     }
 
-    /// Hears a worker. Gives its next turns, if it asks for some.
+    /// Handles a worker's report. For a poll, returns the worker's next turns.
     pub async fn meet(&self, report: Report) -> Vec<(u64, Turn)> {
         let (id, question, functions) = match report {
             Report::Ready(id, question, functions) => (id, question, functions),
@@ -219,7 +221,7 @@ impl Elsewhere {
     }
 }
 
-/// Works for the nodes of a deployment until it is told to stop.
+/// Runs turns for the nodes of a deployment until `stop` completes.
 pub(crate) async fn work(
     deployment: &Deployment,
     worker: Worker,
@@ -241,7 +243,7 @@ pub(crate) async fn work(
         }
         Ok(())
     };
-    // A function that blocks its thread must not make the worker look gone.
+    // Polls from a separate thread, so that a function that blocks its own thread does not make the worker appear dead.
     std::thread::Builder::new().name("worker".into()).spawn(move || _ = ends.send(runtime.block_on(talk)))?;
     let mut ended = pin!(async { ended.await.expect("the thread says how it ends") });
     tokio::select! {
@@ -251,12 +253,12 @@ pub(crate) async fn work(
     ended.await
 }
 
-/// Comes back when nobody can change the value any more.
+/// Returns once the sender has been dropped.
 async fn dropped(mut value: watch::Receiver<bool>) {
     while value.changed().await.is_ok() {}
 }
 
-/// Each node's name, with a number that is routed to it.
+/// Returns each node's name, with a lane number that routes to that node.
 fn lanes(deployment: &Deployment) -> Vec<(String, u64)> {
     let layout = deployment.layout();
     let size = &layout.roles[0];
@@ -272,19 +274,19 @@ fn lanes(deployment: &Deployment) -> Vec<(String, u64)> {
     seats.map(lane).collect()
 }
 
-/// A worker's dealings with one node.
+/// A worker's connection to one node.
 struct Lane {
     client: Client,
     node: String,
     lane: u64,
-    /// A report that is longer may not fit into a frame.
+    /// A report above this size may not fit into a frame.
     most: usize,
     worker: Arc<Worker>,
-    /// Where functions run.
+    /// The runtime on which functions run.
     functions: Handle,
 }
 
-/// Ends a task when it is dropped.
+/// A guard that aborts a task when it is dropped.
 struct Aborts(AbortHandle);
 
 impl Drop for Aborts {
@@ -294,7 +296,8 @@ impl Drop for Aborts {
 }
 
 impl Lane {
-    /// Asks for turns, and carries them out. Who stops, or cannot run anything, offers no function, and keeps the turns that it has begun.
+    /// Polls for turns, and runs them. A stopping or blocked worker offers no functions, but keeps the turns that it
+    /// has begun.
     async fn work(self, stopping: watch::Receiver<bool>) {
         let (id, mut question, mut turns) = (random(), 1, JoinSet::new());
         let probe = || (self.functions.spawn(async {}), Instant::now());
@@ -329,11 +332,11 @@ impl Lane {
         }
     }
 
-    /// Begins a turn, and gives what tells the node of its end.
+    /// Starts a turn. The returned future reports its outcome to the node.
     fn turn(&self, number: u64, turn: Turn) -> impl Future<Output = ()> + use<> {
         let (now, (begins, begun)) = (turn.now, oneshot::channel());
         let next = self.worker.clone().advance(turn);
-        // A turn that was given back does not begin.
+        // A turn that was already returned to the node must not start.
         let task = self
             .functions
             .spawn(async move { if begins.send(()).is_ok() { next.await } else { Ok(Next::Forgotten) } });
@@ -342,16 +345,16 @@ impl Lane {
         async move {
             let mut next = match timeout(BLOCKED, begun).await {
                 Err(_) => Ok(Next::Fails("another function blocks the thread of its worker".into(), now)),
-                Ok(_) => match timeout(PATIENCE, task).await {
+                Ok(_) => match timeout(TURN_TIMEOUT, task).await {
                     Ok(Ok(next)) => next,
                     Ok(Err(error)) => {
                         Err(error.try_into_panic().map_or("its worker ends".into(), |p| panicked(&*p)))
                     }
-                    Err(_) => Err(format!("no response within {PATIENCE:?}")),
+                    Err(_) => Err(format!("no response within {TURN_TIMEOUT:?}")),
                 },
             };
             drop(aborts);
-            // After that the node has given this worker up.
+            // After this time, the node considers the worker dead.
             let until = Instant::now() + SILENT * 2;
             while Instant::now() < until {
                 match client.work(lane, Report::Did(number, next.clone().into())).await {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 pub(super) struct Reply {
     pub version: u64,
     pub performed: Option<Performed>,
-    /// Parsed one at a time, so that a mistake in a later command does not lose the performed step.
+    /// Parsed one at a time, so that an error in a later command does not lose the performed step.
     #[serde(default)]
     pub commands: Vec<Value>,
 }
@@ -32,7 +32,7 @@ impl Performed {
 }
 
 impl Reply {
-    /// A step name and a text, for people.
+    /// A step name and a description, for display.
     pub fn summary(self) -> (String, String) {
         match self.performed {
             Some(Performed { step, error: Some(message), .. }) => (step, format!("the error {message:?}")),
@@ -100,7 +100,7 @@ impl Position {
 }
 
 impl Command {
-    /// Why the command is not allowed there, if it is not.
+    /// The reason why the command is not allowed at `position`, if there is one.
     pub fn refusal(&self, position: Position) -> Option<&'static str> {
         let (refused, why) = match self {
             Command::Get { .. }

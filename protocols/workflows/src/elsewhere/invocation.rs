@@ -23,20 +23,20 @@ use tokio::runtime::Handle;
 
 pub(super) struct Invocation {
     pub function: Arc<Signature>,
-    /// The runs that it has spawned, by key.
+    /// The child runs that this invocation has spawned, by key.
     pub children: BTreeMap<String, Arc<Signature>>,
     functions: Signatures,
     run: String,
     arguments: Value,
     steps: Vec<Value>,
-    /// What is left of the last response.
+    /// The remaining commands of the last response.
     commands: VecDeque<Value>,
 }
 
 /// The external step that a request lets the function perform, with its idempotency key.
 pub(super) enum Permit {
     Nothing,
-    /// For a function that may have version 1, which does not announce its steps.
+    /// For a function that may use version 1, which does not announce its steps.
     AnyStep(CallId),
     Step(String, CallId),
 }
@@ -58,7 +58,7 @@ pub(super) enum Action {
     Timeout(Duration),
     Uninterrupted,
     End,
-    /// With a result or a final error.
+    /// Ends the function with a result or a final error.
     Return(Bytes),
     Cancelled,
 }
@@ -76,7 +76,7 @@ struct Request<'a> {
     steps: &'a [Value],
 }
 
-/// What a caller is told about the stored result of a function: a value, or a final error.
+/// Decodes a function's stored result for its caller: a value, or a final error.
 pub(super) fn outcome(function: &Signature, result: &[u8]) -> Result<Value, String> {
     final_error(result).map_or_else(|| function.result.decode(result), Err)
 }
@@ -132,7 +132,7 @@ impl Invocation {
 
     /// Sends one request. After an error, the engine retries it.
     pub async fn ask(&self, permit: Permit, position: Position, way: Way) -> Result<Said, String> {
-        // Tools replay functions without a runtime, and must not reach them.
+        // Tools replay functions without a runtime, and must not send requests.
         if Handle::try_current().is_err() {
             return pending().await;
         }
@@ -187,7 +187,7 @@ impl Invocation {
         Ok(said)
     }
 
-    /// Mistakes are found before the response is recorded, so that a corrected function can continue the run.
+    /// Validates a response before it is recorded, so that a corrected function can continue the run.
     fn understand(&self, response: &Value, permit: &Permit, position: Position) -> Result<Said, String> {
         if response.get("version").is_none() {
             return match permit {

@@ -1,4 +1,4 @@
-//! Requests to one function: how many at a time, and for how long.
+//! Sends requests to one HTTP function, with a concurrency limit and a timeout.
 
 use crate::ctx::Way;
 use anabranch_http::{Endpoint, Received};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The longest response.
+/// Maximum size of a response.
 const RESPONSE_BYTES: usize = 16 << 20;
 /// The most requests in flight to one function. Small servers have a short backlog, and a client that overflows it
 /// retries only after seconds.
@@ -17,7 +17,7 @@ const AT_ONCE: usize = 64;
 const TURN: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where a function is.
+/// The endpoint of an HTTP function.
 pub(crate) struct Remote {
     pub endpoint: Arc<Endpoint>,
     slots: Semaphore,

@@ -28,7 +28,7 @@ fn decode(bytes: &[u8]) -> Result<Value, String> {
     serde_json::from_str(&text).map_err(|error| error.to_string())
 }
 
-/// What the function is told about an operation: a value, or a final error.
+/// The result of an operation as the function receives it: a value, or a final error.
 pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, String> {
     let found = match given {
         Given::Value(bytes) => Some(bytes),

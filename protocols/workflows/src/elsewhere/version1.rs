@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-/// Gives the function's result, or `None` once the function has responded in version 2.
+/// Returns the function's result, or `None` once the function has responded in version 2.
 pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<Bytes> {
     let past = ctx.past();
     let last = loop {
@@ -37,7 +37,7 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<By
     }
 }
 
-/// The function's next step, as it is told of it later; or the response that ends version 1.
+/// Executes the function's next step, and returns its record for `steps`, or else the response that ends version 1.
 async fn next(ctx: &mut Ctx, invocation: &Invocation) -> ControlFlow<Said, Value> {
     let way = ctx.way(ASK);
     let said: Said = ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, way)).await;
@@ -63,7 +63,7 @@ pub(super) async fn signal(ctx: &mut Ctx, name: &str, within: Duration) -> Value
     answer.and_then(|Json(text)| serde_json::from_str::<Value>(&text).ok()).unwrap_or_default()
 }
 
-/// What is wrong is found before it is kept, so that the function can be put right.
+/// Validates a response before it is recorded, so that a corrected function can continue the run.
 pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, String> {
     let name = |value: &Value| {
         value.as_str().filter(|name| *name != VERSION_2).map(str::to_string).ok_or("a name is a string")
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_functions() {
+    fn parses_valid_responses() {
         answers(json!({ "result": 3 }), Ok(Said::Done(Json("3".into()))));
         answers(json!({ "step": "pay", "value": [1] }), Ok(Said::Did("pay".into(), Json("[1]".into()))));
         answers(json!({ "step": "pay" }), Ok(Said::Did("pay".into(), Json("null".into()))));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_of_functions() {
+    fn rejects_invalid_responses() {
         answers(json!({ "result": [3] }), Err("`u64` is expected"));
         answers(json!({ "sleep": "long" }), Err("number of seconds"));
         answers(json!({ "signal": "a/b" }), Err("without a `/`"));

@@ -11,7 +11,7 @@ use anabranch::Bytes;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Gives the function's result or final error.
+/// Returns the function's result or final error.
 pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Bytes {
     let past = ctx.past();
     // For each open block, the scope around it. The function ends its blocks itself, even after an interruption.
@@ -117,7 +117,7 @@ async fn perform(ctx: &mut Ctx, invocation: &mut Invocation, name: &str, positio
     invocation.accept(reply);
 }
 
-/// Waits for the end of a child. One that this step cancelled has the value null.
+/// Waits for the end of a child. If this step cancelled the child, the value is null.
 async fn wait(ctx: &mut Ctx, step: &str, key: Text, function: &Signature) -> Result<Value, String> {
     let (_, given) = ctx.wait(step, key, Duration::ZERO).await;
     match given {

@@ -1,5 +1,5 @@
-//! Tests of workflows in a simulated world. Nodes crash, messages and calls are lost, and each function is interrupted after any of its
-//! steps. The functions are those of the program; only what they do outside has to be ready at once.
+//! Tests workflows under deterministic simulation. Nodes crash, messages and calls are lost, and functions are
+//! interrupted after any step. The functions run unchanged, but their external operations must complete immediately.
 //!
 //! ```
 //! use anabranch_workflows::{Ctx, Table, Workflow};
@@ -39,7 +39,7 @@ use anabranch_workflows::{Definition, Signal, Workflow, protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Clone, Debug)]
 pub struct Ask {
     request: &'static str,
@@ -47,12 +47,12 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// Begins or finds a run, and waits for its result.
+    /// Starts a run unless it exists, and waits for its result.
     pub fn run<A: Data, R: Data>(workflow: Workflow<A, R>, key: &str, args: A) -> Ask {
         let args = vec![Value::str(key), Value::str(workflow.name()), Value::Bytes(kept::encode(&args))];
         Ask { request: "run", args }
     }
-    /// Begins a run, and does not wait for its result.
+    /// Starts a run, and does not wait for its result.
     pub fn start<A: Data, R: Data>(workflow: Workflow<A, R>, key: &str, args: A) -> Ask {
         Ask { request: "launch", ..Ask::run(workflow, key, args) }
     }
@@ -60,36 +60,37 @@ impl Ask {
     pub fn cancel(key: &str) -> Ask {
         Ask { request: "cancel", args: vec![Value::str(key), Value::Bool(false)] }
     }
-    /// Answers a signal.
+    /// Sends a signal to a run.
     pub fn signal<T: Data>(key: &str, signal: Signal<T>, value: T) -> Ask {
         let args = vec![Value::str(key), Value::str(signal.name()), Value::Bytes(kept::encode(&value))];
         Ask { request: "signal", args }
     }
 }
 
-/// What the clients of one world asked, and what they were told.
+/// The history of one simulation: the clients' requests, and the responses that they received.
 pub struct Told<'a>(&'a RunEnd<'a>);
 
-/// A run as clients saw it. Times are those of the simulated world.
+/// A run as clients observed it. Times are in simulated microseconds.
 #[derive(Clone, Debug)]
 pub struct Run<A, R> {
-    /// Its key.
+    /// The run's key.
     pub key: String,
-    /// Its arguments.
+    /// The run's arguments.
     pub args: A,
-    /// When somebody first asked for it.
+    /// When a client first requested the run.
     pub asked_us: u64,
-    /// When somebody was first told its result.
+    /// When a client first received the run's result.
     pub told_us: Option<u64>,
-    /// Its result. `None`: nobody was told, or it was cancelled. It may have done something, and may still.
+    /// The result, or `None` if no client received it or the run was cancelled. Such a run may have had effects, or
+    /// have them later.
     pub result: Option<R>,
 }
 
 impl Told<'_> {
-    /// The runs of a function that clients asked for. Those who asked for one key asked for one run.
+    /// The runs of `workflow` that clients requested. Requests with the same key count as one run.
     ///
     /// # Panics
-    /// If the function has other types.
+    /// If the recorded arguments or results do not have the types of `workflow`.
     pub fn runs<A: Data, R: Data>(&self, workflow: Workflow<A, R>) -> Vec<Run<A, R>> {
         let mut runs: BTreeMap<String, Run<A, R>> = BTreeMap::new();
         for call in self.0.calls.iter().filter(|call| self.0.shapes.request(call.tag).name == "run") {
@@ -115,7 +116,7 @@ impl Told<'_> {
     }
 }
 
-/// A world that is the same each time.
+/// Disables all random variation, so that every simulation is the same.
 const NOTHING: Vary = Vary {
     delays: false,
     batches: false,
@@ -131,15 +132,15 @@ const NOTHING: Vary = Vary {
     silence_us: 0,
 };
 
-/// Results of what is done outside take longer than this.
+/// The results of external operations take longer than this to arrive.
 const SOON_US: u64 = 20;
 
-/// What a run is reported for in which clients were told something wrong.
+/// The name of the property that is reported when the user's check fails.
 const CHECK: &str = "told";
 
 type Check = fn(&Told<'_>) -> Result<(), String>;
 
-/// Many simulated worlds, each with its own faults: two nodes, eight clients.
+/// A campaign of simulations with two nodes and eight clients. Each simulation has its own faults.
 pub struct Worlds {
     protocol: &'static dyn Protocol,
     workload: Workload,
@@ -148,7 +149,8 @@ pub struct Worlds {
 }
 
 impl Worlds {
-    /// `ask` says what the n-th request of a world is. `check` says what is wrong with what clients were told, if anything.
+    /// Creates a campaign. `ask` generates the n-th request of a simulation. `check` returns an error if its history is
+    /// wrong.
     pub fn new(
         functions: impl IntoIterator<Item = Definition>,
         ask: impl Fn(&mut Dice, u32) -> Ask + Send + Sync + 'static,
@@ -163,15 +165,15 @@ impl Worlds {
         Worlds { protocol, workload, check, requests: 40 }
     }
 
-    /// With so many requests each, in the same time; 40 unless said otherwise.
+    /// Sets the number of requests per simulation (default 40). They are sent within the same simulated time.
     pub fn requests(self, requests: u32) -> Worlds {
         Worlds { requests, ..self }
     }
 
-    /// Runs so many worlds.
+    /// Runs `worlds` simulations.
     ///
     /// # Panics
-    /// If something is wrong in one. The message says what clients asked there and were told.
+    /// If a simulation fails. The message lists its requests and responses.
     pub fn pass(self, worlds: u64) {
         let report = campaign(&|| self.tester(), &self.workload, &self.options(worlds), &found_at_once)
             .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
@@ -184,12 +186,12 @@ impl Worlds {
             };
             panic!("{failure}\n{help}{}", self.story(failure.smallest().0));
         }
-        // What else a campaign may lack concerns the library's own rules, which have their own tests.
+        // The campaign's other coverage goals concern the library's rules, which have their own tests.
         let [answered, ..] = report.requests;
         assert!(answered > 0, "no client ever got a response, so nothing was checked\n{report}");
     }
 
-    /// What clients asked in a world and were told, a line each.
+    /// Formats a simulation's requests and responses, one request per line.
     fn story(&self, plan: &Plan) -> String {
         let Ok(tester) = self.bare() else { return String::new() };
         let end = RunEnd { plan, calls: &tester.run(plan).calls, shapes: &tester.shapes };
@@ -197,12 +199,15 @@ impl Worlds {
         format!("Clients asked and were told:\n{told}")
     }
 
-    /// Runs one world in which nothing goes wrong, and then the same for each moment at which something is sent, heard or written there: each node dies then, in turn
-    /// before it has written down what it did, after that, and after others have heard of it. One client asks, so that few requests will do:
-    /// a small workflow has some hundred moments. Gives the number of worlds.
+    /// Runs one simulation without faults, and then repeats it with a crash of each node at each moment at which a
+    /// message is sent or delivered, or a record is written. Returns the number of simulations.
+    ///
+    /// The crash point cycles through three cases: before the node has written its record, after that, and after it has
+    /// released its outputs. There is only one client, and a few requests are enough: a small workflow has a few
+    /// hundred such moments.
     ///
     /// # Panics
-    /// If something is wrong in one.
+    /// If a simulation fails.
     pub fn die_at_every_step(self) -> usize {
         let tester = self.tester().unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         let shape =
@@ -215,7 +220,8 @@ impl Worlds {
             }
         };
         right(outcome, &calm);
-        // What is neither sent nor written is gone with a node whenever it dies: a world that waits has no moments.
+        // State that is neither sent nor written is lost whenever the node crashes, so idle periods need no crash
+        // points.
         let counts = |what: &What| {
             matches!(
                 what,
@@ -226,7 +232,7 @@ impl Worlds {
         let moments: BTreeSet<u64> = steps.map(|step| step.time_us).collect();
         let turns = [Point::Unwritten, Point::Flushed, Point::Released].into_iter().cycle();
         let mut moments: Vec<(u64, Point)> = moments.into_iter().zip(turns).collect();
-        // Something was done outside, and its result is not yet heard of.
+        // Also crashes after each external effect, before its result has arrived.
         let done = |what: &What| matches!(what, What::Send { from, to, fact, .. } if from == to && fact.relation.starts_with("outside"));
         let done = trace.steps.iter().filter(|step| done(&step.what));
         moments.extend(done.map(|step| (step.time_us + SOON_US, Point::Now)));
@@ -249,10 +255,10 @@ impl Worlds {
         worlds
     }
 
-    /// Runs at most so many worlds, to see that the check finds a mistake which was made on purpose.
+    /// Runs up to `worlds` simulations, and asserts that the check finds an injected bug.
     ///
     /// # Panics
-    /// If it does not, or if something else is wrong first.
+    /// If the check never fails, or if a different property fails first.
     pub fn fail(self, worlds: u64) {
         let options = Options { shrink: 0, ..self.options(worlds) };
         let report = campaign(&|| self.tester(), &self.workload, &options, &|_| {})
@@ -265,9 +271,9 @@ impl Worlds {
     }
 
     fn options(&self, seeds: u64) -> Options {
-        // So do `Workflows::start` and the like.
+        // Clients retry until they get a response, as `Workflows::start` and the other methods do.
         let shape = Shape { requests: self.requests, insists: true, repeats: false, ..Shape::default() };
-        // In their own tests the rules are compared with what was compiled of them, and their messages repeat.
+        // The library's own tests cover duplicate messages, and compare the compiled rules with the interpreter.
         Options { seeds, shape, compare: 0, shrink: 100_000, ..Options::default() }
     }
 
@@ -275,7 +281,7 @@ impl Worlds {
         let pauses = [("first_pause", 20), ("longest_pause", 500)];
         let pauses = pauses.map(|(name, ms)| (name.to_string(), Value::Int(ms)));
         let mut tester = Tester::new(self.protocol, layout(), pauses.into())?;
-        // What the rules' own properties find stays so, and each look lists all locks and runs.
+        // Checks the rules' properties rarely: a violation persists, and each check lists all locks and runs.
         tester.every = 64;
         Ok(tester)
     }
@@ -287,7 +293,7 @@ impl Worlds {
     }
 }
 
-/// A request with its answer.
+/// Formats a request and its response.
 fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
     let known = |what: String, bytes: &[u8]| {
         let schema = protocol.functions().and_then(|functions| functions.inside(&what));

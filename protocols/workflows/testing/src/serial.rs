@@ -1,4 +1,4 @@
-//! Whether transactions are strictly serializable, by what clients were told of them.
+//! Checks whether transactions are strictly serializable, from the results that clients observed.
 
 use crate::Run;
 use anabranch::core::value::Value;
@@ -6,16 +6,17 @@ use anabranch_verifier::check::Verdict;
 use anabranch_verifier::check::serial::{Promise, check};
 use anabranch_verifier::history::{Event, History, Kind, Process};
 
-/// What a transaction did with a row that is a list: one that grows at its end, so that each value says who wrote it, and their order when.
+/// An operation on a row that holds an append-only list. Each value identifies its writer, and the list gives the write
+/// order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Did {
-    /// It put a value at the end of a row. No other one has put the same there.
+    /// Appends a value (second field) to a row (first field). The value must be unique within that row.
     Append(String, String),
-    /// It read a row, and found these values.
+    /// Reads a row, and finds these values.
     Read(String, Vec<String>),
 }
 
-/// A transaction, as the run says that it was in.
+/// A transaction's operations, and the real-time interval of its run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
     asked_us: u64,
@@ -24,17 +25,17 @@ pub struct Transaction {
 }
 
 impl<A, R> Run<A, R> {
-    /// A transaction of this run. It took place between when the run was asked for and when its result was known; if nobody was told that, at
-    /// any later time, or never.
+    /// Describes a transaction of this run. It took effect between the run's first request and its first result. If no
+    /// client received a result, it took effect at any later time, or never.
     pub fn did(&self, steps: Vec<Did>) -> Transaction {
         Transaction { asked_us: self.asked_us, told_us: self.told_us, steps }
     }
 }
 
-/// Looks for an order of the transactions, one after the other, that explains what each read and keeps real time.
+/// Searches for a serial order of the transactions that explains all reads and respects real time.
 ///
 /// # Errors
-/// If there is none, with the transactions that contradict each other.
+/// If there is none. The message names the conflicting transactions.
 pub fn strictly_serializable(transactions: impl IntoIterator<Item = Transaction>) -> Result<(), String> {
     match check(&history(transactions.into_iter().collect()), Promise::Strict) {
         Verdict::Ok => Ok(()),
@@ -42,14 +43,14 @@ pub fn strictly_serializable(transactions: impl IntoIterator<Item = Transaction>
     }
 }
 
-/// Each transaction is a process of its own: only time orders them.
+/// Makes each transaction a separate process, so that only real time orders them.
 fn history(transactions: Vec<Transaction>) -> History {
     let mut moments: Vec<(u64, Kind, usize)> = Vec::new();
     for (i, transaction) in transactions.iter().enumerate() {
         moments.push((transaction.asked_us, Kind::Invoke, i));
         moments.extend(transaction.told_us.map(|at| (at, Kind::Ok, i)));
     }
-    // What begins when another one ends may come before it: beginnings are first.
+    // At equal times, invocations sort first, so that the two transactions count as concurrent.
     moments.sort_unstable();
     let event = |(index, (time_us, kind, i)): (usize, (u64, Kind, usize))| Event {
         index,
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_serial() {
+    fn a_serial_history_is_accepted() {
         let look = |seen: &[&str]| vec![read("hotel", seen), read("flight", seen)];
         let all = [
             txn(0, 9, both("a")),
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_a_transaction_is_found() {
+    fn read_skew_is_found() {
         let half = vec![read("hotel", &["a"]), read("flight", &[])];
         let found = strictly_serializable([txn(0, 9, both("a")), txn(1, 9, half)]).expect_err("read skew");
         assert!(found.starts_with("G-single read skew"), "{found}");
@@ -118,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_see_what_is_long_over_is_found() {
+    fn a_stale_read_is_found() {
         let late = vec![read("hotel", &[]), read("flight", &[])];
         assert!(strictly_serializable([txn(0, 5, both("a")), txn(6, 9, late)]).is_err());
     }
 
     #[test]
-    fn what_nobody_was_told_may_have_been_or_not() {
+    fn an_unacknowledged_transaction_may_or_may_not_commit() {
         let unknown = Transaction { asked_us: 0, told_us: None, steps: both("a") };
         for seen in [&["a"][..], &[]] {
             let look = vec![read("hotel", seen), read("flight", seen)];
