@@ -1,4 +1,4 @@
-//! Redis' protocol over sockets: a cluster in this process, and what the edge does with clients and outcomes of all kinds.
+//! Tests the RESP proxy over sockets, with an in-process cluster and with mock lanes that fail in various ways.
 
 use anabranch::client::CallError;
 use anabranch::core::machine::Machine;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const NODES: u32 = 3;
 
-/// Serves on a thread that ends with this process: what `make` gives takes the listener.
+/// Runs the server that `make` returns, on a thread that lasts until the process exits.
 fn serve<F: Future + 'static>(
     make: impl FnOnce(tokio::net::TcpListener) -> F + Send + 'static,
 ) -> SocketAddr {
@@ -48,7 +48,7 @@ impl Client {
     }
 }
 
-/// A cluster and its edge.
+/// Starts a cluster and its RESP proxy.
 fn start(scaled: bool, dir: Option<&Path>) -> (LocalCluster, SocketAddr) {
     let protocol = anabranch_kv::protocol(scaled);
     let deployment = anabranch_kv::deployment(protocol, "kv", NODES, 0, dir);
@@ -80,7 +80,7 @@ fn a_minority_of_each_role_may_die() {
 }
 
 #[test]
-fn the_scaled_form_serves_the_same() {
+fn the_scaled_protocol_gives_the_same_replies() {
     let (_cluster, address) = start(true, None);
     Client::new(address).ask("SET a 1\r\nINCR a\r\nGET a\r\n", "+OK\r\n:2\r\n$1\r\n2\r\n");
 }
@@ -96,7 +96,7 @@ fn data_outlives_the_cluster() {
     Client::new(address).ask("HGET h f\r\nINCR a\r\n", "$1\r\nv\r\n:2\r\n");
 }
 
-/// A store in the place of a deployment. Some outcomes get lost.
+/// A lane backed by a local store. Batches that contain `lose` or `refuse` fail.
 struct Lossy(KvStore);
 
 impl Lane for Lossy {
@@ -116,14 +116,14 @@ fn lossy() -> SocketAddr {
     stores(1)
 }
 
-/// Groups of one store each.
+/// Serves `shards` shards, each backed by one local store.
 fn stores(shards: usize) -> SocketAddr {
     let lanes = move |_| Lanes { log: vec![Lossy(KvStore::default())], reads: Vec::new() };
     serve(move |listener| edge::serve(listener, (0..shards).map(lanes).collect(), false, None))
 }
 
 #[test]
-fn an_unknown_outcome_closes_the_connection_without_a_word() {
+fn an_unknown_outcome_closes_the_connection_without_a_reply() {
     let address = lossy();
     let mut client = Client::new(address);
     client.ask("SET a refuse\r\n", "-TRYAGAIN not done: nobody leads\r\n");
@@ -141,7 +141,7 @@ fn a_failure_names_its_group() {
     client.ask("SET b refuse\r\n", "-TRYAGAIN not done in group 0: nobody leads\r\n");
 }
 
-/// A lane that never answers what has `hang` in it, and says when it has got that.
+/// A lane that never responds to a batch that contains `hang`, and reports when it receives one.
 struct Hanging(KvStore, std::sync::mpsc::Sender<()>);
 
 impl Lane for Hanging {
@@ -155,9 +155,9 @@ impl Lane for Hanging {
     }
 }
 
-/// One unit is too few beside two that are under way, and no further one comes.
+/// With two units in flight, one unit is too few for a batch, and no further unit arrives.
 #[test]
-fn who_waits_for_company_goes_alone_in_the_end() {
+fn a_lone_unit_is_sent_after_the_batching_delay() {
     let (hangs, hung) = std::sync::mpsc::channel();
     let log = (0..3).map(|_| Hanging(KvStore::default(), hangs.clone())).collect();
     let address =
@@ -170,7 +170,7 @@ fn who_waits_for_company_goes_alone_in_the_end() {
     Client::new(address).ask("SET a 1\r\n", "+OK\r\n");
 }
 
-/// A lane that gives up on each batch when it is told to, and says when it has got one.
+/// A lane that reports each batch that it receives, and fails the batch on command.
 struct Failing(std::sync::mpsc::Sender<tokio::sync::oneshot::Sender<()>>);
 
 impl Lane for Failing {
@@ -183,7 +183,7 @@ impl Lane for Failing {
 }
 
 #[test]
-fn who_has_waited_behind_a_batch_that_fails_waits_no_longer() {
+fn units_queued_behind_a_failed_batch_fail_too() {
     let (takes, taken) = std::sync::mpsc::channel();
     let lanes = Lanes { log: vec![Failing(takes)], reads: Vec::new() };
     let address = serve(|listener| edge::serve(listener, vec![lanes], false, None));
@@ -192,7 +192,7 @@ fn who_has_waited_behind_a_batch_that_fails_waits_no_longer() {
     let mut second = Client::new(address);
     second.ask("SET b 1\r\n", "");
     Client::new(address).ask("PING\r\n", "+PONG\r\n");
-    // At least so long, which no slow machine makes shorter.
+    // This is a lower bound on the wait, so a slow machine cannot break the test.
     std::thread::sleep(std::time::Duration::from_secs(2));
     drop((taken, fails));
     second.ask("", "-TRYAGAIN not done: commands before it");
@@ -232,9 +232,9 @@ fn commands_say_where_their_keys_are() {
     Client::new(lossy()).ask("COMMAND INFO MSET get lpush\r\n", &format!("*3\r\n{mset}{get}$-1\r\n"));
 }
 
-/// Together their replies are more than the edge may have under way.
+/// Together, the replies exceed the proxy's memory budget.
 #[test]
-fn replies_that_were_taken_do_not_count_any_more() {
+fn sent_replies_do_not_count_toward_the_memory_budget() {
     let address = lossy();
     let text = "x".repeat(7 << 20);
     let (request, reply) = (
@@ -250,14 +250,14 @@ fn a_client_may_send_all_before_it_reads_anything() {
     let mut client = Client::new(lossy());
     let value = "v".repeat(1000);
     let (requests, reply) = (format!("SET a {value}\r\nGET a\r\n"), format!("+OK\r\n$1000\r\n{value}\r\n"));
-    // More than the buffers of both sockets take.
+    // More data than the buffers of both sockets can hold.
     const TIMES: usize = 20_000;
     client.0.set_write_timeout(Some(Duration::from_secs(60))).expect("a socket can");
     client.ask(&requests.repeat(TIMES), &reply.repeat(TIMES));
 }
 
 #[test]
-fn groups_of_nodes_share_the_keys() {
+fn keys_are_spread_over_shards() {
     let mut client = Client::new(stores(3));
     let keys: Vec<String> = (0..60).map(|n| format!("k{n}")).collect();
     let all: String = keys.iter().map(|key| format!("SET {key} 1\r\nINCR {key}\r\n")).collect();
@@ -271,7 +271,7 @@ fn groups_of_nodes_share_the_keys() {
     client.ask("MULTI\r\nINCR k0\r\nINCR k1\r\n", &format!("+OK\r\n+QUEUED\r\n{cross}"));
     client.ask("EXEC\r\n", "-EXECABORT Transaction discarded because of previous errors.\r\n");
     client.ask("SHARD\r\nSHARD 3\r\n", ":3\r\n-ERR there is no such group of nodes\r\n");
-    // Each has some of them, and none has all.
+    // Each shard has some of the keys, and none has all.
     let mut sum = 0;
     for shard in 0..3 {
         client.ask(&format!("SHARD {shard}\r\n"), "+OK\r\n");

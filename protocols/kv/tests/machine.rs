@@ -1,4 +1,5 @@
-//! The store as a machine: the same at every replica, and whenever it is saved, loaded or copied.
+//! Tests the store as a state machine: it must behave the same on every replica, and after being saved, loaded or
+//! cloned.
 
 use anabranch::core::code::{PUT, log, read_log};
 use anabranch::core::machine::{Machine, PIECE};
@@ -12,10 +13,10 @@ use anabranch_kv::kv::{Command, KvStore, Unit};
 use anabranch_kv::sorted::{Place, Sorted};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Numbers that repeat with their seed.
-struct Dice(u64);
+/// A seeded random number generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % n
@@ -40,12 +41,12 @@ fn ask(store: &mut KvStore, now: u64, op: Op, args: &[&str]) -> String {
 const KEYS: [&str; 6] =
     ["a", "b", "c", "d", "a key that is too long to be kept in place", "another one of that length"];
 
-/// One of many commands, with arguments that fit often.
-fn some_command(dice: &mut Dice) -> (Op, Vec<&'static str>) {
-    let mut key = || KEYS[dice.below(6) as usize];
+/// A random command, with arguments that are often valid.
+fn some_command(rng: &mut Rng) -> (Op, Vec<&'static str>) {
+    let mut key = || KEYS[rng.below(6) as usize];
     let (a, b) = (key(), key());
-    let number = ["1", "2", "17", "-3", "1000"][dice.below(5) as usize];
-    match dice.below(24) {
+    let number = ["1", "2", "17", "-3", "1000"][rng.below(5) as usize];
+    match rng.below(24) {
         0 | 1 => (Op::Set, vec![a, number]),
         2 => (Op::Set, vec![a, b, "PX", "40"]),
         3 => (Op::Set, vec![a, b, "KEEPTTL"]),
@@ -71,20 +72,20 @@ fn some_command(dice: &mut Dice) -> (Op, Vec<&'static str>) {
 }
 
 #[test]
-fn replicas_agree_with_and_without_an_image() {
+fn replicas_agree_with_and_without_a_snapshot() {
     for seed in 0..20 {
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let (mut store, mut now) = (KvStore::default(), 1_000_000);
         let mut twin = store.clone();
         let (mut copies, mut most) = (Vec::new(), 0);
         for slot in 0..1000 {
-            now += dice.below(10);
-            let commands: Vec<_> = (0..dice.below(4)).map(|_| some_command(&mut dice)).collect();
+            now += rng.below(10);
+            let commands: Vec<_> = (0..rng.below(4)).map(|_| some_command(&mut rng)).collect();
             let commands: Vec<(Op, &[&str])> = commands.iter().map(|(op, args)| (*op, &args[..])).collect();
             let command = batch(now, &commands);
             assert_eq!(store.apply(slot, &command), twin.apply(slot, &command));
             most = most.max(store.len());
-            match dice.below(50) {
+            match rng.below(50) {
                 0 => twin = KvStore::load(&store.save()).expect("an image that was saved"),
                 1 => copies.push((store.clone(), store.save())),
                 _ => {}
@@ -94,13 +95,13 @@ fn replicas_agree_with_and_without_an_image() {
             }
         }
         assert!(most > 3 && copies.len() > 3, "{most} keys, {} copies", copies.len());
-        // Copies share what has not changed, and nothing else.
+        // Clones share only what has not changed.
         assert!(copies.iter().all(|(copy, image)| copy.save() == *image));
     }
 }
 
 #[test]
-fn a_large_store_gives_its_image_in_short_pieces() {
+fn a_large_snapshot_comes_in_small_pieces() {
     let (mut store, value) = (KvStore::default(), "v".repeat(200));
     for n in 0..20_000 {
         let (key, life) = (format!("key {n}"), (1 + n % 2 * 1000).to_string());
@@ -123,7 +124,7 @@ fn a_large_store_gives_its_image_in_short_pieces() {
 }
 
 #[test]
-fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
+fn a_snapshot_loads_in_parts_of_any_length_across_restarts() {
     type Replica = Runner<Sessions<KvStore>>;
     let restarted = |replica: &Replica| {
         let (mut snapshot, mut again) = (Vec::new(), Replica::default());
@@ -133,9 +134,9 @@ fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
         assert!(again.load_part(&Data::decode_all(input.rest()).unwrap()));
         again
     };
-    let (mut dice, mut giver) = (Dice(1), Replica::default());
+    let (mut rng, mut giver) = (Rng(1), Replica::default());
     for slot in 0..900 {
-        let ((op, args), key) = (some_command(&mut dice), slot.to_string());
+        let ((op, args), key) = (some_command(&mut rng), slot.to_string());
         let command =
             batch(slot, &[(op, &args), (Op::Set, &[&key, "v", "PX", "5000"]), (Op::SAdd, &["long", &key])]);
         giver.feed(slot, Some((Req { session: 1, number: slot }, command))).unwrap();
@@ -145,11 +146,11 @@ fn an_image_is_loaded_in_parts_of_any_length_with_restarts_in_between() {
     for most in [2, 30, 1000, 100_000] {
         let (mut taker, mut at, length) = (Replica::default(), 0, image.len() as u64);
         while at < length {
-            let part = (900, length, at, image.read(at, 1 + dice.below(most)));
+            let part = (900, length, at, image.read(at, 1 + rng.below(most)));
             assert!(taker.next() == 0 && taker.load_part(&part));
             assert!(at == 0 || !taker.wants(&part), "a repeat");
             at += part.3.len() as u64;
-            if at < length && (at < 40 || dice.below(2000) < most) {
+            if at < length && (at < 40 || rng.below(2000) < most) {
                 taker = restarted(&taker);
             }
         }
@@ -166,10 +167,10 @@ fn a_replica_starts_from_a_snapshot_in_pieces_of_any_length() {
     let (protocol, layout) = (anabranch_kv::protocol(false), Layout::of(&[1, 1, 1]));
     let fresh = || protocol.node(Setup::first(layout.clone().into(), layout.seat(NodeIndex(2)).unwrap()));
     let feed = protocol.logged().iter().find(|logged| logged.name == "kv").unwrap().tag;
-    let (mut dice, mut replica, mut record) = (Dice(1), fresh(), Vec::new());
-    // Those behind the gap wait, and stand behind the image.
+    let (mut rng, mut replica, mut record) = (Rng(1), fresh(), Vec::new());
+    // Commands after the gap stay pending, and follow the machine's state in the snapshot.
     for slot in (0..60u64).filter(|slot| *slot != 55) {
-        let (op, args) = some_command(&mut dice);
+        let (op, args) = some_command(&mut rng);
         log(&mut record, feed.into(), PUT);
         (slot, Some((Req { session: 1, number: slot }, batch(slot, &[(op, &args)])))).encode(&mut record);
     }
@@ -185,7 +186,7 @@ fn a_replica_starts_from_a_snapshot_in_pieces_of_any_length() {
     }
 }
 
-/// In the order of the numbers. Some leaves have one number, and some numbers several leaves.
+/// A sort key that increases with `n`. Some leaves have a single number, and some numbers span several leaves.
 fn place(n: u64) -> Place<'static> {
     // Equal numbers, numbers that differ in their last bits or in more, and those beyond 32 bits.
     match n {
@@ -205,9 +206,9 @@ fn plain<'a>(((number, name), value): ((u64, &'a Bytes), &'a u64)) -> (Place<'a>
 
 #[test]
 fn a_sorted_map_is_made_of_rows_in_any_order() {
-    let mut dice = Dice(4);
+    let mut rng = Rng(4);
     let rising: Vec<(u64, u64)> = (0..5000).map(|n| (2 * n, n)).collect();
-    let mixed: Vec<(u64, u64)> = (0..5000).map(|n| (dice.below(12_000), n)).collect();
+    let mixed: Vec<(u64, u64)> = (0..5000).map(|n| (rng.below(12_000), n)).collect();
     for rows in [vec![], rising.clone(), [&rising[..], &mixed].concat(), [&mixed[..], &rising].concat()] {
         let rows = rows.into_iter().map(|(key, value)| (place(key), value));
         let map: Sorted<u64> = rows.clone().map(|((n, name), value)| (n, name.into(), value)).collect();
@@ -219,7 +220,7 @@ fn a_sorted_map_is_made_of_rows_in_any_order() {
 }
 
 #[test]
-fn a_command_of_a_later_version_is_told_from_damage() {
+fn a_newer_command_is_distinguished_from_corruption() {
     let whole = batch(5, &[(Op::Set, &["a", "1"]), (Op::SPop, &["s"])]);
     assert!(KvStore::knows(&whole));
     let mut bytes = whole.batch.to_vec();
@@ -235,15 +236,15 @@ fn a_command_of_a_later_version_is_told_from_damage() {
 }
 
 #[test]
-fn what_no_edge_wrote_breaks_nothing() {
+fn malformed_batches_are_handled_deterministically() {
     let whole = batch(5, &[(Op::Set, &["a", "1"]), (Op::MSet, &["a", "1", "b", "2"]), (Op::Get, &["a"])]);
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     for _ in 0..20_000 {
         let mut bytes = whole.batch.to_vec();
-        let at = dice.below(bytes.len() as u64) as usize;
-        bytes[at] = dice.below(256) as u8;
-        bytes.truncate(bytes.len() - dice.below(3) as usize);
-        let command = Command { now: dice.below(u64::MAX), batch: bytes.into() };
+        let at = rng.below(bytes.len() as u64) as usize;
+        bytes[at] = rng.below(256) as u8;
+        bytes.truncate(bytes.len() - rng.below(3) as usize);
+        let command = Command { now: rng.below(u64::MAX), batch: bytes.into() };
         let (mut one, mut other) = (KvStore::default(), KvStore::default());
         assert_eq!(one.apply(0, &command), other.apply(0, &command));
         assert_eq!(one.save(), other.save());
@@ -257,11 +258,11 @@ fn what_no_edge_wrote_breaks_nothing() {
 }
 
 #[test]
-fn keys_go_when_the_log_says_so() {
+fn keys_expire_by_the_time_in_the_log() {
     let mut store = KvStore::default();
     assert_eq!(ask(&mut store, 1000, Op::Set, &["a", "1", "PX", "100"]), "+OK\r\n");
     assert_eq!(ask(&mut store, 1099, Op::PTtl, &["a"]), ":1\r\n");
-    // Another edge's clock is behind: time stands still.
+    // Another proxy's clock is behind, so the store's time does not advance.
     assert_eq!(ask(&mut store, 500, Op::PTtl, &["a"]), ":1\r\n");
     assert_eq!(ask(&mut store, 500, Op::Time, &[]), "*2\r\n$1\r\n1\r\n$5\r\n99000\r\n");
     assert_eq!(ask(&mut store, 1100, Op::Get, &["a"]), "$-1\r\n");
@@ -283,7 +284,7 @@ fn locks_are_released_by_their_holders_only() {
 }
 
 #[test]
-fn a_scan_finds_once_what_is_there_all_the_time() {
+fn a_scan_returns_each_existing_key_once() {
     let mut store = KvStore::default();
     let keys: BTreeSet<String> = (0..5000).map(|n| format!("key {n}")).collect();
     for key in &keys {
@@ -293,13 +294,13 @@ fn a_scan_finds_once_what_is_there_all_the_time() {
     loop {
         let reply = ask(&mut store, 0, Op::Scan, &[&cursor, "MATCH", "key*", "COUNT", "50"]);
         let lines: Vec<&str> = reply.split("\r\n").collect();
-        // *2, its cursor, the number of keys, and each with its length before it.
+        // The reply is `*2`, the cursor, the number of keys, and then each key after its length.
         for key in lines[4..].chunks_exact(2) {
             assert!(found.insert(key[1].to_string()), "{} was found again", key[1]);
         }
         cursor = lines[2].to_string();
         steps += 1;
-        // Others come and go.
+        // Other keys are added and deleted during the scan.
         ask(&mut store, 0, Op::Set, &[&format!("other {steps}"), "1"]);
         ask(&mut store, 0, Op::Del, &[&format!("other {}", steps / 2)]);
         if cursor == "0" {
@@ -333,13 +334,13 @@ fn patterns() {
 }
 
 #[test]
-fn a_sorted_map_is_as_a_btree_map() {
-    let (mut dice, mut map, mut twin) = (Dice(3), Sorted::new(), BTreeMap::new());
+fn a_sorted_map_behaves_like_a_btree_map() {
+    let (mut rng, mut map, mut twin) = (Rng(3), Sorted::new(), BTreeMap::new());
     let mut copies: Vec<(Sorted<u64>, BTreeMap<Place, u64>)> = Vec::new();
     for step in 0..100_000 {
-        // It grows, and then shrinks to nothing.
-        let (key, grows) = (place(dice.below(5000)), step < 60_000);
-        match dice.below(4) {
+        // The map grows, and then shrinks until it is empty.
+        let (key, grows) = (place(rng.below(5000)), step < 60_000);
+        match rng.below(4) {
             0 if grows => assert_eq!(map.remove(key), twin.remove(&key)),
             _ if grows => assert_eq!(map.insert(key, step), twin.insert(key, step)),
             _ => {
@@ -366,7 +367,7 @@ fn a_sorted_map_is_as_a_btree_map() {
 }
 
 #[test]
-fn all_candidates_are_drawn_equally_often() {
+fn random_choices_are_uniform() {
     let mut store = KvStore::default();
     KEYS.iter().for_each(|key| drop(ask(&mut store, 0, Op::SAdd, &[&[*key][..], &KEYS].concat())));
     let draws: [(Op, &[&str], usize); 4] = [
@@ -384,9 +385,9 @@ fn all_candidates_are_drawn_equally_often() {
     }
 }
 
-/// A log that is carried out again must take the member that its client was told.
+/// Replaying an existing log must pop the same members that the client received.
 #[test]
-fn a_pop_in_an_earlier_log_takes_what_it_took() {
+fn a_legacy_pop_replays_with_the_same_members() {
     let mut store = KvStore::default();
     ask(&mut store, 0, Op::SAdd, &["s", "a", "b", "c", "d", "e", "f"]);
     assert_eq!(Op::SPopByHash as u8, 60);
@@ -394,9 +395,9 @@ fn a_pop_in_an_earlier_log_takes_what_it_took() {
     assert_eq!(&store.apply(7, &command).replies[..], b"*3\r\n$1\r\nc\r\n$1\r\nf\r\n$1\r\na\r\n");
 }
 
-/// Cursors and images outlast versions of the program, and replicas of two versions must draw alike.
+/// Cursors and snapshots outlive program versions, and replicas of two versions must make the same random choices.
 #[test]
-fn keys_stand_in_the_order_of_their_routes() {
+fn keys_are_ordered_by_their_routing_hash() {
     let (mut store, mut keys) = (KvStore::default(), KEYS);
     keys.iter().for_each(|key| drop(ask(&mut store, 0, Op::Set, &[key, ""])));
     keys.sort_by_key(|key| Bytes::from(*key).route());
@@ -406,7 +407,7 @@ fn keys_stand_in_the_order_of_their_routes() {
 }
 
 #[test]
-fn a_batch_of_several_clients_says_whose_replies_are_whose() {
+fn an_outcome_delimits_the_replies_of_each_unit() {
     let mut batch = Vec::new();
     for (resp3, key) in [(false, "none"), (true, "none"), (false, "none")] {
         let mut unit = Unit { resp3, ..Unit::default() };
@@ -419,7 +420,7 @@ fn a_batch_of_several_clients_says_whose_replies_are_whose() {
 }
 
 #[test]
-fn what_reads_gives_the_same_without_a_slot() {
+fn reads_outside_the_log_give_the_same_replies() {
     let mut store = KvStore::default();
     let writes: &[(Op, &[&str])] =
         &[(Op::Set, &["a", "1"]), (Op::Set, &["b", "2", "PX", "50"]), (Op::SAdd, &["s", "x"])];
@@ -429,7 +430,7 @@ fn what_reads_gives_the_same_without_a_slot() {
     let question = batch(1049, reads);
     let answer = store.ask(&question).expect("nothing is due");
     assert_eq!(answer, store.clone().apply(1, &question));
-    // That a key is gone is decided in the order of commands; whoever asks by a slow clock then must not find it again.
+    // Expiry is decided in log order, so a later read with a slow clock must not find the key again.
     assert_eq!(store.ask(&batch(1050, reads)), None);
     store.apply(1, &batch(1050, &[]));
     let left = store.ask(&batch(1049, &[(Op::Exists, &["a", "b"])])).expect("nothing is due any more");
@@ -440,7 +441,7 @@ fn what_reads_gives_the_same_without_a_slot() {
 }
 
 #[test]
-fn replies_have_an_end() {
+fn the_replies_to_a_batch_are_bounded() {
     let mut store = KvStore::default();
     let long = "x".repeat(4 << 20);
     store.apply(0, &batch(0, &[(Op::Set, &["a", long.as_str()])]));
@@ -448,7 +449,7 @@ fn replies_have_an_end() {
     many.push((Op::Set, &["b", "1"]));
     let outcome = store.apply(1, &batch(0, &many));
     assert!(outcome.replies.len() < 80 << 20, "{}", outcome.replies.len());
-    // What is not done says so; what changes something is done.
+    // The reads that were not executed get an error, and the write is still executed.
     assert!(outcome.replies.ends_with(b"at a time\r\n+OK\r\n"));
     assert_eq!(ask(&mut store, 0, Op::Get, &["b"]), "$1\r\n1\r\n");
 }
@@ -465,7 +466,7 @@ fn a_value_that_is_named_many_times_makes_no_endless_reply() {
     assert_eq!(ask(&mut store, 0, Op::SDiff, &["s", "s", "s"]), "*0\r\n");
 }
 
-/// So many keys that they are prefetched.
+/// A store with enough keys to enable prefetching.
 fn large() -> KvStore {
     let (mut store, value) = (KvStore::default(), "x".repeat(100));
     let keys: Vec<String> = (0..30_000).map(|n| n.to_string()).collect();
@@ -475,7 +476,7 @@ fn large() -> KvStore {
 }
 
 #[test]
-fn a_backup_is_the_image_of_its_beginning() {
+fn a_backup_is_a_snapshot_of_its_start() {
     let mut store = large();
     ask(&mut store, 1, Op::BackupStart, &["b"]);
     let (image, mut backup, mut cursors) = (store.save(), Vec::new(), vec!["0".to_string()]);
@@ -492,7 +493,7 @@ fn a_backup_is_the_image_of_its_beginning() {
 }
 
 #[test]
-fn copies_for_backups_go_and_change_no_outcome() {
+fn backup_snapshots_expire_and_change_no_outcome() {
     let has = |store: &KvStore, name| {
         store.ask(&batch(0, &[(Op::BackupRead, &[name, "0"])])).expect("it reads").replies.starts_with(b"*")
     };

@@ -11,7 +11,7 @@ struct Shards {
     session: Session,
     stores: [KvStore; SHARDS],
     rounds: u64,
-    /// A shard whose units end in this way instead.
+    /// A shard whose units fail, and the result that they get.
     failing: Option<(usize, fn() -> Ended)>,
 }
 
@@ -21,7 +21,7 @@ impl Shards {
         Shards { session, stores: Default::default(), rounds: 0, failing: None }
     }
 
-    /// The replies to a pipeline, up to where the connection is closed.
+    /// The replies to a pipeline, up to the point where the connection is closed.
     fn replies(&mut self, pipeline: &str) -> String {
         let mut input = pipeline.as_bytes();
         loop {
@@ -106,7 +106,7 @@ fn random_pipelines_have_the_same_replies_in_both_orders() {
 }
 
 #[test]
-fn a_shard_that_takes_nothing_fails_only_its_own_commands() {
+fn an_unavailable_shard_fails_only_its_own_commands() {
     let failing = Some((1, (|| Ended::NotDone(String::new(), "down".into())) as fn() -> Ended));
     let [strict, split] = [Order::Connection, Order::Shard]
         .map(|order| Shards { failing, ..Shards::new(order) }.replies(&increments()));

@@ -1,4 +1,4 @@
-//! What clients get, against what a Redis answered, and however their requests come in.
+//! Compares replies with those recorded from Redis, however the requests are pipelined or fragmented.
 
 use anabranch::core::machine::Machine;
 use anabranch_kv::kv::{Command, KvStore};
@@ -47,7 +47,7 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Requests with the lines of their replies.
+/// The recorded requests, each with the lines of its reply.
 fn recorded() -> Vec<(Vec<u8>, Vec<&'static str>)> {
     let mut all: Vec<(Vec<u8>, Vec<&str>)> = Vec::new();
     for line in include_str!("redis.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -81,7 +81,7 @@ fn replies_are_those_of_redis() {
 }
 
 #[test]
-fn a_pipeline_gives_the_same_in_whatever_pieces_it_comes() {
+fn fragmentation_does_not_change_replies() {
     let all: Vec<u8> = recorded().into_iter().flat_map(|(request, _)| request).collect();
     let mut one_by_one = Talk::new();
     let expected: Vec<u8> = recorded().iter().flat_map(|(request, _)| one_by_one.say(request).0).collect();
@@ -90,14 +90,14 @@ fn a_pipeline_gives_the_same_in_whatever_pieces_it_comes() {
         let replies: Vec<u8> = all.chunks(piece).flat_map(|piece| talk.say(piece).0).collect();
         assert!(replies == expected, "in pieces of {piece} bytes");
     }
-    // Commands of the store that follow each other go together.
+    // Consecutive data commands share a batch.
     let mut talk = Talk::new();
     talk.say(&all);
     assert!(talk.slot < one_by_one.slot / 2, "{} and {}", talk.slot, one_by_one.slot);
 }
 
 #[test]
-fn replies_of_the_edge_keep_their_places_among_those_of_the_store() {
+fn local_replies_stay_in_request_order() {
     for hello in ["HELLO 2\n", "HELLO 3\n"] {
         let tricky = [hello.into(), request(&[b"SET", b"tricky", b"\r\n*2\r\n"]), b"GETDEL tricky\n".into()];
         let requests = tricky.into_iter().chain(recorded().into_iter().map(|(request, _)| request));
@@ -161,14 +161,14 @@ fn keys_that_watch_refuses_take_no_room() {
 }
 
 #[test]
-fn lines_are_requests_too() {
+fn inline_commands_are_accepted() {
     let mut talk = Talk::new();
     assert_eq!(talk.say(b"PING\r\n\r\n set  a 1 \nGET a\r\n").0, b"+PONG\r\n+OK\r\n$1\r\n1\r\n");
     assert_eq!(talk.say(b"SET a 'b  \"c'\r\nGET \"a\"\r\n").0, b"+OK\r\n$5\r\nb  \"c\r\n");
 }
 
 #[test]
-fn what_is_no_request_ends_the_connection_with_a_reason() {
+fn a_protocol_error_is_reported_and_closes_the_connection() {
     for (input, reply) in [
         ("*1\r\n+PING\r\n", "-ERR Protocol error: expected '$', got '+'\r\n"),
         ("*x\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
@@ -189,7 +189,7 @@ fn what_is_no_request_ends_the_connection_with_a_reason() {
     }
 }
 
-/// Else the batch that it shares with others would be too long for a frame.
+/// Otherwise the batch that it shares with other clients would not fit in a frame.
 #[test]
 fn a_transaction_is_no_longer_than_a_request() {
     let long = vec![b'x'; 5 << 20];
@@ -201,7 +201,7 @@ fn a_transaction_is_no_longer_than_a_request() {
     }
 }
 
-/// So `restore` can write whatever is stored, however it was renamed.
+/// This lets `restore` write any stored value, whatever its key was renamed to.
 #[test]
 fn the_longest_value_may_have_the_longest_key() {
     let bytes = vec![b'x'; REQUEST_BYTES + 1];
@@ -213,7 +213,7 @@ fn the_longest_value_may_have_the_longest_key() {
 }
 
 #[test]
-fn a_transaction_that_is_not_carried_out_leaves_nothing() {
+fn an_aborted_transaction_has_no_effect() {
     for (within, end) in [("CLIENT SETNAME n", "EXEC"), ("CLIENT FOO", "EXEC"), ("PING", "EXEC x")] {
         let mut talk = Talk::new();
         let replies = talk.say(format!("MULTI\r\nSET a 1\r\n{within}\r\n{end}\r\n").as_bytes()).0;
@@ -223,7 +223,7 @@ fn a_transaction_that_is_not_carried_out_leaves_nothing() {
 }
 
 #[test]
-fn a_transaction_behind_a_watch_that_failed_is_not_carried_out() {
+fn a_failed_watch_aborts_the_next_transaction() {
     let mut talk = Talk::new();
     assert_eq!(talk.session.take(b"WATCH a\r\n").1, Next::Submit);
     talk.session.unit();
@@ -234,7 +234,7 @@ fn a_transaction_behind_a_watch_that_failed_is_not_carried_out() {
 }
 
 #[test]
-fn what_was_not_done_is_said_once_for_each_command() {
+fn each_command_of_a_failed_unit_gets_an_error() {
     let mut session = Session::new(1, false);
     let two = [request(&[b"INCR", b"a"]), request(&[b"GET", b"a"])].concat();
     assert_eq!(session.take(&two), (two.len(), Next::Submit));
@@ -244,7 +244,7 @@ fn what_was_not_done_is_said_once_for_each_command() {
 }
 
 #[test]
-fn whoever_does_not_know_the_password_gets_nothing() {
+fn commands_need_authentication() {
     let mut talk =
         Talk { session: Session::new(1, false).with_password(Some((*b"open").into())), ..Talk::default() };
     let mut says = |input: &str, reply: &str| {
@@ -260,9 +260,9 @@ fn whoever_does_not_know_the_password_gets_nothing() {
     says("*1\r\n$20000\r\n", "-ERR Protocol error: unauthenticated bulk length\r\n");
 }
 
-/// Sixty thousand words that come byte by byte: looked at from the beginning each time, they would take minutes.
+/// Sends 60,000 words byte by byte. Reparsing from the start each time would take minutes.
 #[test]
-fn tiny_pieces_cost_no_more() {
+fn parsing_small_fragments_takes_linear_time() {
     let words = vec![&b"k"[..]; 60_000];
     let request = request(&[&[&b"DEL"[..]][..], &words].concat());
     let mut session = Session::new(1, false);
@@ -272,18 +272,18 @@ fn tiny_pieces_cost_no_more() {
     assert_eq!(session.take(&request), (request.len(), Next::Submit));
 }
 
-/// As Redis 7.0 answers.
+/// The expected replies are those of Redis 7.0.
 #[test]
-fn what_changes_nothing_there_changes_nothing_here() {
+fn no_ops_in_redis_are_no_ops_here() {
     let mut talk = Talk::new();
     let said = talk.say(b"SADD s 1\r\nEXPIRE s 100\r\nSMOVE s s 1\r\nFLUSHALL help\r\nTTL s\r\n").0;
     assert_eq!(String::from_utf8_lossy(&said), ":1\r\n:1\r\n:1\r\n-ERR syntax error\r\n:100\r\n");
-    // A browser was made to send this.
+    // A web page can make a browser send this.
     assert_eq!(talk.say(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n"), (Vec::new(), Next::Close));
 }
 
 #[test]
-fn long_replies_of_the_edge_leave_before_more_are_made() {
+fn long_local_replies_are_sent_before_more_are_made() {
     let mut talk = Talk::new();
     talk.say(&request(&[b"CLIENT", b"SETNAME", &[b'n'; 1 << 20]]));
     let (replies, next) = talk.say(&request(&[b"CLIENT", b"GETNAME"]).repeat(100));
@@ -291,14 +291,14 @@ fn long_replies_of_the_edge_leave_before_more_are_made() {
 }
 
 #[test]
-fn a_transaction_is_done_whole_though_its_replies_are_too_long() {
+fn a_transaction_completes_although_its_replies_are_too_long() {
     let mut talk = Talk::new();
     talk.say(&[request(&[b"SET", b"long", &vec![b'x'; 7 << 20]]), request(&[b"SADD", b"s", b"1"])].concat());
     talk.say(format!("MULTI\r\n{}SPOP s\r\nEXEC\r\n", "GET long\r\n".repeat(10)).as_bytes());
     assert_eq!(talk.say(b"SCARD s\r\n").0, b":0\r\n");
 }
 
-/// Together they would be too long for a frame, and other clients' commands in the batch would fail with them.
+/// Together, the commands would not fit in a frame, and other clients' commands in the batch would fail too.
 #[test]
 fn a_long_transaction_ends_its_unit() {
     let set = request(&[b"SET", b"a", &vec![b'x'; 5 << 20]]);
@@ -309,7 +309,7 @@ fn a_long_transaction_ends_its_unit() {
 }
 
 #[test]
-fn others_have_their_turn_while_replies_are_made_for_a_transaction() {
+fn a_session_yields_while_it_queues_local_replies() {
     let one = [&b"MULTI\n"[..], &b"COMMAND\n".repeat(10_000)].concat();
     for input in [one, b"MULTI\nCOMMAND\nRESET\n".repeat(10_000)] {
         let (replies, next) = Talk::new().say(&input);
@@ -317,7 +317,7 @@ fn others_have_their_turn_while_replies_are_made_for_a_transaction() {
     }
 }
 
-/// `EXEC`s in old logs have these numbers.
+/// `EXEC` commands in existing logs contain these version numbers.
 #[test]
 fn each_field_and_member_counts_as_a_change() {
     let mut talk = Talk::new();
@@ -336,9 +336,9 @@ fn each_field_and_member_counts_as_a_change() {
     }
 }
 
-/// Group 0 may be down.
+/// Shard 0 may be down.
 #[test]
-fn the_chosen_group_is_asked_for_the_time() {
+fn time_goes_to_the_selected_shard() {
     let mut session = Session::new(1, false).with_shards(2);
     assert_eq!(session.take(b"SHARD 1\nTIME\n").1, Next::Submit);
     assert_eq!(session.unit().shard, 1);

@@ -194,7 +194,7 @@ anabranch::protocol! {
     request figures() -> (commits: u64, kept: u64, superseded: u64, lag_ms: u64) else Refusal at collector;
 
     // Calls to the storage; see `versions.rs`. `name` and `home` are the storage's identifier.
-    // A shim's health check: reads the identifier, and writes a heartbeat. `refused` is the error of that write.
+    // `attend` is a shim's health check: it reads the identifier, and writes a heartbeat, whose error is `refused`.
     call attend(asked_ms: u64) -> (name: Option<u128>, refused: Option<String>) at shim;
     call fetch(key: String, version: Version) -> (value: Result<Option<Bytes>, String>) at shim;
     call write(version: Version => home: Option<u128>, pairs: Vec<(String, Bytes)>) -> () at shim;
@@ -216,12 +216,10 @@ anabranch::protocol! {
     message uses(by: shim, name: u128) to shim;
     message welcome(name: u128) to shim;
     message hello(by: shim) to shim;
-    // Announce a commit to a shim (`learn`) or to the collector (`tell`). `name` identifies the storage that has its
-    // values.
+    // Announce a commit to a shim (`learn`) or the collector (`tell`). `name` identifies the storage with its values.
     message learn(name: u128, version: Version, keys: Vec<String>) to shim;
     message tell(name: u128, version: Version, keys: Vec<String>, by: shim) to collector;
-    // Garbage collection: the collector asks a shim to release a transaction (`may_go`), and the shim confirms
-    // (`went`).
+    // Garbage collection: the collector asks a shim to release a transaction (`may_go`), and it confirms (`went`).
     message may_go(from: collector, version: Version, keys: Vec<String>) to shim;
     message went(txn: Txn, by: shim) to collector;
 
@@ -282,9 +280,8 @@ anabranch::protocol! {
         cut_off(_) <- attend.done(..);
         timer reprobe every 100ms..1s while cut_off(_);
         attend(now_ms()) <~ reprobe();
-        // If shims disagree on the identifier, the majority wins. In a tie, the side that agrees with the collector
-        // wins.
-        // The identifier that each peer reported in a recent heartbeat.
+        // If shims disagree on the identifier, the majority wins, and the collector breaks a tie.
+        // `beside` has the identifier that each peer reported in a recent heartbeat.
         table beside(by: shim => name: u128, since: u64);
         timer outdated(by: shim, since: u64) after survey_every * 3 while beside(by, _, since);
         beside(by, max(name), now_ms()) <+ uses(by, name);
@@ -337,7 +334,7 @@ anabranch::protocol! {
         // --- Polling for unannounced commits ---
         // If neither the collector nor some other shim sends heartbeats, no node announces that shim's commits. This
         // shim then polls the storage for them.
-        // Set if the collector has responded since the last probe.
+        // `welcomed` is set if the collector has responded since the last probe.
         table welcomed(yes: bool);
         // The value of `clock` at the last `welcome` or poll. The next poll starts `overlap` before it.
         var informed(until: u64) = 0;
@@ -679,7 +676,7 @@ anabranch::protocol! {
 
         // --- Garbage collection ---
         // A superseded (`spare`) transaction is deleted once every shim has confirmed that it no longer reads from it.
-        // The shims that have released a transaction. It is `free` once all of them have.
+        // `left` has the shims that have released a transaction. It is `free` once all of them have.
         table left(txn: Txn, by: shim);
         view needed(version) <= top(_, version);
         view spare(txn, version) <= known(txn, version, _), !needed(version);

@@ -1,7 +1,7 @@
-//! What every engine owes, asked of each; and transactions over it, through the typed client and over HTTP.
+//! Tests the `Storage` contract on each engine, and transactions over it, through the typed client and over HTTP.
 //!
-//! Real servers are started if they are installed; `servers` says where they are sought. With `ANABRANCH_SERVERS=1` it is a
-//! failure if they are not.
+//! Real servers are started if they are installed; the module `servers` has their paths. With `ANABRANCH_SERVERS=1`, a
+//! missing server fails the test.
 
 use anabranch::control::Control;
 use anabranch::core::node::{NodeIndex, instance_of};
@@ -61,7 +61,7 @@ fn assert_connects(url: &str, refusal: Option<&str>) {
     }
 }
 
-/// The contract of [`Storage`].
+/// Checks the contract of [`Storage`].
 async fn keeps_its_promise(storage: &dyn Storage) {
     let name = |n: u32| format!("{OWN}t/{n:02}");
     let names = |all: &[u32]| -> Vec<String> { all.iter().map(|&n| name(n)).collect() };
@@ -91,7 +91,7 @@ async fn put(transaction: &Transaction, pairs: &[(&str, &str)]) {
     transaction.put_all(pairs).await.expect("put");
 }
 
-/// What transactions see of each other, over two shims.
+/// Checks what transactions see of each other, with two shims.
 async fn is_read_atomic(service: &Service) {
     let client = service.client().await.expect("connect");
     let first = client.begin().await.expect("begin");
@@ -100,18 +100,19 @@ async fn is_read_atomic(service: &Service) {
     assert_eq!(first.get("k").await, Ok(bytes("1")), "its own write");
     let other = client.begin().await.expect("begin");
     assert_eq!(other.get("k").await, Ok(None), "nobody sees what is not committed");
-    // The next function of the chain has the name only.
+    // The next function of the chain has only the ID.
     let resumed = client.resume(first.id().to_string().parse().expect("a name"));
     let at = resumed.commit().await.expect("commit");
     assert_eq!(first.commit().await, Ok(at), "it happens once");
     assert_eq!(client.status(first.id()).await, Ok(State::Committed(at)));
-    // It has seen that there was no `k`, so it must not see the `l` that came together with it. Its shim may not know that yet.
+    // `other` saw `k` absent, so it must not see `l`, which was written with it. Its shim may not know of the commit
+    // yet.
     let seen = other.get("l").await;
     assert!(matches!(seen, Ok(None) | Err(Error::Again)), "{seen:?}");
     assert_eq!(other.abort().await, Ok(()));
     assert_eq!(other.get("l").await, Err(Error::Ended));
 
-    // The other shims hear of it soon.
+    // The other shims learn of the commit soon.
     let began = Instant::now();
     loop {
         let reader = client.begin().await.expect("begin");
@@ -173,7 +174,7 @@ fn all_over(storage: Arc<dyn Storage>) {
     runtime.block_on(is_read_atomic(&service));
     runtime.block_on(speaks_http(&service));
     drop(service);
-    // All are gone; what was committed is in storage.
+    // All nodes have stopped, and the commits must be in the storage.
     let service = Service::start(storage.clone(), 1, 0).expect("start");
     runtime.block_on(async {
         let client = service.client().await.expect("connect");
@@ -184,7 +185,7 @@ fn all_over(storage: Arc<dyn Storage>) {
     drop(service);
     runtime.block_on(async {
         let versions = Versions::new(storage.clone(), 0);
-        // One that never ended, and one whose node is paused and writes its record later.
+        // One commit never finished. The other's node is paused, and will write its record later.
         let [dead, paused] = [(1, 1), (u64::MAX, 1)];
         for version in [dead, paused] {
             versions
@@ -217,10 +218,10 @@ fn one_file() {
     all(&format!("file:{}", folder.path().join("all.redb").display()));
 }
 
-/// Whoever puts a backup in its place would lose all that is acknowledged from then on.
+/// After a backup replaces the file, all further acknowledged writes would be lost.
 #[cfg(unix)]
 #[test]
-fn a_file_that_was_replaced_takes_nothing_more() {
+fn a_replaced_file_rejects_writes() {
     let folder = Folder::new("replaced");
     let path = folder.path().join("all.redb");
     let storage = connect(&format!("file:{}", path.display())).expect("opened");
@@ -231,7 +232,7 @@ fn a_file_that_was_replaced_takes_nothing_more() {
     assert!(write().is_err_and(|why| why.to_string().contains("replaced by another file")));
 }
 
-/// Over memory, with other parameters.
+/// Starts two shims over in-memory storage, with these parameters.
 fn service(params: &[(&str, i128)]) -> Service {
     let storage = connect("memory:").expect("memory");
     let change = |deployment: Deployment| {
@@ -242,7 +243,7 @@ fn service(params: &[(&str, i128)]) -> Service {
     Service::start_with(storage, 2, 0, change).expect("start")
 }
 
-/// Until each of the two shims gives this value; which of them is asked, chance decides.
+/// Waits until both shims return `value`. Each read goes to a random shim.
 async fn all_know(client: &Client, key: &str, value: &str) {
     let (began, mut right) = (Instant::now(), 0);
     while right < 20 {
@@ -255,9 +256,9 @@ async fn all_know(client: &Client, key: &str, value: &str) {
     }
 }
 
-/// Storage was down for an hour, took the record at last, and the shim died before it could tell.
+/// The storage accepted the record after an hour's outage, and the shim crashed before announcing the commit.
 #[test]
-fn a_record_that_comes_long_after_its_time_is_found() {
+fn a_late_commit_record_is_found() {
     let service = service(&[("survey_every", 100)]);
     runtime().block_on(async {
         let client = service.client().await.expect("connect");
@@ -279,9 +280,9 @@ fn a_record_that_comes_long_after_its_time_is_found() {
     });
 }
 
-/// The other shim has committed something and died, and the collector is down.
+/// The other shim has committed and crashed, and the collector is down.
 #[test]
-fn a_shim_that_hears_nobody_reads_storage() {
+fn an_isolated_shim_polls_the_storage() {
     let mut service = service(&[("survey_every", 100)]);
     let runtime = runtime();
     (0..3).for_each(|node| alarms(&service, node, &[]));
@@ -305,9 +306,9 @@ fn a_shim_that_hears_nobody_reads_storage() {
     });
 }
 
-/// One function writes while another commits: what was acknowledged is part of the commit, and nothing else.
+/// One function writes while another commits. The commit must contain exactly the acknowledged writes.
 #[test]
-fn a_transaction_of_two_functions_at_once_is_whole() {
+fn a_commit_has_exactly_the_acknowledged_concurrent_writes() {
     let service = service(&[]);
     runtime().block_on(async {
         let client = service.client().await.expect("connect");
@@ -338,14 +339,14 @@ fn a_transaction_of_two_functions_at_once_is_whole() {
 }
 
 #[test]
-fn limits_are_told() {
+fn exceeded_limits_are_reported() {
     let service = service(&[("room", 100)]);
     runtime().block_on(async {
         let client = service.client().await.expect("connect");
         let transaction = client.begin().await.expect("begin");
         let long = "x".repeat(60);
         assert_eq!(transaction.put("a", long.clone()).await, Ok(()));
-        // A function does its part again.
+        // A retried function repeats its write.
         assert_eq!(transaction.put("a", long.clone()).await, Ok(()));
         for (key, word) in [("b", "100 bytes"), ("", "character"), ("a\0", "zero byte"), ("a/../b", "`..`")] {
             let refused = transaction.put(key, long.clone()).await;
@@ -353,7 +354,7 @@ fn limits_are_told() {
         }
         assert!(transaction.commit().await.is_ok(), "what was refused is not part of it");
 
-        // Requests that are sent together mostly come in one tick.
+        // Concurrent requests usually arrive in the same tick.
         for _ in 0..20 {
             let transaction = client.begin().await.expect("begin");
             let (a, b) =
@@ -369,7 +370,7 @@ fn limits_are_told() {
 }
 
 #[test]
-fn a_transaction_that_nobody_ends_ends_by_itself() {
+fn an_abandoned_transaction_times_out() {
     let service = service(&[("lifetime", 100)]);
     runtime().block_on(async {
         let client = service.client().await.expect("connect");
@@ -382,14 +383,14 @@ fn a_transaction_that_nobody_ends_ends_by_itself() {
     });
 }
 
-/// Memory that answers nothing for a while.
+/// An in-memory storage that fails while `down` is set.
 #[derive(Default)]
-struct Moody {
+struct Flaky {
     memory: Memory,
     down: AtomicBool,
 }
 
-impl Moody {
+impl Flaky {
     fn up<'a, T: Send + 'a>(&'a self, answer: impl FnOnce() -> Answer<'a, T>) -> Answer<'a, T> {
         if self.down.load(Ordering::Relaxed) {
             return Box::pin(std::future::ready(Err(std::io::Error::other("out of order"))));
@@ -398,7 +399,7 @@ impl Moody {
     }
 }
 
-impl Storage for Moody {
+impl Storage for Flaky {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         self.up(|| self.memory.read(names))
     }
@@ -410,10 +411,10 @@ impl Storage for Moody {
     }
 }
 
-/// Longer than it is tried again at once.
+/// The outage lasts longer than the immediate retries.
 #[test]
 fn a_commit_outlasts_storage_that_is_down() {
-    let storage = Arc::new(Moody::default());
+    let storage = Arc::new(Flaky::default());
     let service = Service::start(storage.clone(), 1, 0).expect("start");
     runtime().block_on(async {
         let client = service.client().await.expect("connect");
@@ -430,9 +431,9 @@ fn a_commit_outlasts_storage_that_is_down() {
     });
 }
 
-/// The shim that has acknowledged a commit dies before it can tell the other one, again and again.
+/// In each round, the shim that acknowledged a commit crashes before announcing it.
 #[test]
-fn what_was_acknowledged_outlives_its_shim() {
+fn an_acknowledged_commit_survives_its_shim() {
     let mut service = Service::start(connect("memory:").expect("memory"), 2, 0).expect("start");
     let runtime = runtime();
     let client = runtime.block_on(service.client()).expect("connect");
@@ -448,7 +449,7 @@ fn what_was_acknowledged_outlives_its_shim() {
         service.nodes().restart(shim).expect("restart");
         let began = Instant::now();
         runtime.block_on(async {
-            // Both shims must have it: which one is asked, chance decides.
+            // Both shims must have the commit. Each read goes to a random shim.
             let mut right = 0;
             while right < 10 {
                 let reader = client.begin().await.expect("begin");
@@ -466,9 +467,9 @@ fn what_was_acknowledged_outlives_its_shim() {
     }
 }
 
-/// What its shim has committed, others can tell; what was open begins again.
+/// Other shims can confirm the dead shim's commits, and its open transactions must restart.
 #[test]
-fn a_shim_that_stays_away_keeps_nobody_waiting() {
+fn a_dead_shim_blocks_no_client() {
     let mut service = Service::start(connect("memory:").expect("memory"), 2, 0).expect("start");
     let runtime = runtime();
     let client = runtime.block_on(service.client()).expect("connect");
@@ -487,7 +488,7 @@ fn a_shim_that_stays_away_keeps_nobody_waiting() {
     service.nodes().crash(shim(&done));
     runtime.block_on(async {
         let mut told = open.put("k", "2").await;
-        // It was under way when the connection broke.
+        // The request was in flight when the connection broke.
         while matches!(told, Err(Error::Unclear(_))) {
             told = open.put("k", "2").await;
         }
@@ -524,7 +525,7 @@ fn redis() {
         let read = runtime().block_on(async { service.client().await?.begin().await?.get("basket").await });
         assert!(matches!(read, Err(Error::Unfit(_))), "{read:?}");
     }
-    // Full of what is superseded, it is mended only by deleting, while commits go on trying.
+    // A Redis that is full of superseded versions recovers only through deletions, while commits keep retrying.
     let storage = connect(&url).expect("connected");
     let versions = Versions::new(storage.clone(), 0);
     runtime().block_on(async {
@@ -553,14 +554,14 @@ fn redis() {
 #[test]
 fn postgres() {
     let Some(server) = servers::Postgres::start("postgres") else { return };
-    // It listens before it takes connections.
+    // The server listens before it accepts sessions.
     let (url, began) = (server.url(), Instant::now());
     while connect(&url).is_err() && began.elapsed() < Duration::from_secs(30) {
         std::thread::sleep(Duration::from_millis(50));
     }
     all(&url);
-    // A connection that was made while the database was read-only stays so.
-    let (admin, mends) = (runtime(), "alter database postgres reset default_transaction_read_only");
+    // A connection that was opened while the database was read-only stays read-only.
+    let (admin, repairs) = (runtime(), "alter database postgres reset default_transaction_read_only");
     let (client, talk) =
         admin.block_on(tokio_postgres::connect(&url, tokio_postgres::NoTls)).expect("it is there");
     admin.spawn(talk);
@@ -569,9 +570,9 @@ fn postgres() {
     let storage = connect(&url).expect("it can be read");
     let write = || admin.block_on(storage.write(vec![("again".into(), Bytes::from("written"))]));
     assert!(write().is_err_and(|error| error.to_string().contains("read-only")));
-    admin.block_on(client.batch_execute(mends)).expect("it takes it");
+    admin.block_on(client.batch_execute(repairs)).expect("it takes it");
     assert!((0..10).any(|_| write().is_ok()), "it stays with that connection");
-    // A table of another kind is refused at once, and not when something is written.
+    // An incompatible table is rejected on connecting, not at the first write.
     for (columns, why) in [
         ("(id int, name text primary key, value text)", "the columns (id integer, name text, value text)"),
         ("(name text primary key, value bytea, owner int not null)", "owner integer"),
@@ -588,7 +589,7 @@ fn postgres() {
     }
 }
 
-/// A record may be among the writes that it holds back.
+/// The record may be among the writes that the storage is holding back.
 #[test]
 fn nothing_is_unrecorded_while_storage_takes_no_writes() {
     struct Held(Memory);
@@ -606,13 +607,13 @@ fn nothing_is_unrecorded_while_storage_takes_no_writes() {
     let storage = Arc::new(Held(Memory::default()));
     storage.0.all().insert(format!("{OWN}name"), "abc".into());
     assert!(runtime().block_on(Versions::new(storage.clone(), 0).find(7)).is_err());
-    // It is tried for seconds, and is not slow.
+    // The write is retried for seconds, which must not raise the alarm for slow storage.
     let service = Service::start(storage, 1, 0).expect("start");
     alarms(&service, 0, &["its commits wait, since storage takes no writes: no standby"]);
 }
 
 #[test]
-fn a_value_that_is_lost_is_told_until_it_is_written_anew() {
+fn a_lost_value_raises_an_alarm_until_it_is_rewritten() {
     let storage = Arc::new(Memory::default());
     let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(100));
     let service = Service::start_with(storage.clone(), 1, 0, quick).expect("start");
@@ -634,20 +635,20 @@ fn a_value_that_is_lost_is_told_until_it_is_written_anew() {
 }
 
 #[test]
-fn the_collector_says_for_whom_deletion_waits() {
+fn the_collector_names_the_shim_that_blocks_deletion() {
     let mut service = service(&[("survey_every", 100)]);
     service.nodes().crash(NodeIndex(1));
     let waits = "nothing is deleted from storage until shim.1 is back; to do without it, or without empty seats, change `instances`";
-    // An empty seat is missed for ever, and must not keep the collector from being ready.
+    // An empty member slot is missing forever, and must not keep the collector from being ready.
     says(&service, 2, &[], &[waits]);
     service.nodes().restart(NodeIndex(1)).expect("restart");
     says(&service, 2, &[], &[]);
 }
 
-/// Storage crashes between the versions of a commit and its record, and comes back without them.
+/// The storage crashes between a commit's versions and its record, and restarts without the versions.
 #[test]
 fn no_record_is_left_without_its_versions() {
-    let storage = Arc::new(Moody::default());
+    let storage = Arc::new(Flaky::default());
     let versions = Versions::new(Arc::new(Patient::new(storage.clone())), 1 << 20);
     runtime().block_on(async {
         versions.write((1, 1), None, vec![("a".into(), "new".into())]).await.expect("it takes it");
@@ -661,7 +662,7 @@ fn no_record_is_left_without_its_versions() {
     });
 }
 
-/// Storage came back without the newest commit. What that had replaced is all there is.
+/// The storage restarted without the newest commit, so the superseded commit has the only value.
 #[test]
 fn nothing_is_deleted_that_lost_commits_replaced() {
     let versions = Versions::new(Arc::new(Memory::default()), 0);
@@ -679,9 +680,9 @@ fn nothing_is_deleted_that_lost_commits_replaced() {
     });
 }
 
-/// Storage came back with less than it had acknowledged, and takes new commits at once.
+/// The storage restarted without some acknowledged writes, and accepts new commits at once.
 #[test]
-fn storage_that_forgets_is_noticed() {
+fn lost_commits_are_detected() {
     for newer in [false, true] {
         let service = service(&[("survey_every", if newer { 1000 } else { 100 })]);
         runtime().block_on(async {
@@ -700,7 +701,7 @@ fn storage_that_forgets_is_noticed() {
                 service.versions().erase(version, vec![], vec![]).await.expect("now it is lost");
             }
             if newer {
-                // It replaces the one that was lost.
+                // This commit supersedes the lost one.
                 commit("lost").await;
             }
             let began = Instant::now();
@@ -712,7 +713,7 @@ fn storage_that_forgets_is_noticed() {
     }
 }
 
-/// Memory, of which the third shim has its own.
+/// An in-memory storage, with separate contents for the third shim.
 #[derive(Default)]
 struct Split([Memory; 2]);
 
@@ -734,7 +735,7 @@ impl Storage for Split {
     }
 }
 
-/// It has started while the collector was down.
+/// The shim restarts while the collector is down.
 #[test]
 fn a_shim_with_other_storage_is_outvoted() {
     let storage = Arc::new(Split::default());
@@ -753,13 +754,13 @@ fn a_shim_with_other_storage_is_outvoted() {
     (0..2).for_each(|node| alarms(&service, node, &[]));
 }
 
-/// Waits until a node's alarms are these.
+/// Waits until a node has exactly these alarms.
 #[track_caller]
 fn alarms(service: &Service, node: u32, expected: &[&str]) {
     until(service, node, |stats| stats.alarms == expected);
 }
 
-/// The same for its warnings, too.
+/// Waits until a node has exactly these alarms and warnings.
 #[track_caller]
 fn says(service: &Service, node: u32, alarms: &[&str], warnings: &[&str]) {
     until(service, node, |stats| stats.alarms == alarms && stats.warnings == warnings);
@@ -780,9 +781,9 @@ fn until(service: &Service, node: u32, holds: impl Fn(&NodeStats) -> bool) {
     }
 }
 
-/// Storage is emptied, or its address leads to that of somebody else.
+/// The storage is emptied, or its address leads to a different storage.
 #[test]
-fn nobody_serves_other_storage_than_the_rest() {
+fn nodes_stop_serving_if_the_storage_identity_changes() {
     for other in [None, bytes("abc")] {
         let storage = Arc::new(Memory::default());
         let quick = |deployment: Deployment| deployment.with_param("survey_every", Value::Int(500));
@@ -807,7 +808,7 @@ fn nobody_serves_other_storage_than_the_rest() {
         assert_eq!(begin(), Ok(()));
         let began = Instant::now();
         while let Err(error) = runtime.block_on(client.figures()) {
-            assert!(began.elapsed() < Duration::from_secs(30), "it is mended: {error}");
+            assert!(began.elapsed() < Duration::from_secs(30), "the storage is back, but: {error}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -824,10 +825,11 @@ fn an_export_sees_idle_shims_without_their_collector() {
     assert!(exported.is_err_and(|why| why.to_string().contains("nodes still use")));
 }
 
-/// Whoever asks may begin elsewhere, or take the service for sick. The collector is not needed for that, nor for a new client.
+/// The client can then use another shim, or report the service as unhealthy. Neither that nor connecting needs the
+/// collector.
 #[test]
 fn a_shim_without_storage_takes_no_transactions() {
-    let storage = Arc::new(Moody::default());
+    let storage = Arc::new(Flaky::default());
     let mut service = Service::start(storage.clone(), 1, 0).expect("start");
     let runtime = runtime();
     runtime.block_on(service.client()).expect("connect");
@@ -840,7 +842,7 @@ fn a_shim_without_storage_takes_no_transactions() {
     runtime.block_on(service.client()).expect("it is well again");
 }
 
-/// A node sleeps amid a commit while storage is exported, and others move in again.
+/// A node pauses during a commit while the storage is exported, and then new nodes start on it.
 #[test]
 fn nothing_is_committed_after_an_export() {
     let storage = Arc::new(Memory::default());
@@ -853,7 +855,7 @@ fn nothing_is_committed_after_an_export() {
         let record = |version| node.record(version, home, vec!["a".into()]);
         write((now, 1)).await.expect("written");
         record((now, 1)).await.expect("recorded");
-        // As if that were still on its way.
+        // Removes the record, as if it were still in flight.
         let late = storage.all().keys().find(|name| name.contains("commit/")).cloned().expect("a record");
         let late = storage.all().remove_entry(&late).expect("a record");
         assert_eq!(versions().export().await.expect("nobody is at work"), 0);
@@ -861,7 +863,7 @@ fn nothing_is_committed_after_an_export() {
         assert!(node.find(1).await.is_err());
 
         let next = versions();
-        next.claim(true).await.expect("named anew");
+        next.claim(true).await.expect("named again");
         node.attend().await.expect("signed");
         assert!(record((now, 1)).await.is_err() && write((now, 2)).await.is_err());
         assert_eq!(next.list((0, 0)).await.expect("listed"), []);

@@ -1,15 +1,15 @@
 //! `kill -9` of shims, of the collector and of the storage server at random moments, while clients write and read.
 //!
-//! Each writer has two keys, and writes the same number to both. Whoever reads them must find equal numbers, at any moment; and once
-//! all are back, every shim must give a version that is at least as new as the last one that was acknowledged.
+//! Each writer has two keys, and writes the same number to both, so readers must always find equal numbers. Once all
+//! processes are back, every shim must return a version at least as new as the last acknowledged one.
 //!
 //! ```text
 //! cargo test -p anabranch-read-atomic --features postgres --test kill                       # 5 rounds with Redis, 5 with PostgreSQL
 //! cargo test -p anabranch-read-atomic --features postgres --test kill -- --rounds 100 --seed 7
 //! ```
 //!
-//! `--postgres` leaves Redis out. Without libtest's harness: this program is also the node process. It needs Debian's `redis-server` and
-//! `postgresql`.
+//! `--postgres` skips Redis. The test does not use libtest's harness, because this program is also the node process. It
+//! needs Debian's `redis-server` and `postgresql`.
 
 #[path = "../../../runtime/tests/support/soak.rs"]
 mod soak;
@@ -75,7 +75,7 @@ impl Random {
     }
 }
 
-/// What clients know.
+/// The state shared by the clients.
 #[derive(Default)]
 struct Known {
     /// The time of each writer's newest acknowledged commit.
@@ -106,14 +106,14 @@ async fn write_once(client: &Client, writer: usize, n: u64) -> Result<u64, Error
     transaction.commit().await
 }
 
-/// What a reader has found.
+/// The result of reading a writer's two keys.
 #[derive(Debug)]
 struct Read {
     /// Both numbers.
     numbers: [Option<Bytes>; 2],
     /// The time of the older version.
     at: u64,
-    /// Which shim gave them.
+    /// The shim that served the reads.
     shim: u32,
 }
 
@@ -122,7 +122,7 @@ async fn read_once(client: &Client, writer: usize) -> Result<Read, Error> {
     let shim = instance_of(transaction.id().0.route(), SHIMS);
     let [a, b] = keys(writer);
     let (a, b) = (transaction.find(&a).await?, transaction.find(&b).await?);
-    // Whether it is ended does not matter.
+    // If the abort fails, the transaction times out.
     let _ = transaction.abort().await;
     Ok(Read { numbers: [a.value, b.value], at: a.version.0.min(b.version.0), shim })
 }
@@ -167,7 +167,7 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-/// Every shim gives what was acknowledged, or newer.
+/// Waits until every shim returns the acknowledged versions, or newer ones.
 fn settle(deployment: &Deployment, known: &Known, round: u64) {
     runtime().block_on(async {
         let client = Client::connect(deployment).await.expect("connect");
@@ -176,7 +176,7 @@ fn settle(deployment: &Deployment, known: &Known, round: u64) {
             let (client, acknowledged) = (client.clone(), known.newest[writer].load(Ordering::Relaxed));
             writers.spawn(async move {
                 let (began, mut right) = (Instant::now(), BTreeSet::new());
-                // Chance decides which shim is asked.
+                // Each read goes to a random shim.
                 while right.len() < SHIMS as usize {
                     let seen = read_once(&client, writer).await;
                     assert!(
@@ -197,7 +197,7 @@ fn run(mut server: impl Durable, rounds: u64, mut random: Random) {
     let url = server.url();
     let protocol = protocol(&url);
     let mut deployment = Deployment::local(protocol.as_ref(), &[SHIMS, 1]);
-    // Versions are collected all the time.
+    // Short intervals keep garbage collection running throughout.
     for (name, ms) in [("gossip_every", 50), ("survey_every", 200), ("retention", 500), ("remember", 2000)] {
         deployment = deployment.with_param(name, Value::Int(ms));
     }

@@ -1,5 +1,5 @@
-//! The protocol in the simulator, over storage that fails in the middle of a batch: what transactions have seen, what was
-//! acknowledged, and what was written before what. And the same with faults in the rules, each of which must be found.
+//! Simulates the protocol over a storage that fails in the middle of batches. Checks the reads, the acknowledged
+//! commits and the order of writes. Then repeats this with bugs injected into the rules, each of which must be found.
 
 mod world;
 
@@ -16,11 +16,11 @@ use std::time::Duration;
 use world::{Transactions, World};
 
 const CLIENTS: u32 = 6;
-/// Requests of a transaction.
+/// Number of requests per transaction.
 const STEPS: u32 = 10;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// What clients ask for: each begins one transaction after the other.
+/// The workload: each client runs one transaction after another.
 fn workload(protocol: &'static dyn Protocol, layout: Arc<Layout>) -> Workload {
     let generator = |dice: &mut Dice, number: u32| {
         let (client, n) = (number % CLIENTS, number / CLIENTS);
@@ -37,7 +37,7 @@ fn workload(protocol: &'static dyn Protocol, layout: Arc<Layout>) -> Workload {
     Workload::of(protocol, layout, Arc::new(generator))
 }
 
-/// So many transactions of each client, and so many milliseconds until shims tell each other.
+/// The number of transactions per client, and the gossip interval in milliseconds.
 type Pace = (u32, u64);
 const BUSY: Pace = (4, 50);
 
@@ -54,7 +54,7 @@ fn run(bug: Option<&str>, faults: Faults, (each, gossip): Pace, options: Options
     ]);
     params.extend(bug.map(|name| (name.to_string(), Value::Bool(true))));
     let make = || -> Result<Tester, Vec<String>> {
-        // Each thread has a world of its own, and each run begins with an empty one.
+        // Each thread has its own storage, and each run starts with it empty.
         let world = Arc::new(World::default());
         let protocol = over(protocol, &Arc::new(Versions::new(world.clone(), 0)));
         let tester = Tester::new(protocol, Layout::of(&[3, 1]), params.clone())?;
@@ -69,20 +69,20 @@ fn run(bug: Option<&str>, faults: Faults, (each, gossip): Pace, options: Options
     campaign(&make, &workload, &Options { shape, ..options }, &|_| {}).expect("a campaign")
 }
 
-/// What went wrong, if anything.
+/// The failure's description, if there is one.
 fn told(report: &Report) -> String {
     report.failure.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
 #[test]
-fn nobody_sees_half_of_an_update() {
+fn no_read_is_fractured() {
     let options = Options { seeds: 25, ..Options::default() };
     let report = run(None, Faults::all(), BUSY, options);
     assert!(report.pass(), "{report}\n{:?}\n{}", report.vacuous, told(&report));
 }
 
 #[test]
-fn without_faults_all_is_answered() {
+fn without_faults_every_request_gets_a_response() {
     let options = Options { seeds: 10, ..Options::default() };
     let report = run(None, Faults::none(), BUSY, options);
     assert!(report.failure.is_none(), "{report}\n{}", told(&report));
@@ -90,7 +90,7 @@ fn without_faults_all_is_answered() {
 
 #[track_caller]
 fn found(bug: &str, pace: Pace, property: &str) {
-    // The first run that fails will do as it is.
+    // Any failing run is enough, so it is not shrunk.
     let options = Options { seeds: 2000, compare: 0, shrink: 0, ..Options::default() };
     let report = run(Some(bug), Faults::all(), pace, options);
     let failure = report.failure.as_ref().unwrap_or_else(|| panic!("nothing was found: {report}"));
@@ -98,7 +98,7 @@ fn found(bug: &str, pace: Pace, property: &str) {
 }
 
 #[test]
-fn a_version_that_does_not_go_with_the_others_is_found() {
+fn reading_an_incompatible_version_is_found() {
     found("takes_the_newest", BUSY, "read atomicity");
 }
 
@@ -113,13 +113,13 @@ fn deletion_without_every_shim_is_found() {
 }
 
 #[test]
-fn forgetting_what_is_read_is_found() {
+fn expiring_a_version_in_use_is_found() {
     found("forgets_what_is_read", BUSY, "read atomicity");
 }
 
-/// A shim that dies before it has told the others of a commit. They would learn of the keys by a later one, so there are few; and
-/// shims tell late, so that it does not take hundreds of runs until one dies in between.
+/// A shim crashes before announcing a commit. There are few transactions, because a later commit of the same keys would
+/// hide the bug. Gossip is slow, so that a crash hits that window without hundreds of runs.
 #[test]
-fn a_commit_that_not_all_hear_of_is_found() {
+fn a_lost_announcement_is_found() {
     found("tells_nobody_again", (1, 2000), "in_step");
 }

@@ -1,4 +1,4 @@
-//! Workflows over HTTP: what `curl` and functions in other languages see.
+//! Tests the HTTP API of workflows, and functions behind HTTP.
 
 mod browser;
 
@@ -24,7 +24,7 @@ async fn order(mut ctx: Ctx, (_, cents): (String, u64)) -> Option<u64> {
     ctx.signal(APPROVED).await.then_some(cents)
 }
 
-/// Runs a test with a served folder, which is gone afterwards.
+/// Runs a test against a server with a temporary data directory.
 fn served<T: Future<Output = ()>>(name: &str, functions: Vec<Definition>, test: impl FnOnce(Server) -> T) {
     let folder = std::env::temp_dir().join(format!("anabranch-workflows-{name}-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
@@ -45,7 +45,7 @@ fn served<T: Future<Output = ()>>(name: &str, functions: Vec<Definition>, test: 
 struct Server(SocketAddr);
 
 impl Server {
-    /// Status and body of an answer.
+    /// Sends a request, and returns the response's status and body.
     async fn ask(&self, request: &str, headers: &str, body: &str) -> (u16, String) {
         let mut socket = TcpStream::connect(self.0).await.expect("a server");
         let (address, length) = (self.0, body.len());
@@ -70,7 +70,7 @@ impl Server {
         assert!(answer.0 == status && answer.1.contains(why), "{request}: {answer:?}");
     }
 
-    /// Waits until a run waits for a step, and gives what is said of it.
+    /// Waits until a run is waiting for `step`, and returns the run's description.
     async fn waits(&self, run: &str, step: &str) -> Value {
         loop {
             let found = self.json(&format!("GET /runs/{run}"), Value::Null).await;
@@ -83,7 +83,7 @@ impl Server {
 }
 
 #[test]
-fn a_run_is_begun_answered_and_found() {
+fn a_run_is_started_signalled_and_shown() {
     served("http", vec![ORDER.is(order).hears(APPROVED)], async |server: Server| {
         server.json("PUT /call/order/a%20b", json!(["book", 12])).await;
         let found = server.waits("a%20b", "signal approved").await;
@@ -105,7 +105,7 @@ fn a_run_is_begun_answered_and_found() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_requests_are_refused() {
     let map = Workflow::<BTreeMap<u64, u64>, ()>::new("map").is(async |_, _| ());
     served("http-refused", vec![ORDER.is(order), map], async |server: Server| {
         server.refused("PUT /call/map/m", "[[2, 0], [1, 0]]", 400, "not ascending").await;
@@ -189,7 +189,7 @@ fn rust_and_http_functions_call_each_other() {
     });
 }
 
-/// A program that ends with the test.
+/// A child process that is killed on drop.
 struct Python(Child);
 
 impl Drop for Python {
@@ -201,7 +201,7 @@ impl Drop for Python {
 
 const ELSEWHERE: Workflow<Json, Json> = Workflow::new("order");
 
-/// The example in Python, as its first lines say.
+/// Runs the Python example as its header comment describes.
 #[test]
 fn a_function_in_python() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/elsewhere/order.py");
@@ -213,7 +213,7 @@ fn a_function_in_python() {
     let mut python = Python(child);
     let mut line = String::new();
     let output = python.0.stdout.take().expect("it is piped");
-    // Kept until the end: the program prints more.
+    // The pipe stays open until the end, because the program keeps printing.
     let mut output = BufReader::new(output);
     output.read_line(&mut line).expect("a line");
     let url = line.split(' ').next().expect("a URL");
@@ -236,13 +236,13 @@ fn a_function_in_python() {
 
 const FRAGILE: Workflow<String, u64> = Workflow::new("fragile");
 
-/// The page in a real browser: it lists runs, shows one, answers it, has one that failed tried again, and cancels one.
+/// Uses the web page in a real browser to list, show, signal, retry and cancel runs.
 #[test]
 fn a_person_sees_and_answers_runs_on_the_page() {
     let Some(program) = browser::installed() else { return };
-    let mended = Arc::new(AtomicBool::new(false));
-    let works = mended.clone();
-    // What it says must not become a part of the page.
+    let fixed = Arc::new(AtomicBool::new(false));
+    let works = fixed.clone();
+    // The error message contains HTML, which the page must escape.
     let fragile = move |mut ctx: Ctx, text: String| {
         let works = works.clone();
         async move {
@@ -299,7 +299,7 @@ fn a_person_sees_and_answers_runs_on_the_page() {
             assert_eq!(page.is("document.getElementById('bold') === null"), true);
             page.is(&choose("bad"));
             page.until("$('one').innerText.includes('Try again now')");
-            mended.store(true, Ordering::SeqCst);
+            fixed.store(true, Ordering::SeqCst);
             page.is(&press("Try again now"));
             page.until(&line("bad", "done"));
         });

@@ -1,19 +1,19 @@
-//! A real process that is killed at any moment and started again, until it has done everything: each order was charged once, and
-//! paid back if nobody wanted it.
+//! Kills and restarts a real process at arbitrary moments until it has finished. Each order must be charged once, and
+//! refunded if it was not approved.
 //!
-//! `ANABRANCH_ORDERS=200 cargo test -p anabranch-workflows killed::` kills it some 200 times; 20 times unless this is said.
+//! `ANABRANCH_ORDERS=200 cargo test -p anabranch-workflows killed::` kills it about 200 times. The default is 20.
 
 use anabranch_workflows::{Ctx, Signal, Table, Workflow, Workflows};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// So many orders, and at most one and a quarter as many kills.
+/// The number of orders. There are at most 1.25 kills per order.
 fn orders() -> u64 {
     std::env::var("ANABRANCH_ORDERS").map_or(20, |orders| orders.parse().expect("a number of orders"))
 }
 
-/// Says to the program that it is the one that is killed, and which folder it has.
+/// This environment variable marks the child process, and names its directory.
 const FOLDER: &str = "ANABRANCH_KILLED_FOLDER";
 
 const FILL: Workflow<i64, ()> = Workflow::new("fill");
@@ -66,7 +66,7 @@ async fn count(mut ctx: Ctx, _: ()) -> i64 {
     ctx.get(STOCK, "book").await.unwrap_or(0)
 }
 
-/// The program: it does not know what earlier ones have done, and does it again.
+/// The child process. It does not know what earlier incarnations have done, and repeats all requests.
 async fn program(folder: &Path) {
     let functions = [ORDER.is(order), FILL.is(fill), COUNT.is(count)];
     let workflows = Workflows::open(folder.join("data"), functions).await.expect("a folder");
@@ -106,7 +106,7 @@ fn orders_are_paid_once_by_a_program_that_is_killed() {
             .stdout(Stdio::null())
             .spawn()
             .expect("a process");
-        // It is killed soon after it has paid something, and so each comes further than the one before.
+        // Kills the process soon after a payment, so that each incarnation gets further than the previous one.
         while files("charged") + files("refunded") == before {
             if let Some(status) = child.try_wait().expect("a child") {
                 break 'runs status;

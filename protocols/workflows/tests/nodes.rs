@@ -1,14 +1,14 @@
-//! `kill -9` of nodes, of workers, and of a program that runs functions elsewhere, at random moments, while clients begin runs.
+//! `kill -9` of nodes, workers and an HTTP function's server at random moments, while clients start runs.
 //!
-//! Each node is all that a workflow meets: it keeps runs and rows, runs functions, and decides the transactions of its runs. Money goes from row to row,
-//! on all nodes, and is neither made nor lost at any moment; who pays elsewhere has paid once; and every run ends.
+//! Each node stores runs and rows, runs functions, and decides the transactions of its runs. Money moves between rows
+//! on all nodes. The total must never change, each external payment must happen once, and every run must finish.
 //!
 //! ```text
 //! cargo test -p anabranch-workflows --test nodes                       # 5 rounds
 //! cargo test -p anabranch-workflows --test nodes -- --rounds 200 --seed 7
 //! ```
 //!
-//! Without libtest's harness: this program is also the node process, the worker, and the one elsewhere.
+//! The test does not use libtest's harness, because this program is also the node, the worker and the HTTP function.
 
 #[path = "../../../runtime/tests/support/soak.rs"]
 mod soak;
@@ -38,10 +38,10 @@ const START: i64 = 100;
 const MONEY: Table<u64, i64> = Table::new("money");
 const TRANSFER: Workflow<(u64, u64, i64), bool> = Workflow::new("transfer");
 const AUDIT: Workflow<(), Vec<i64>> = Workflow::new("audit");
-/// It is elsewhere.
+/// An HTTP function.
 const PAY: Workflow<u64, u64> = Workflow::new("pay");
 
-/// Only workers have it.
+/// A function that only workers have.
 const CHARGE: Workflow<u64, i64> = Workflow::new("charge");
 const CHARGES: Table<String, i64> = Table::new("charges");
 const WORKERS: usize = 2;
@@ -73,7 +73,8 @@ fn functions(port: &str) -> Arc<dyn Protocol> {
     Arc::new(protocol([TRANSFER.is(transfer), AUDIT.is(audit), pay]))
 }
 
-/// A worker. Its function pays as the program elsewhere does, and counts how often it does the steps around that.
+/// A worker process. Its function pays like the HTTP function, and counts the executions of the steps around the
+/// payment.
 fn worker(folder: PathBuf, addresses: &[String]) {
     let charge = move |mut ctx: Ctx, _: u64| {
         let (folder, key) = (folder.clone(), ctx.key());
@@ -99,11 +100,11 @@ fn nodes(protocol: &dyn Protocol) -> Deployment {
     Deployment::local(protocol, &[1]).with_partitions("shard", NODES)
 }
 
-/// The program elsewhere: it keeps a file for each payment, whose name is the idempotency key.
+/// The HTTP function's server. It writes a file for each payment, named by the idempotency key.
 fn elsewhere(port: &str, folder: &Path) -> std::io::Result<()> {
     for stream in TcpListener::bind(format!("127.0.0.1:{port}"))?.incoming() {
         let (stream, folder) = (stream?, folder.to_path_buf());
-        // Who asks may be killed in the middle of it.
+        // Ignores errors, because the caller may be killed during the request.
         std::thread::spawn(move || drop(answer(stream, &folder)));
     }
     Ok(())
@@ -159,18 +160,18 @@ fn test() {
     let _ = std::fs::remove_dir_all(&folder);
     std::fs::create_dir_all(folder.join("paid")).expect("a folder");
     run(&folder, option("--rounds").unwrap_or(5), Dice::new(option("--seed").unwrap_or(1)));
-    // Kept after a failure, for whoever looks into it.
+    // After a failure, the directory is kept for debugging.
     let _ = std::fs::remove_dir_all(&folder);
 }
 
 #[derive(Default)]
 struct Done {
-    /// Runs of `transfer` that moved something, of `audit`, of `pay`, and of `charge`.
+    /// The numbers of successful `transfer` runs, and of `audit`, `pay` and `charge` runs.
     ended: [AtomicU64; 4],
     over: AtomicBool,
 }
 
-/// One run after the other. Each is asked for until its result is known.
+/// Executes one run after another, and retries each request until it has the result.
 async fn client(workflows: Arc<Workflows>, done: Arc<Done>, client: u64) {
     let mut random = Dice::new(client);
     for n in 0.. {
@@ -220,7 +221,7 @@ fn run(folder: &Path, rounds: u64, mut random: Dice) {
     for (name, ms) in [("first_pause", 20), ("longest_pause", 200)] {
         deployment = deployment.with_param(name, Value::Int(ms));
     }
-    // Small enough for snapshots now and then.
+    // Small enough to cause occasional snapshots.
     deployment.limits.snapshot_bytes = 1 << 20;
     let options = LaunchOptions::this_program(&["node", &port]).expect("this program");
     let mut cluster = Cluster::launch(protocol, deployment, options, &mut |_| {}).expect("launch");

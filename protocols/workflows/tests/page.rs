@@ -1,4 +1,4 @@
-//! The first program of `docs/workflows.md`.
+//! The order example in `docs/workflows.md`.
 
 use anabranch_workflows::NoResult;
 use std::time::Duration;
@@ -55,7 +55,7 @@ fn the_page_has_this_program() {
 }
 
 #[test]
-fn a_book_comes_back_from_whoever_cancels() {
+fn a_cancelled_order_returns_its_book() {
     let folder = std::env::temp_dir().join(format!("anabranch-workflows-page-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -66,7 +66,7 @@ fn a_book_comes_back_from_whoever_cancels() {
         assert_eq!(workflows.run(FILL, "fill", 1).await, Ok(1));
         assert_eq!(workflows.start(ORDER, "a", book()).await, Ok(()));
         assert!(workflows.cancel("a").await);
-        // Cancelled before it had begun, or after it had paid.
+        // The run is cancelled either before it has started, or after it has paid.
         let cancelled = workflows.run(ORDER, "a", book()).await;
         assert!(
             matches!(cancelled.as_deref(), Ok("not approved") | Err(NoResult::Cancelled)),

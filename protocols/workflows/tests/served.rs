@@ -1,4 +1,4 @@
-//! Workflows as programs use them: in a folder that is opened again.
+//! Tests workflows as programs use them, with a data directory that is closed and reopened.
 
 use anabranch::calls::CallId;
 use anabranch::core::node::{NodeIndex, Seat, partition_of};
@@ -27,7 +27,7 @@ async fn look(mut ctx: Ctx, what: String) -> i64 {
     ctx.get(SEEN, what).await.unwrap_or(0)
 }
 
-/// A folder that is gone with the test.
+/// A temporary directory, removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -51,7 +51,7 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime").block_on(test)
 }
 
-/// An order that charges once, and then waits for somebody to approve it.
+/// An order that charges once, and then waits for approval.
 fn order(charged: Arc<AtomicU64>) -> Definition {
     ORDER.is(move |mut ctx: Ctx, item: String| {
         let charged = charged.clone();
@@ -64,7 +64,7 @@ fn order(charged: Arc<AtomicU64>) -> Definition {
     })
 }
 
-/// Waits until an order waits for its approval: its charge is kept by then.
+/// Waits until an order awaits approval. Its charge is recorded by then.
 async fn waiting(workflows: &Workflows) {
     for i in 0.. {
         if workflows.run(LOOK, &format!("look-{i}"), "book".into()).await == Ok(1) {
@@ -88,7 +88,7 @@ fn a_run_goes_on_after_a_restart() {
     run(async {
         let workflows = folder.open(functions()).await;
         assert!(workflows.signal("order-1", APPROVED, true).await);
-        workflows.signal("order-1", APPROVED, false).await; // the first answer counts
+        workflows.signal("order-1", APPROVED, false).await; // the first value wins
         assert_eq!(workflows.run(ORDER, "order-1", "book".into()).await, Ok(2));
         assert!(!workflows.signal("order-1", APPROVED, true).await, "it is over");
         workflows.close();
@@ -96,7 +96,7 @@ fn a_run_goes_on_after_a_restart() {
     assert_eq!(charged.load(Ordering::SeqCst), 1);
 }
 
-/// A program whose steps have changed does nothing with the runs of the earlier one, and they are not lost.
+/// A program with different steps neither advances nor loses the runs of the previous program.
 #[test]
 fn a_changed_function_leaves_its_runs_alone() {
     let folder = Folder::new("changed");
@@ -126,7 +126,7 @@ fn a_changed_function_leaves_its_runs_alone() {
     assert_eq!(charged.load(Ordering::SeqCst), 1);
 }
 
-/// Waits until a run fails, and gives the reason.
+/// Waits until a run fails, and returns the error.
 async fn trouble(workflows: &Workflows, run: &str) -> String {
     loop {
         if let Some(why) = workflows.trouble(run).await {
@@ -136,7 +136,7 @@ async fn trouble(workflows: &Workflows, run: &str) -> String {
     }
 }
 
-/// The same program, but for the type of the rows: what was kept as another type is not read, and not written over.
+/// A row that was written with a different type is neither read nor overwritten.
 #[test]
 fn rows_of_another_type_are_left_alone() {
     const COUNTED: Table<String, u32> = Table::new("seen");
@@ -165,7 +165,7 @@ async fn patient(mut ctx: Ctx, _: ()) -> Option<String> {
     ctx.signal_within(NEVER, Duration::from_millis(20)).await
 }
 
-/// A transaction that is dropped, and two runs at a time.
+/// Drops a transaction, and runs two children concurrently.
 async fn parent(mut ctx: Ctx, _: ()) -> Vec<i64> {
     let mut tx = ctx.begin();
     tx.put(SEEN, "x", 7).await;
@@ -207,7 +207,7 @@ fn wrong_keys_are_refused() {
 
 const LONG: Workflow<u64, i64> = Workflow::new("long");
 
-/// A step costs the same however many there were: the function is not run again for each.
+/// The function is not replayed for each step, so a step's cost does not depend on the number of earlier steps.
 #[test]
 fn a_function_is_kept_between_its_steps() {
     let folder = Folder::new("kept");
@@ -233,7 +233,7 @@ fn a_function_is_kept_between_its_steps() {
 
 const TRIP: Workflow<(), String> = Workflow::new("trip");
 
-/// Pays, waits for an answer, and pays back if it is cancelled.
+/// Pays, waits for a signal, and refunds if it is cancelled.
 async fn trip(mut ctx: Ctx, _: ()) -> String {
     let mut paid = None;
     let done = ctx.unless_cancelled(async |ctx| {
@@ -242,7 +242,7 @@ async fn trip(mut ctx: Ctx, _: ()) -> String {
     });
     let Ok(approved) = done.await else {
         let back = ctx.add(SEEN, "paid", -paid.unwrap_or(0)).await;
-        // The run is cancelled once: what follows is done in peace.
+        // A run is cancelled only once, so these steps are not interrupted.
         ctx.sleep(Duration::from_millis(20)).await;
         return format!("paid back, {back} left");
     };
@@ -264,7 +264,7 @@ fn a_cancelled_run_undoes_what_it_did() {
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
         waits(&workflows, "a", "signal approved").await;
         assert!(workflows.cancel("a").await);
-        workflows.cancel("a").await; // whoever does not know whether it was done does it again
+        workflows.cancel("a").await; // a client that does not know the outcome retries
         assert_eq!(workflows.run(TRIP, "a", ()).await, Ok("paid back, 0 left".into()));
         assert!(!workflows.cancel("a").await, "it is over");
         assert!(!workflows.cancel("b").await, "there is none");
@@ -272,9 +272,10 @@ fn a_cancelled_run_undoes_what_it_did() {
     });
 }
 
-/// Somebody was charged and the answer got lost; then the run is cancelled. It hears what it has paid, and the bank sees one charge.
+/// The response to a charge is lost, and the run is then cancelled. It must learn the charge's result, under the same
+/// ID.
 #[test]
-fn what_may_have_been_done_outside_is_carried_through() {
+fn an_attempted_effect_is_retried_despite_cancellation() {
     let folder = Folder::new("carried");
     let (charges, told) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
     let (ids, tried) = (charges.clone(), told.clone());
@@ -310,9 +311,9 @@ const ASKING: Workflow<(), bool> = Workflow::new("asking");
 const BOSS: Workflow<(), bool> = Workflow::new("boss");
 const CALM: Workflow<(), bool> = Workflow::new("calm");
 
-/// With a run those are cancelled that it has begun. Neither undoes anything, so both are just over.
+/// Neither the parent nor the child compensates, so both end as cancelled.
 #[test]
-fn what_a_cancelled_run_has_begun_is_cancelled() {
+fn cancellation_propagates_to_children() {
     let folder = Folder::new("children");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
@@ -334,9 +335,9 @@ fn what_a_cancelled_run_has_begun_is_cancelled() {
     });
 }
 
-/// The run that it waits for is cancelled: so it ends, and the other one that it has begun does not wait for ever.
+/// The awaited child is cancelled. The parent then ends, and its other child must not wait forever.
 #[test]
-fn a_run_that_ends_with_a_cancelled_one_takes_the_others_along() {
+fn a_cancelled_child_cancels_its_parent_and_siblings() {
     let folder = Folder::new("siblings");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
@@ -359,9 +360,9 @@ fn a_run_that_ends_with_a_cancelled_one_takes_the_others_along() {
     });
 }
 
-/// Else it would give the money back, and the goods would be sent afterwards.
+/// Otherwise the parent would refund the money, and the goods would be shipped afterwards.
 #[test]
-fn a_cancelled_run_waits_for_the_one_that_it_has_called() {
+fn a_cancelled_run_waits_for_its_called_child() {
     let folder = Folder::new("called");
     run(async {
         let (begun, goes_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
@@ -388,7 +389,7 @@ fn a_cancelled_run_waits_for_the_one_that_it_has_called() {
     });
 }
 
-/// The bank may have booked what failed. Whoever mends the program then may put another step before it.
+/// The bank may have booked the failed charge, and a fixed program may insert another step before it.
 #[test]
 fn a_step_keeps_its_id_when_the_function_changes() {
     let folder = Folder::new("ids");
@@ -426,16 +427,16 @@ fn a_step_keeps_its_id_when_the_function_changes() {
     assert!(charge == first && reserve != first && second != first && second != reserve);
 }
 
-/// What gives something back is not interrupted, nor another run that does so.
+/// Compensation is not interrupted, even if a child run performs it.
 #[test]
-fn a_run_of_uninterrupted_steps_is_not_cancelled_with_its_own() {
+fn an_uninterrupted_child_is_not_cancelled_with_its_parent() {
     let folder = Folder::new("sheltered");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
         let boss = |mut ctx: Ctx, _: ()| async move {
             ctx.uninterrupted(async |ctx| ctx.call(ASKING, ()).await).await
         };
-        // It hears of that run's end, and goes on. While it does, it is not interrupted by its own.
+        // Handles the child's cancellation, and continues. Its own cancellation does not interrupt it afterwards.
         let calm = |mut ctx: Ctx, _: ()| async move {
             ctx.uninterrupted(async |ctx| {
                 let asked = ctx.unless_cancelled(async |ctx| ctx.call(ASKING, ()).await).await;
@@ -458,7 +459,7 @@ fn a_run_of_uninterrupted_steps_is_not_cancelled_with_its_own() {
         assert!(workflows.cancel("a").await);
         assert!(workflows.signal(&a, APPROVED, true).await, "it goes on");
         assert_eq!(workflows.run(BOSS, "a", ()).await, Ok(true));
-        // It has nothing to go on with if that one is cancelled by itself.
+        // If the child is cancelled directly, the parent has no result to continue with.
         assert_eq!(workflows.start(BOSS, "b", ()).await, Ok(()));
         let b = child("b").await;
         assert!(workflows.cancel(&b).await);
@@ -483,7 +484,7 @@ async fn broken(mut ctx: Ctx, _: ()) -> i64 {
     panic!("a mistake in the function")
 }
 
-/// What a function holds that fails for ever is free once its run is ended by force, and nothing of its transaction was written.
+/// Ending the run by force releases its locks, and its transaction writes nothing.
 #[test]
 fn a_run_that_fails_for_ever_can_be_ended() {
     let folder = Folder::new("broken");
@@ -501,7 +502,7 @@ fn a_run_that_fails_for_ever_can_be_ended() {
     });
 }
 
-/// It holds one row, and waits for another that is never free.
+/// The run holds one lock, and waits for another that is never released.
 #[test]
 fn a_run_that_waits_for_a_row_can_be_ended() {
     let folder = Folder::new("stuck");
@@ -517,7 +518,7 @@ fn a_run_that_waits_for_a_row_can_be_ended() {
     let sum = |mut ctx: Ctx, _: ()| async move { ctx.add(SEEN, "x", 5).await };
     run(async {
         let workflows = folder.open([TRIP.is(stuck), BROKEN.is(broken), SUM.is(sum), LOOK.is(look)]).await;
-        // The older one, so that it waits with its row.
+        // This run is the older one, so it waits while it holds its lock.
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
         assert_eq!(workflows.start(BROKEN, "b", ()).await, Ok(()));
         trouble(&workflows, "b").await;
@@ -539,9 +540,9 @@ fn a_run_that_waits_for_a_row_can_be_ended() {
     });
 }
 
-/// What it was told and gave are together longer than any message.
+/// The run's arguments and result together exceed the size of a message.
 #[test]
-fn a_run_with_much_to_say_is_listed() {
+fn a_run_with_large_values_is_listed() {
     const ECHO: Workflow<String, String> = Workflow::new("echo");
     let folder = Folder::new("long");
     run(async {
@@ -554,9 +555,9 @@ fn a_run_with_much_to_say_is_listed() {
     });
 }
 
-/// A function computes while its run is ended: what it does next does not happen.
+/// The run is ended while its function is computing, so the next step must not happen.
 #[test]
-fn who_is_ended_by_force_writes_nothing_more() {
+fn a_run_ended_by_force_writes_nothing_more() {
     let folder = Folder::new("forced");
     let (began, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (begins, goes) = (began.clone(), go.clone());
@@ -587,7 +588,8 @@ const LIMITED: Workflow<String, String> = Workflow::new("limited");
 const SOON: Duration = Duration::from_millis(20);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Says how steps of one kind end within a limit, after a further step by which they are played again.
+/// Reports how steps of one `kind` end under a timeout. It first waits for a signal, so that the test can force a
+/// replay.
 async fn limited(mut ctx: Ctx, kind: String) -> String {
     let fails = |_| ready(Err::<(), _>("no"));
     let limit = if kind.starts_with("in time") { DAY } else { SOON };
@@ -653,14 +655,14 @@ async fn comes_to(workflows: &Workflows, run: &str, step: &str) {
     }
 }
 
-/// Who cancels a run is not cancelled by that, and hears what has become of it.
+/// A parent that cancels a child is not cancelled itself, and learns the child's outcome.
 #[test]
-fn a_run_cancels_those_that_it_has_begun() {
+fn a_run_cancels_its_children() {
     const BOTH: Workflow<(), (Option<i64>, Option<i64>)> = Workflow::new("both");
     let both = |mut ctx: Ctx, ()| async move {
         let (waits, ends) = (ctx.spawn(ORDER, "book".into()).await, ctx.spawn(LOOK, "pen".into()).await);
         assert_eq!(ctx.first(&[&APPROVED, &waits, &ends]).await, 2);
-        // It is there already.
+        // The child's result has already arrived.
         assert_eq!(ctx.first(&[&waits, &ends, &ends]).await, 1);
         (ctx.cancel(waits).await, ctx.cancel(ends).await)
     };
@@ -673,7 +675,7 @@ fn a_run_cancels_those_that_it_has_begun() {
     });
 }
 
-/// The node's program has no function. A run waits for the first worker, and the second one goes on where that has left it.
+/// The node's program has no functions. A run waits for the first worker, and a second worker continues it.
 #[test]
 fn workers_come_and_go() {
     let folder = Folder::new("workers");
@@ -703,7 +705,7 @@ fn a_worker_finds_a_program_that_was_restarted() {
         let restarts = async {
             assert_eq!(workflows.run(LOOK, "before", "book".into()).await, Ok(0));
             workflows.close();
-            // Now and then another test has taken the port.
+            // Occasionally another test has taken the port.
             let mut workflows = folder.open([]).await;
             while address() != first {
                 workflows.close();
@@ -716,7 +718,7 @@ fn a_worker_finds_a_program_that_was_restarted() {
     });
 }
 
-/// What a worker was doing when it went is done again by another one, under the same id.
+/// A dead worker's step is retried on another worker, with the same ID.
 #[test]
 fn a_worker_that_is_gone_is_not_waited_for() {
     const PAY: Workflow<(), ()> = Workflow::new("pay");
@@ -764,7 +766,7 @@ fn a_folder_that_was_rescaled_is_opened() {
 }
 
 #[test]
-fn a_worker_is_missed_no_more_once_it_has_begun_a_step() {
+fn the_no_worker_error_clears_when_a_step_begins() {
     let (folder, ends) = (Folder::new("missed"), Arc::new(Notify::new()));
     let told = ends.clone();
     let slow = move |mut ctx: Ctx, _: String| {
@@ -790,9 +792,9 @@ fn a_worker_is_missed_no_more_once_it_has_begun_a_step() {
     });
 }
 
-/// Runs hold rows and others wait for them, on either of two nodes. Then one node's folder is lost.
+/// Runs on two nodes hold locks that other runs wait for. Then one node's data directory is lost.
 #[test]
-fn a_lost_folder_blocks_nothing_for_ever() {
+fn a_lost_data_directory_leaves_no_row_locked() {
     const HOLD: Workflow<String, ()> = Workflow::new("hold");
     let folder = Folder::new("lost");
     let nodes = |lets_go: bool| {
@@ -835,9 +837,10 @@ fn a_lost_folder_blocks_nothing_for_ever() {
     cluster.stop();
 }
 
-/// A run is ended while it waits for a node that is down. Its key is not free before that has answered, however short `keep` is.
+/// A run is ended while it waits for a node that is down. Its key is not reusable until that node responds, whatever
+/// `keep` is.
 #[test]
-fn a_run_that_gave_up_on_a_row_is_remembered() {
+fn a_run_that_timed_out_on_a_row_is_remembered() {
     const LOCK: Workflow<String, ()> = Workflow::new("lock");
     let lock = async |mut ctx: Ctx, row: String| {
         ctx.signal(APPROVED).await;
@@ -862,7 +865,7 @@ fn a_run_that_gave_up_on_a_row_is_remembered() {
         assert!(workflows.signal(&key, APPROVED, true).await);
         comes_to(&workflows, &key, "lock seen").await;
         while workflows.end(&key).await {}
-        // One that ends later is forgotten.
+        // A run that ends later is forgotten first.
         let later = keys.next().expect("another key");
         workflows.start(LOCK, &later, row.clone()).await.expect("it begins");
         while workflows.end(&later).await || workflows.show(&later).await.is_some() {}
@@ -874,7 +877,7 @@ fn a_run_that_gave_up_on_a_row_is_remembered() {
     cluster.stop();
 }
 
-/// Rows, a run that waits, and one that is over, on two nodes and then on three.
+/// Rescales from two nodes to three, with rows, waiting runs and a finished run.
 #[test]
 fn the_number_of_nodes_changes() {
     let folder = Folder::new("rescaled");
@@ -895,7 +898,7 @@ fn the_number_of_nodes_changes() {
             assert_eq!(workflows.run(LOOK, "before", "item-0".into()).await, Ok(1));
         })
     });
-    // The last acknowledgements may have been under way.
+    // The last acknowledgements may still have been in flight.
     while let Err(error) = rescale(protocol, &nodes(2), "shard", 3) {
         assert!(matches!(error, RescaleError::UnderWay { .. }), "{error}");
         with(2, &|_| Box::pin(tokio::time::sleep(SOON)));

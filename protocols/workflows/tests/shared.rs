@@ -1,4 +1,4 @@
-//! Functions that keep rows where others read them, too: in the read-atomic store.
+//! Tests functions that publish rows to other programs through the read-atomic store.
 
 use anabranch_read_atomic::client::{Client, Id};
 use anabranch_read_atomic::service::{CACHE, Service, connect};
@@ -14,7 +14,7 @@ async fn number(store: &Client, key: &str) -> Result<i64, String> {
     Ok(value.map_or(0, |value| String::from_utf8_lossy(&value).parse().expect("a number")))
 }
 
-/// Writes both accounts and is interrupted, each time but the last. The second time it finds what it has written itself, and must not add again.
+/// The step writes both accounts, and is then interrupted. Its retry finds the commit, and must not add again.
 #[test]
 fn rows_that_others_read_are_written_once() {
     let folder = std::env::temp_dir().join(format!("anabranch-workflows-shared-{}", std::process::id()));

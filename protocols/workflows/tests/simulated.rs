@@ -1,7 +1,6 @@
-//! Functions in a simulated world, in which nodes crash, messages and calls are lost, and clients ask twice. The world runs the
-//! functions themselves, and each is interrupted after any of its steps.
+//! Runs real functions under deterministic simulation. Nodes crash, messages and calls are lost, clients send duplicate
+//! requests, and functions are interrupted after any step.
 
-/// The rules with faults that parameters switch on.
 use anabranch::core::host::Breach;
 use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
@@ -22,7 +21,7 @@ const WAIT: Workflow<(), ()> = Workflow::new("wait");
 
 const LIMITS: Workflow<(), bool> = Workflow::new("limits");
 
-/// A limit ends what fails, and a wait for a run, which is cancelled then. Whether all is as it must be.
+/// Timeouts end a failing step and a wait for a child, which is then cancelled. Returns whether all behaved correctly.
 async fn limits(mut ctx: Ctx, _: ()) -> bool {
     let soon = Duration::from_millis(30);
     let failed = ctx.within(soon, async |ctx| ctx.run("fails", |_| ready(Err::<(), _>("no"))).await).await;
@@ -32,12 +31,12 @@ async fn limits(mut ctx: Ctx, _: ()) -> bool {
     failed.is_err() && first == 1 && joined.is_err() && ctx.cancel(waits).await.is_none()
 }
 
-/// Nobody answers.
+/// Waits for a signal that is never sent.
 async fn wait(mut ctx: Ctx, _: ()) {
     ctx.signal(Signal::new("never")).await
 }
 
-/// Adds one five times to a number that nobody else changes, with all kinds of steps between.
+/// Increments a private counter five times, with all kinds of steps in between.
 async fn count(mut ctx: Ctx, _: ()) -> i64 {
     let key = ctx.key();
     ctx.add(COUNTS, &key, 1).await;
@@ -71,13 +70,13 @@ async fn transfer(mut ctx: Ctx, (from, to, n): (u64, u64, i64)) -> bool {
     let sum = balance(&mut tx, to).await + n;
     tx.put(MONEY, to, sum).await;
     if left < 0 {
-        return false; // what it wrote is as if it had never been
+        return false; // dropping the transaction discards its writes
     }
     tx.commit().await;
     true
 }
 
-/// The mistake: the same without a transaction.
+/// An injected bug: `transfer` without a transaction.
 async fn careless(mut ctx: Ctx, (from, to, n): (u64, u64, i64)) -> bool {
     let left = ctx.get(MONEY, from).await.unwrap_or(START) - n;
     if left < 0 {
@@ -102,7 +101,7 @@ async fn balance(tx: &mut Tx<'_>, account: u64) -> i64 {
     tx.get(MONEY, account).await.unwrap_or(START)
 }
 
-/// Every fifth request is the one before it once more: the same run.
+/// Every fifth request duplicates the previous one, and so names the same run.
 fn ask(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
     let run = if number % 5 == 4 { number - 1 } else { number };
     let (function, args) = match run % 5 {
@@ -122,7 +121,7 @@ fn ask_limits(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
     ("run".into(), vec![key, Value::str(LIMITS.name()), Value::Bytes(kept::encode(&()))])
 }
 
-/// Every third request cancels the run of the one before it, or ends it by force.
+/// Every third request cancels the run of the previous request, or ends it by force.
 fn ask_and_cancel(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
     if number % 3 != 2 {
         return ask(dice, number);
@@ -134,7 +133,7 @@ fn ask_and_cancel(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
 fn check(end: &RunEnd<'_>) -> Result<(), String> {
     for call in end.calls {
         let (args, Some(reply)) = (end.args(call), end.reply(call)) else { continue };
-        let [_, Value::Str(_), _] = &args[..] else { continue }; // it cancels
+        let [_, Value::Str(_), _] = &args[..] else { continue }; // a `cancel` request
         let Value::Bytes(result) = &reply[0] else { return Err(format!("{reply:?} is no result")) };
         if args[1] == Value::str(COUNT.name()) {
             let n = kept::decode::<i64>(result)?;
@@ -160,14 +159,14 @@ fn layout() -> Layout {
 struct Case {
     transfer: Definition,
     keep_ms: i128,
-    /// A fault in the rules.
+    /// The parameter that enables an injected bug in the rules.
     fault: Option<&'static str>,
     runtime: Runtime,
     speculates: bool,
     ask: fn(&mut Dice, u32) -> (String, Vec<Value>),
-    /// Every so many worlds one is compared with the interpreter: [`Options::compare`].
+    /// One in this many simulations is compared with the interpreter; see [`Options::compare`].
     compare: u64,
-    /// So many worlds are left out.
+    /// The number of seeds to skip.
     skip: u64,
 }
 
@@ -212,7 +211,7 @@ impl Case {
 }
 
 #[test]
-fn effects_are_those_of_one_run() {
+fn effects_apply_once() {
     let report = Case::right().run(20);
     if let Some(failure) = &report.failure {
         panic!("{failure}");
@@ -220,9 +219,9 @@ fn effects_are_those_of_one_run() {
     assert_eq!(report.vacuous, [""; 0]);
 }
 
-/// Functions go on from step to step while nothing is on a disk, and nodes go back.
+/// Functions take further steps before the earlier ones are durable, and nodes roll back.
 #[test]
-fn effects_are_those_of_one_run_where_nodes_speculate() {
+fn effects_apply_once_under_speculation() {
     let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
     for ask in [ask, ask_and_cancel] {
         let report = Case { speculates: true, ask, compare: 0, ..Case::right() }.run(seeds);
@@ -233,7 +232,7 @@ fn effects_are_those_of_one_run_where_nodes_speculate() {
     }
 }
 
-/// Whenever a run is cancelled or ended, it holds nothing afterwards, and what it wrote together is there or not.
+/// Whenever a run is cancelled or ended, it holds no locks afterwards, and its transactions are atomic.
 #[test]
 fn cancelled_runs_leave_nothing_half_done() {
     let report = Case { ask: ask_and_cancel, ..Case::right() }.run(20);
@@ -250,7 +249,7 @@ fn time_limits_end_what_fails_and_what_waits() {
     }
 }
 
-/// Which property it is that a mistake breaks first depends on the run; that one breaks does not.
+/// Asserts that some property fails. Which one fails first depends on the run.
 #[track_caller]
 fn caught(case: Case) {
     let report = Case { compare: 0, ..case }.run(300);
@@ -262,9 +261,9 @@ fn money_is_lost_without_a_transaction() {
     caught(Case { transfer: TRANSFER.is(careless), ..Case::right() });
 }
 
-/// Results must be known for as long as anybody may ask again.
+/// Results must be retained for as long as a client may retry.
 #[test]
-fn a_collector_that_comes_too_early_is_caught() {
+fn results_forgotten_too_early_are_caught() {
     caught(Case { keep_ms: 1, ..Case::right() });
 }
 
@@ -278,8 +277,8 @@ fn a_log_that_loses_a_step_is_caught() {
 }
 
 #[test]
-fn steps_that_are_carried_out_before_they_are_on_disk_are_caught() {
-    // Few worlds have a crash at such a moment, and the first 60 take two minutes.
+fn steps_executed_before_they_are_durable_are_caught() {
+    // Few seeds have a crash at the right moment, and the first 60 take two minutes.
     caught(Case {
         runtime: Runtime { releases_early: true, ..Runtime::default() },
         skip: 60,
@@ -288,14 +287,14 @@ fn steps_that_are_carried_out_before_they_are_on_disk_are_caught() {
 }
 
 #[test]
-fn steps_that_come_of_a_void_state_are_caught() {
+fn steps_from_a_rolled_back_state_are_caught() {
     let runtime = Runtime { breach: Some(Breach::Answers), ..Runtime::default() };
     caught(Case { runtime, speculates: true, ..Case::right() });
 }
 
-/// A run that is over may be forgotten: whoever waits for it must have its result by then.
+/// A finished run may be forgotten, so its parent must have the result by then.
 #[test]
-fn a_result_that_is_told_after_the_end_is_caught() {
+fn a_result_sent_after_the_end_is_caught() {
     caught(Case { fault: Some("tells_late"), ..Case::right() });
 }
 

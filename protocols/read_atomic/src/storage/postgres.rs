@@ -8,7 +8,7 @@
 
 mod url;
 
-use super::{Answer, Change, Progress, IDLE_TIMEOUT, Storage};
+use super::{Answer, Change, IDLE_TIMEOUT, Progress, Storage};
 use anabranch::Bytes;
 use std::collections::HashMap;
 use std::io::{self, Error, ErrorKind};

@@ -6,7 +6,7 @@
 #[cfg(feature = "tls")]
 mod tls;
 
-use super::{Answer, Change, Progress, OWN, Storage, only_removes};
+use super::{Answer, Change, OWN, Progress, Storage, only_removes};
 use crate::http::decoded;
 use anabranch::Bytes;
 use std::fmt::Display;
@@ -226,7 +226,8 @@ async fn item(stream: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<Item> {
 impl Redis {
     /// Connects, and reconnects whenever the connection breaks. Waits for a server that is loading its data.
     pub async fn connect(url: &str) -> io::Result<Redis> {
-        let redis = Redis { server: Server::of(url)?, connection: Mutex::default(), progress: Progress::default() };
+        let redis =
+            Redis { server: Server::of(url)?, connection: Mutex::default(), progress: Progress::default() };
         let mut logged = false;
         // Other errors, such as a wrong address, are reported at once.
         while let Err(error) = redis.ask(Vec::new()).await {

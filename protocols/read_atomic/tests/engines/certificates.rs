@@ -5,8 +5,8 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-/// A directory with `ca.pem`, an unrelated authority `stranger.pem`, and what `ca.pem` has signed: `server.pem` for 127.0.0.1 and
-/// `holder.pem` for a client, each with its `.key`.
+/// A directory with the authority `ca.pem`, an unrelated authority `stranger.pem`, and two certificates signed by
+/// `ca.pem`: `server.pem` for 127.0.0.1 and `holder.pem` for a client, each with its `.key`.
 pub struct Certificates(Folder);
 
 fn named(name: &str, hosts: Vec<String>) -> (CertificateParams, KeyPair) {

@@ -1,4 +1,4 @@
-//! PostgreSQL as people run it: unsafe settings, version 14, PgBouncer and TLS.
+//! Tests PostgreSQL in real configurations: unsafe settings, version 14, PgBouncer and TLS.
 
 use super::certificates::Certificates;
 use super::servers::{Durable, PgBouncer, Postgres};

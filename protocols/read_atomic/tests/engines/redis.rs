@@ -1,4 +1,4 @@
-//! Redis as people run it: unsafe settings, restricted users, a slow start and TLS.
+//! Tests Redis in real configurations: unsafe settings, restricted users, a slow start and TLS.
 
 use super::servers::{Durable, Redis};
 use super::{assert_warnings, bytes, runtime};

@@ -1,4 +1,5 @@
-//! A mock of what MinIO cannot show: Amazon's names, a wrong clock, and the services that issue credentials to roles.
+//! Tests the S3 engine against a mock, for what MinIO cannot show: Amazon's names, clock skew, and credentials for
+//! roles.
 
 use super::servers::Folder;
 use super::{all_over, bytes, runtime};
@@ -148,10 +149,10 @@ fn bad_settings_are_refused_at_the_start() {
 #[derive(Default)]
 struct Store {
     objects: Memory,
-    /// Seconds by which its clock is ahead.
+    /// Seconds by which the store's clock is ahead.
     ahead: i64,
     drops_empty_segments: bool,
-    /// How many credentials it has issued.
+    /// The number of credentials issued so far.
     issued: AtomicUsize,
     /// The access key and session token of the last request to the bucket.
     last_signer: Mutex<String>,
@@ -190,7 +191,7 @@ async fn serve(listener: std::net::TcpListener, store: Arc<Store>) {
 }
 
 impl Store {
-    /// Its time, offset by a number of seconds.
+    /// The store's time, offset by `seconds`.
     fn time(&self, seconds: i64) -> Timestamp {
         Timestamp::from_second(Timestamp::now().as_second() + self.ahead + seconds).expect("a time")
     }

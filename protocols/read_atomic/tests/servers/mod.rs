@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A folder that is removed at the end. What runs in it is declared after it, so that it ends before.
+/// A temporary directory, removed on drop. A server that uses it must be dropped first.
 pub struct Folder(PathBuf);
 
 impl Folder {
@@ -30,7 +30,7 @@ impl Drop for Folder {
     }
 }
 
-/// A process that is killed at the end.
+/// A process that is killed on drop.
 pub struct Server(Child);
 
 impl Drop for Server {
@@ -41,7 +41,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Waits until it listens.
+    /// Starts the server, and waits until it listens on `port`.
     pub fn start(command: &mut Command, port: u16) -> Server {
         let mut spawn = || command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
         let mut server = Server(spawn());
@@ -49,7 +49,7 @@ impl Server {
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             assert!(began.elapsed() < Duration::from_secs(30), "nothing listens at port {port}");
             std::thread::sleep(Duration::from_millis(20));
-            // It gives up if something of its killed forerunner is still there.
+            // The server exits if remains of its killed predecessor still exist, so start it again.
             if matches!(server.0.try_wait(), Ok(Some(_))) {
                 server = Server(spawn());
             }
@@ -78,14 +78,14 @@ pub fn free_port() -> u16 {
     listener.local_addr().expect("an address").port()
 }
 
-/// A server that can be killed as `kill -9` does it, and keeps on disk whatever it has acknowledged.
+/// A server that can be killed with `kill -9`, and keeps all acknowledged writes.
 pub trait Durable {
     fn url(&self) -> String;
     fn kill(&mut self);
     fn restart(&mut self);
 }
 
-/// A Redis that has on disk whatever it has acknowledged.
+/// A Redis that fsyncs every write before acknowledging it.
 pub struct Redis {
     program: PathBuf,
     pub port: u16,
@@ -100,7 +100,7 @@ impl Redis {
         Redis::start_with(name, &[])
     }
 
-    /// The same with further options, which take precedence.
+    /// Like `start`, with further options, which take precedence.
     pub fn start_with(name: &str, options: &[&str]) -> Option<Redis> {
         let options = options.iter().map(ToString::to_string).collect();
         let program = program(&["/usr/bin/redis-server".into(), "/usr/local/bin/redis-server".into()])?;
@@ -136,7 +136,7 @@ impl Durable for Redis {
     }
 }
 
-/// A PostgreSQL with its own data.
+/// A PostgreSQL server with its own data directory.
 pub struct Postgres {
     program: PathBuf,
     pub port: u16,
@@ -145,7 +145,7 @@ pub struct Postgres {
     folder: Folder,
 }
 
-/// The server refuses to run as root.
+/// A command that runs as an unprivileged user, because the server refuses to run as root.
 fn as_other(program: &Path) -> Command {
     if !is_root() {
         return Command::new(program);
@@ -175,7 +175,7 @@ impl Postgres {
         Postgres::start_from(name, &places)
     }
 
-    /// The same with the oldest supported version.
+    /// Like `start`, with the oldest supported version.
     pub fn start_14(name: &str) -> Option<Postgres> {
         Postgres::start_from(name, &[in_conda("initdb"), "/usr/lib/postgresql/14/bin/initdb".into()])
     }
@@ -207,7 +207,7 @@ impl Durable for Postgres {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
-    /// With the processes that serve its connections: they would go on for a moment.
+    /// Also kills the backend processes, which would otherwise keep running for a moment.
     fn kill(&mut self) {
         let Some(Server(server)) = &self.running else { return };
         let id = server.id();
@@ -278,7 +278,7 @@ impl Minio {
         command.args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}"), "--certs-dir"]);
         command.arg(folder.path().join("certs")).arg(data);
         let minio = Minio { port, running: Server::start(&mut command, port), folder };
-        // It listens before it serves.
+        // MinIO listens before it is ready.
         let began = Instant::now();
         while !minio
             .curl("sts", "/", &["-d", "Action=AssumeRole&Version=2011-06-15"])

@@ -1,4 +1,4 @@
-//! Storage for a simulated run, and what must be true of its transactions.
+//! The storage for a simulated run, and the checks of its transactions.
 
 use anabranch::Bytes;
 use anabranch::core::value::Value;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Error;
 use std::sync::{Arc, Mutex};
 
-/// A map whose every seventh change fails, before, amid or after it is done; and all records that there ever were.
+/// A storage in which every seventh change fails before, during or after its effect. It remembers every commit record.
 #[derive(Default)]
 pub struct World {
     memory: Memory,
@@ -26,7 +26,7 @@ struct Notes {
 }
 
 impl World {
-    /// For the next run.
+    /// Resets the storage for the next run.
     pub fn clear(&self) {
         self.memory.all().clear();
         *self.notes.lock().unwrap() = Notes::default();
@@ -67,13 +67,13 @@ impl Storage for World {
     }
 }
 
-/// Every read of every transaction, and every commit that was acknowledged.
+/// Checks every read of every transaction, and every acknowledged commit.
 pub struct Transactions(pub Arc<World>);
 
 /// What clients know of a transaction.
 #[derive(Default)]
 struct Transaction {
-    /// Keys that it has written, or may have.
+    /// The keys that it tried to write, each with whether the write was acknowledged.
     written: BTreeMap<String, bool>,
     seen: Vec<Seen>,
 }
@@ -93,7 +93,7 @@ impl Check for Transactions {
         "read atomicity"
     }
 
-    /// Until what is superseded has been deleted.
+    /// Long enough for superseded versions to be deleted.
     fn rest_us(&self) -> u64 {
         2_000_000
     }
@@ -104,7 +104,7 @@ impl Check for Transactions {
             return Err(wrong.clone());
         }
         let mut all: BTreeMap<i128, Transaction> = BTreeMap::new();
-        // A client asks one after the other, and a transaction has one client: this is the order in which it was done.
+        // Each transaction has one client, which sends one request at a time, so this is the order of execution.
         for call in end.calls {
             let args = end.args(call);
             let Some(Value::Int(txn)) = args.first() else { continue };

@@ -1,4 +1,4 @@
-//! What functions do outside, looked at after all worlds. `docs/workflows.md` has this test.
+//! Checks the external effects of functions after all simulations. `docs/workflows.md` contains this test.
 
 #[path = "books/sold.rs"]
 mod sold;
@@ -54,9 +54,9 @@ fn the_page_has_this_test() {
     }
 }
 
-/// A node may die before it has written down that a run begins, or is answered: whoever asked does so again.
+/// A node may crash before it has recorded a start or a signal. The client then retries its request.
 #[test]
-fn what_got_lost_with_a_node_is_asked_again() {
+fn requests_lost_in_a_crash_are_retried() {
     use anabranch_workflows::Signal;
     use anabranch_workflows_testing::Dice;
     const WAITS: Workflow<u32, bool> = Workflow::new("waits");
@@ -72,7 +72,7 @@ fn what_got_lost_with_a_node_is_asked_again() {
 
 #[test]
 #[should_panic(expected = "run forgotten waits")]
-fn a_run_that_nobody_answers_is_named() {
+fn a_run_that_never_gets_its_signal_is_reported() {
     const WAITS: Workflow<(), bool> = Workflow::new("waits");
     let waits = |mut ctx: Ctx, _: ()| async move { ctx.signal(anabranch_workflows::Signal::new("go")).await };
     Worlds::new([WAITS.is(waits)], |_, _| Ask::run(WAITS, "forgotten", ()), |_| Ok(()))

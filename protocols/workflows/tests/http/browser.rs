@@ -1,4 +1,4 @@
-//! A browser without a window, driven over its debugging protocol: JSON messages, each followed by a zero byte, on two pipes.
+//! A headless browser, driven through its debugging protocol: zero-terminated JSON messages on two pipes.
 
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
@@ -13,12 +13,12 @@ pub struct Browser {
     child: Child,
     asks: ChildStdin,
     told: BufReader<ChildStdout>,
-    /// Of the one page.
+    /// The debugging session of the only page.
     session: Option<String>,
     last: u64,
 }
 
-/// Where Chromium is, if it is installed. With `ANABRANCH_SERVERS=1` it is a failure if it is not.
+/// The path of Chromium, if it is installed. With `ANABRANCH_SERVERS=1`, a missing browser fails the test.
 pub fn installed() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let found = std::env::split_paths(&path)
@@ -32,7 +32,7 @@ pub fn installed() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Opens a page. `folder` is the browser's own.
+    /// Opens a page. `folder` is the browser's profile directory.
     pub fn open(program: &Path, folder: &Path, url: &str) -> Browser {
         // The browser reads from descriptor 3, and writes to 4.
         let script = "exec \"$0\" --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
@@ -65,7 +65,7 @@ impl Browser {
             self.told.read_until(0, &mut answer).expect("the browser answers");
             assert_eq!(answer.pop(), Some(0), "the browser has ended");
             let answer: Value = serde_json::from_slice(&answer).expect("JSON");
-            // It tells of other things, too.
+            // The browser also sends events, which are skipped.
             if answer["id"] == self.last {
                 assert!(answer["error"].is_null(), "{method}: {answer}");
                 return answer["result"].clone();
@@ -73,11 +73,11 @@ impl Browser {
         }
     }
 
-    /// What an expression is on the page.
+    /// Evaluates an expression on the page.
     pub fn is(&mut self, expression: &str) -> Value {
         let params = json!({ "expression": expression, "returnByValue": true, "userGesture": true });
         let answer = self.ask("Runtime.evaluate", params);
-        // While the page loads there may be nothing of it.
+        // While the page loads, the expression may refer to elements that do not exist yet.
         if answer["exceptionDetails"].is_null() { answer["result"]["value"].clone() } else { Value::Null }
     }
 

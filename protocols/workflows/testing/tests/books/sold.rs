@@ -1,4 +1,4 @@
-//! The first test of `docs/workflows.md`, and that it can fail.
+//! The first test in `docs/workflows.md`, and a check that it can fail.
 
 // From here
 use anabranch_workflows::{Ctx, Table, Workflow};
@@ -28,7 +28,7 @@ fn no_book_is_sold_twice() {
 // to here the page has it.
 
 #[test]
-fn without_a_transaction_one_is() {
+fn without_a_transaction_a_book_is_sold_twice() {
     let careless = |mut ctx: Ctx, _: ()| async move {
         let sold = ctx.get(SOLD, ()).await.unwrap_or(0);
         ctx.put(SOLD, (), sold + 1).await;
