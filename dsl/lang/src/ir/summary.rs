@@ -57,7 +57,7 @@ pub struct Generated {
 }
 
 impl Generated {
-    /// What some expressions generate, at any depth.
+    /// The values that `exprs` generate, at any depth.
     pub fn by<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Generated {
         let mut found = Generated::default();
         exprs.into_iter().for_each(|expr| found.add(expr));

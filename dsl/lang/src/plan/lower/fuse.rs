@@ -23,7 +23,7 @@ pub fn fuse(pipelines: Vec<Pipeline>, blocks: &[Option<ir::GroupId>]) -> Vec<Pip
     out
 }
 
-/// One pipeline that does what both do; `None` if they do not start alike.
+/// Merges two pipelines into one. Returns `None` if their starts differ.
 fn join(a: &Pipeline, b: &Pipeline) -> Option<Pipeline> {
     let start = match (&a.start, &b.start) {
         (Start::Rows { rel, source, cols }, Start::Rows { rel: rel_b, source: source_b, cols: cols_b })

@@ -15,10 +15,10 @@ use super::logical::{Atom, Lit, Pat, Rule};
 use crate::expr;
 use std::collections::BTreeSet;
 
-/// What the pipeline is for.
+/// The kind of evaluation that a pipeline performs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// One evaluation; heads are sets (`count`: an aggregate goes by combinations, so no match may be skipped).
+    /// One evaluation. Heads are sets, unless `count` is set: an aggregate over matches must not skip any.
     Once {
         /// Every combination counts.
         count: bool,
@@ -152,7 +152,7 @@ impl Planner<'_, '_> {
         }
     }
 
-    /// Whether an atom is more than a scan that shares no variable with what is bound.
+    /// Whether an atom may guard an expression: it is not a scan, or it shares a bound variable.
     fn may_guard(&self, atom: &Atom) -> bool {
         self.cost(atom).0 < SCAN || atom.cols.iter().flat_map(Pat::vars).any(|s| self.bound.contains(&s))
     }

@@ -116,7 +116,7 @@ pub fn aggregate(class: &Class) -> Option<&AggregateSpec> {
     }
 }
 
-/// What an evaluation of a rule must do with repeated combinations.
+/// The purpose of an event rule's pipeline, which says whether every match counts.
 fn purpose(b: &Builder<'_>, rule: &Rule) -> Purpose {
     use ir::AggregateFn as F;
     let by_combination = |rel: RelIx| {

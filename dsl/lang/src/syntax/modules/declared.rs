@@ -245,7 +245,7 @@ impl Module {
                 Some(name) => self.params.iter().position(|p| p.name == *name),
                 None => Some(i).filter(|i| *i < self.params.len()),
             };
-            // In a value `<` compares, unless it stands first.
+            // In a value, `<` is a comparison unless it is the first token.
             let is_value = at.is_some_and(|at| self.params[at].kind == Kind::Value);
             let is_value = is_value && !is_punct(part.get(if named.is_some() { 2 } else { 0 }), '<');
             let part = if is_value { part } else { split_commas(rest, true)[0] };
