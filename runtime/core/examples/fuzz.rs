@@ -6,7 +6,7 @@
 mod targets;
 
 use std::panic::catch_unwind;
-use targets::{Dice, Outcome, TARGETS};
+use targets::{Rng, Outcome, TARGETS};
 
 fn main() {
     let mut args = std::env::args().skip(1);
@@ -29,7 +29,7 @@ fn main() {
         let inputs = if name == "log" && only.is_none() { inputs.div_ceil(20) } else { inputs };
         let mut refused = 0u64;
         for seed in first..first + inputs {
-            match catch_unwind(|| target(&mut Dice::new(seed))) {
+            match catch_unwind(|| target(&mut Rng::new(seed))) {
                 Ok(outcome) => refused += u64::from(outcome == Outcome::Refused),
                 Err(_) => {
                     println!("{name}: seed {seed} fails");

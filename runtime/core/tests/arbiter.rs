@@ -1,4 +1,4 @@
-//! Nodes that fall silent, and nodes that leave, while others rest on their logs.
+//! Tests fencing and node removal under speculation, while other nodes depend on the affected node's WAL.
 
 #[allow(dead_code)]
 use crate::town;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use town::Town;
 use town::mock::{ASK, Mock, Relay};
 
-/// Two fronts, of which the first is the arbiter, each with a client, and a back that both tell what they are asked to note.
+/// Nodes 0 and 1 are fronts with a client each, and node 0 is the arbiter. Both forward the numbers that they store to
+/// the back.
 const ARBITER: u32 = 0;
 const FRONT: u32 = 1;
 const BACK: u32 = 2;
@@ -28,7 +29,7 @@ fn town(change: impl FnOnce(&mut Town)) -> Town {
     town
 }
 
-/// Time passes, and disks work, but for those of nodes that are stopped.
+/// Advances time, and syncs the disks of all nodes that are not paused.
 fn serve(town: &mut Town, ms: u64) {
     for _ in 0..ms / 5 {
         town.pass(5);
@@ -38,14 +39,14 @@ fn serve(town: &mut Town, ms: u64) {
     }
 }
 
-/// The client of a front asks it to note a number.
+/// A front's client asks it to store a number.
 fn ask(town: &mut Town, front: u32, number: u64) {
     let route = (0..).find(|&route| instance_of(route, 2) == front).map(u64::from);
     let (now, client) = (town.now, front as usize);
     town.clients[client].submit(ASK, &number.to_le_bytes(), route, number, Duration::from_secs(60), now);
 }
 
-/// Which numbers have been answered since the last look.
+/// The numbers that were answered since the last call.
 fn answered(town: &mut Town, front: u32) -> Vec<u64> {
     let done = std::mem::take(&mut town.clients[front as usize].done);
     done.into_iter().filter(|done| done.outcome.is_ok()).map(|done| done.token).collect()
@@ -62,7 +63,7 @@ fn noted(town: &mut Town, node: u32) -> Vec<i128> {
     town.host(node).node().rows("state").expect("a table").into_iter().map(number).collect()
 }
 
-/// A front falls silent after the back has taken a number from it that is on no disk.
+/// Pauses a front after the back has received a number from it that is not yet durable.
 fn silent(change: impl FnOnce(&mut Town)) -> Town {
     let mut town = town(change);
     ask(&mut town, FRONT, 1);
@@ -78,14 +79,14 @@ fn silent(change: impl FnOnce(&mut Town)) -> Town {
 }
 
 #[test]
-fn others_go_on_without_who_is_silent_and_it_drops_the_rest() {
+fn a_silent_node_is_fenced_and_discards_its_later_records() {
     let mut town = silent(|_| {});
     assert_eq!(town.host(ARBITER).waits_for().collect::<Vec<_>>(), [FRONT]);
     serve(&mut town, 1500);
     assert_eq!((answered(&mut town, ARBITER), noted(&mut town, BACK)), (vec![3], vec![1, 3]));
     assert_eq!((town.host(ARBITER).counted().cut_off, town.host(BACK).counted().undone), (1, 1));
 
-    // Its disk has taken the number meanwhile, which is void all the same.
+    // The number becomes durable now, but must still be discarded.
     town.sync(FRONT);
     town.still.clear();
     town.pass(300);
@@ -105,7 +106,7 @@ fn others_go_on_without_who_is_silent_and_it_drops_the_rest() {
     );
 }
 
-/// It talks, and its disk does not work.
+/// The node still sends heartbeats, but its disk hangs.
 #[test]
 fn others_go_on_without_a_node_whose_disk_hangs() {
     let mut town = town(|_| {});
@@ -125,9 +126,10 @@ fn others_go_on_without_a_node_whose_disk_hangs() {
     assert!(matches!(town.ended[..], [(FRONT, _)]), "{:?}", town.ended);
 }
 
-/// The back has sent the front something that it has given up since. The front's new folder knows nothing of that.
+/// The back has sent the front a message from a state that it later rolled back. The front's new data directory has no
+/// record of that.
 #[test]
-fn who_is_replaced_after_it_was_cut_off_takes_nothing_void() {
+fn a_node_replaced_after_fencing_gets_no_rolled_back_messages() {
     let mut town = town(|_| {});
     town.still.push(BACK);
     ask(&mut town, FRONT, 1);
@@ -148,9 +150,9 @@ fn who_is_replaced_after_it_was_cut_off_takes_nothing_void() {
     assert_eq!((answered(&mut town, FRONT), noted(&mut town, BACK)), (vec![2], vec![2]));
 }
 
-/// It could not cut such a life off.
+/// The arbiter could not fence such an incarnation.
 #[test]
-fn nobody_rests_on_a_life_that_the_arbiter_has_not_heard_of() {
+fn no_node_depends_on_an_incarnation_unknown_to_the_arbiter() {
     let mut town = town(|_| {});
     let log = town.kill(FRONT);
     town.apart = vec![(ARBITER, FRONT), (FRONT, ARBITER)];
@@ -166,7 +168,7 @@ fn nobody_rests_on_a_life_that_the_arbiter_has_not_heard_of() {
     assert_eq!(noted(&mut town, BACK), [1, 2]);
 }
 
-/// All stand still, as on a machine that is paused, and the arbiter goes on first.
+/// All nodes pause, as on a suspended machine, and the arbiter resumes first.
 #[test]
 fn the_arbiter_does_not_take_its_own_pause_for_silence() {
     let mut town = town(|_| {});
@@ -179,9 +181,9 @@ fn the_arbiter_does_not_take_its_own_pause_for_silence() {
     assert_eq!((town.host(ARBITER).counted().cut_off, town.ended.len()), (0, 0));
 }
 
-/// The decision is in the arbiter's log, so that it stands when all have died, too.
+/// The decision is in the arbiter's WAL, so it survives a crash of all nodes.
 #[test]
-fn who_dies_while_it_is_cut_off_drops_the_rest_too() {
+fn a_node_that_crashes_while_fenced_also_discards_its_later_records() {
     let mut town = silent(|_| {});
     serve(&mut town, 1500);
     town.sync(FRONT);
@@ -196,9 +198,9 @@ fn who_dies_while_it_is_cut_off_drops_the_rest_too() {
     assert!(why.contains("was silent for too long"), "{why}");
 }
 
-/// Only the back's log has the cut.
+/// Only the back's WAL records the fencing decision.
 #[test]
-fn a_cut_outlives_the_folder_of_the_arbiter() {
+fn fencing_survives_the_loss_of_the_arbiters_data_directory() {
     let mut town = silent(|_| {});
     serve(&mut town, 1500);
     town.sync(FRONT);
@@ -213,9 +215,9 @@ fn a_cut_outlives_the_folder_of_the_arbiter() {
     assert!(matches!(&town.ended[..], [(FRONT, why)] if why.contains("was silent")), "{:?}", town.ended);
 }
 
-/// It has cut off everybody while it was out of reach, and tells a node that has lost its disk.
+/// The old arbiter fenced all nodes while it was partitioned, and announces that to a node that has lost its disk.
 #[test]
-fn a_replaced_arbiter_takes_nothing_that_was_answered() {
+fn a_replaced_arbiter_cannot_roll_back_committed_records() {
     let restart = |town: &mut Town, node: u32, life: u64, log: Vec<Vec<u8>>, ends: &[(u64, u64)]| {
         let ends = [ends, &[(life - 1, log.len() as u64)]].concat();
         town.speculate(node, life, log, &ends);
@@ -267,7 +269,8 @@ fn a_replaced_arbiter_takes_nothing_that_was_answered() {
     }
 }
 
-/// What was vouched for, only the silent node still knows when the arbiter has died: so all wait, and are told for whom.
+/// After the arbiter crashes, only the silent node knows what was acknowledged. All nodes wait, and report for which
+/// node.
 #[test]
 fn while_both_are_down_others_wait() {
     let mut town = silent(|_| {});
@@ -277,7 +280,7 @@ fn while_both_are_down_others_wait() {
     ask(&mut town, ARBITER, 5);
     town.speculate(ARBITER, 2, log, &[(1, end)]);
     serve(&mut town, 4000);
-    assert!(answered(&mut town, ARBITER).is_empty(), "it rests on what the front may have promised");
+    assert!(answered(&mut town, ARBITER).is_empty(), "it depends on what the front may have promised");
     assert_eq!(town.host(ARBITER).waits_for().collect::<Vec<_>>(), [FRONT]);
     assert_eq!(noted(&mut town, BACK).len(), 4);
     town.still.clear();
@@ -286,7 +289,7 @@ fn while_both_are_down_others_wait() {
     assert!(town.ended.is_empty(), "{:?}", town.ended);
 }
 
-/// Its absence delays answers, and nothing else.
+/// The arbiter's absence delays only responses.
 #[test]
 fn without_the_arbiter_answers_wait_for_it() {
     let mut town = town(|_| {});
@@ -300,11 +303,11 @@ fn without_the_arbiter_answers_wait_for_it() {
     assert_eq!(answered(&mut town, FRONT), [1]);
 }
 
-/// After a while the front's log says that its state is certain. That record is no change.
+/// After a while the front logs that its state is committed. That record does not count as a change.
 #[test]
-fn what_rests_on_no_change_does_not_wait_for_the_arbiter() {
+fn a_read_of_committed_state_does_not_wait_for_the_arbiter() {
     let mut town = town(|_| {});
-    // The second record rests on the back.
+    // The second record depends on the back.
     for number in [0, 1] {
         ask(&mut town, FRONT, number);
         town.pass(10);
@@ -318,9 +321,9 @@ fn what_rests_on_no_change_does_not_wait_for_the_arbiter() {
     assert_eq!(answered(&mut town, FRONT), [0, 1, 2]);
 }
 
-/// Others have taken what it noted last, and one of them is down when it leaves.
+/// Other nodes depend on the leaving node's last write, and one of them is down when it leaves.
 #[test]
-fn who_leaves_says_where_its_log_ends() {
+fn a_leaving_node_announces_where_its_wal_ends() {
     for cut_off in [None, Some(Duration::from_secs(1))] {
         let mut town = town(|town| town.cut_off = cut_off);
         ask(&mut town, FRONT, 1);
@@ -336,7 +339,7 @@ fn who_leaves_says_where_its_log_ends() {
         let directory: Directory = town.host(ARBITER).directory().clone();
         assert!(directory.is_absent(FRONT));
 
-        // What the back took from it stands, and nobody waits.
+        // The back keeps what it received from the removed node, and no node waits.
         town.speculate(BACK, 2, log, &[(1, 1)]);
         serve(&mut town, 1000);
         ask(&mut town, ARBITER, 2);
@@ -346,9 +349,9 @@ fn who_leaves_says_where_its_log_ends() {
     }
 }
 
-/// The arbiter's log has the cut, and not the return.
+/// The arbiter's WAL records the fencing, but not the node's return.
 #[test]
-fn who_came_back_is_not_taken_for_cut_off_by_a_restarted_arbiter() {
+fn a_restarted_arbiter_does_not_treat_a_returned_node_as_fenced() {
     let mut town = silent(|_| {});
     serve(&mut town, 1500);
     town.still.clear();
@@ -370,9 +373,9 @@ fn who_came_back_is_not_taken_for_cut_off_by_a_restarted_arbiter() {
     assert!(town.host(ARBITER).change(FRONT, None).is_err(), "its second life is not void");
 }
 
-/// Who was cut off needs not be asked.
+/// Removing a fenced node does not need its cooperation.
 #[test]
-fn who_is_silent_can_be_removed() {
+fn a_fenced_node_can_be_removed() {
     let mut town = silent(|_| {});
     serve(&mut town, 1500);
     town.host(ARBITER).change(FRONT, None).expect("the arbiter knows where its log ends");
@@ -381,9 +384,10 @@ fn who_is_silent_can_be_removed() {
     assert!(town.host(FRONT).change(ARBITER, None).is_err(), "the arbiter stays");
 }
 
-/// While the back is down, no life of the front lasts until its folder is accepted: so none says where the first has ended.
+/// While the back is down, each incarnation of the front crashes before its data directory is accepted. So none
+/// announces where the first one ended.
 #[test]
-fn lives_that_report_nothing_do_not_put_off_a_cut() {
+fn incarnations_that_never_report_do_not_delay_fencing() {
     let mut town = silent(|town| town.cut_off = Some(Duration::from_secs(3)));
     let mut log = town.kill(FRONT);
     town.still = vec![BACK];
@@ -396,7 +400,8 @@ fn lives_that_report_nothing_do_not_put_off_a_cut() {
     assert!(town.host(ARBITER).peer(NodeIndex(FRONT), Duration::ZERO).cut_off);
 }
 
-/// Under a second arbiter, nodes note how far they are vouched for. The back's disk is always 300 ms behind, so the last note is never stable.
+/// Under a replaced arbiter, nodes log how far they are acknowledged. The back's disk always lags by 300 ms, so its
+/// last such record is never durable.
 #[test]
 fn a_slow_disk_gets_snapshots_under_a_replaced_arbiter() {
     let mut town = town(|_| {});
@@ -419,7 +424,7 @@ fn a_slow_disk_gets_snapshots_under_a_replaced_arbiter() {
 }
 
 #[test]
-fn orderly_stops_raise_no_warning() {
+fn graceful_stops_raise_no_warning() {
     for orderly in [false, true] {
         let (mut town, mut ends) = (town(|_| {}), Vec::new());
         for life in 1..3 {
@@ -446,7 +451,7 @@ fn at(port: u16) -> Option<std::net::SocketAddr> {
     Some(([10, 0, 0, 7], port).into())
 }
 
-/// The front leaves in this life, and joins again with its folder.
+/// The front leaves in incarnation `life`, and rejoins with its data directory.
 fn rejoin(town: &mut Town, life: u64, mut ends: Vec<(u64, u64)>) {
     town.host(FRONT).change(FRONT, None).expect("it may leave");
     serve(town, 500);
@@ -460,7 +465,7 @@ fn rejoin(town: &mut Town, life: u64, mut ends: Vec<(u64, u64)>) {
 }
 
 #[test]
-fn a_move_from_a_seat_that_was_left_before_undoes_nothing() {
+fn moving_a_rejoined_node_rolls_nothing_back() {
     let mut town = town(|town| town.cut_off = None);
     rejoin(&mut town, 1, Vec::new());
     ask(&mut town, FRONT, 1);
@@ -471,9 +476,9 @@ fn a_move_from_a_seat_that_was_left_before_undoes_nothing() {
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![1], 0));
 }
 
-/// The arbiter has no report of the life that comes after the one that left.
+/// The arbiter has no report from the incarnation after the one that left.
 #[test]
-fn who_joins_again_with_its_folder_is_not_cut_off_before_it_has_reported() {
+fn a_rejoining_node_is_not_fenced_before_it_reports() {
     let mut town = town(|_| {});
     ask(&mut town, FRONT, 1);
     serve(&mut town, 100);
@@ -492,9 +497,9 @@ fn who_joins_again_with_its_folder_is_not_cut_off_before_it_has_reported() {
     assert_eq!((noted(&mut town, FRONT), town.host(ARBITER).counted().cut_off), (vec![1], 0));
 }
 
-/// Its new folder knows nothing of the cut, and the back has yet to hear of it.
+/// The front's new data directory has no record of the fencing, and the back has not yet heard of it.
 #[test]
-fn who_leaves_after_it_was_replaced_takes_no_cut_away() {
+fn removing_a_replaced_node_preserves_its_fencing() {
     let mut town = silent(|_| {});
     let log = town.kill(BACK);
     serve(&mut town, 1500);
@@ -512,7 +517,7 @@ fn who_leaves_after_it_was_replaced_takes_no_cut_away() {
 }
 
 #[test]
-fn who_was_restarted_often_can_join_again() {
+fn a_node_with_many_incarnations_can_rejoin() {
     let mut town = town(|town| town.cut_off = None);
     let log = town.kill(FRONT);
     let ends = Vec::from_iter((1..=4000).map(|life| (life, log.len() as u64)));

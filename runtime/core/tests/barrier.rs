@@ -21,7 +21,7 @@ fn ticks(town: &mut Town, node: u32) -> u64 {
     town.host(node).counted().ticks
 }
 
-/// Lets time pass, and resets the nodes that ask for it. Returns those.
+/// Advances time, and resets the nodes that ask for it. Returns those nodes.
 fn pass_with_resets(town: &mut Town, ms: u64) -> Vec<u32> {
     let mut reset = Vec::new();
     for _ in 0..ms {

@@ -1,5 +1,8 @@
-//! Small random worlds in which nodes that speculate lose power or a folder, hang, lose sight of each other, and come back; in some they also leave, join and move. What clients and barriers called certain stands, and what survives fits together;
-//! and a node that breaks a rule on purpose is caught.
+//! Small randomized simulations of speculating nodes, with power failures, lost data directories, pauses, partitions
+//! and restarts. Some also have membership changes.
+//!
+//! They check that committed responses are never lost, that the surviving state is consistent, and that each injected
+//! bug is detected.
 
 #[allow(dead_code)]
 use crate::town;
@@ -17,26 +20,26 @@ use town::mock::{ASK, Mock, Relay};
 
 const NODES: u32 = 3;
 const BACK: u32 = 2;
-/// The client that speculates; each front has a plain one, too.
+/// The index of the speculative client. Each front also has an ordinary client.
 const THREAD: usize = 2;
 
-/// What is wrong with the nodes of a world.
+/// The bug that is injected into all nodes of a simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
     None,
-    /// Records pass for stable before they are on the disk.
+    /// Records are reported as durable before they are on the disk.
     Early,
-    /// A node that starts again lacks the last record of its disk.
+    /// A restarted node lacks its last durable record.
     Forgetful,
-    /// It says that nothing was lost.
+    /// A restarted node announces that it lost nothing.
     Hides,
     Breaks(Breach),
 }
 
 /// SplitMix64.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut x = self.0;
@@ -48,24 +51,25 @@ impl Dice {
 
 struct World {
     town: Town,
-    dice: Dice,
+    rng: Rng,
     fault: Fault,
-    /// By node: its starts, where earlier lives ended, and, while it is down, what is on its disk.
+    /// By node: its incarnation, where earlier incarnations ended, and its durable WAL while it is down.
     starts: [u64; NODES as usize],
     ends: [Vec<(u64, u64)>; NODES as usize],
     down: [Option<Vec<Vec<u8>>>; NODES as usize],
     next: u64,
     answered: BTreeSet<u64>,
-    /// What the thread has heard, in order; a barrier is numbered by how much of it that covers.
+    /// The responses that the speculative client has received, in order. A barrier's number is how many of them it
+    /// covers.
     heard: Vec<u64>,
     cut_off: u64,
-    /// The first front's folder is lost, and it has not been replaced.
+    /// The first front has lost its data directory, and is not yet replaced.
     lost: bool,
-    /// Numbers that the first front was asked for, and how many of them may have been in a lost folder.
+    /// The numbers sent to the first front, and how many of them may have been in a lost data directory.
     asked: (Vec<u64>, usize),
-    /// If seats change: the directory that each node has in its folder.
+    /// With membership changes: the membership directory that each node has saved.
     directories: Option<[Directory; NODES as usize]>,
-    /// Who was told to leave, and has not been given a place since. One at a time, so that somebody stays.
+    /// The node that was told to leave and has not rejoined. Only one leaves at a time, so that some nodes remain.
     leaving: Option<u32>,
 }
 
@@ -78,7 +82,7 @@ impl World {
         town.breach = if let Fault::Breaks(breach) = fault { Some(breach) } else { None };
         let mut world = World {
             town,
-            dice: Dice(seed),
+            rng: Rng(seed),
             fault,
             starts: [0; 3],
             ends: Default::default(),
@@ -128,7 +132,8 @@ impl World {
         }
     }
 
-    /// The first front begins anew, if `anabranch replace` would let it: the others run, hear each other, and their disks work.
+    /// Restarts the first front with empty state, if `anabranch replace` would allow it: the others run, reach each
+    /// other, and can write.
     fn replace(&mut self) {
         self.pass(500);
         let (now, lately) = (self.town.now, Duration::from_millis(500));
@@ -147,14 +152,14 @@ impl World {
         }
     }
 
-    /// All that anybody knows of the seats.
+    /// The union of all nodes' membership directories.
     fn directory(&self) -> Directory {
         let mut all = Directory::default();
         self.directories.iter().flatten().for_each(|directory| _ = all.merge(directory));
         all
     }
 
-    /// Has a node that runs change a seat, as `anabranch member` does. Whether it did.
+    /// Makes the running node `by` change a member slot, as `anabranch member` does. Returns whether it did.
     fn change(&mut self, by: u32, node: u32, address: Option<SocketAddr>) -> bool {
         if self.down[by as usize].is_some() || self.town.still.contains(&by) || self.directory().is_absent(by)
         {
@@ -176,17 +181,17 @@ impl World {
         true
     }
 
-    /// A node that is down gets another address, and has its folder there.
+    /// Moves a node that is down to another address, with its data directory.
     fn place(&mut self, node: u32) {
-        let address = Some(SocketAddr::from(([10, 0, 0, 7], 1 + self.dice.below(60_000) as u16)));
+        let address = Some(SocketAddr::from(([10, 0, 0, 7], 1 + self.rng.below(60_000) as u16)));
         if self.down[node as usize].is_some() || self.directory().is_absent(node) {
             _ = (0..NODES).any(|by| self.change(by, node, address));
         }
     }
 
     fn seat_changes(&mut self) {
-        let node = self.dice.below(NODES.into()) as u32;
-        match self.dice.below(16) {
+        let node = self.rng.below(NODES.into()) as u32;
+        match self.rng.below(16) {
             0 if self.leaving.is_none() => {
                 self.leaving = (self.change(node, node, None) || self.change(0, node, None)).then_some(node);
             }
@@ -195,7 +200,7 @@ impl World {
         }
     }
 
-    /// Nodes that have ended by themselves are down, with what is left of their logs.
+    /// Advances time. Nodes that exit by themselves are marked as down, with their remaining WALs.
     fn pass(&mut self, ms: u64) {
         self.town.pass(ms);
         if let Some(directories) = &mut self.directories {
@@ -205,7 +210,7 @@ impl World {
         }
         for (node, log) in std::mem::take(&mut self.town.left) {
             if self.directory().since(node) > self.starts[node as usize] {
-                // Its seat was changed, which is a good reason.
+                // Its member slot was changed, so this exit is expected.
                 let why = self.town.ended.iter().rposition(|(ended, _)| *ended == node);
                 self.town.ended.remove(why.expect("it has ended"));
             }
@@ -222,7 +227,7 @@ impl World {
         }
     }
 
-    /// It waits at a barrier after each answer, and is followed by another thread when one was taken back.
+    /// The speculative client starts a barrier after each response. After a rollback, a new session replaces it.
     fn follow_thread(&mut self) {
         let thread = &mut self.town.clients[THREAD];
         for done in std::mem::take(&mut thread.done).into_iter().filter(|done| done.outcome.is_ok()) {
@@ -233,7 +238,8 @@ impl World {
         for (covered, _) in passed.iter().filter(|(_, certain)| *certain) {
             self.answered.extend(&self.heard[..*covered as usize]);
         }
-        // Now and then also when all is certain: a new one is not known to all nodes at once.
+        // Sometimes also replace it after a successful barrier, because nodes learn of a new session at different
+        // times.
         let ends = |&(covered, certain): &(u64, bool)| !certain || covered == 3 && self.heard.len() == 3;
         if passed.iter().any(ends) {
             self.heard.clear();
@@ -242,12 +248,12 @@ impl World {
         }
     }
 
-    /// A part of what a node has written gets onto its disk, or all.
+    /// Makes some or `all` of a node's written records durable.
     fn sync(&mut self, node: u32, all: bool) {
         if self.down[node as usize].is_some() {
             return;
         }
-        let most = if all { u64::MAX } else { 1 + self.dice.below(4) };
+        let most = if all { u64::MAX } else { 1 + self.rng.below(4) };
         let desk = &mut self.town.host(node).outside;
         let last = desk.log.as_ref().map_or(0, |log| log.len() as u64);
         desk.stable = desk.stable.saturating_add(most).min(last);
@@ -266,8 +272,8 @@ impl World {
         if self.directories.is_some() {
             self.seat_changes();
         }
-        let node = self.dice.below(NODES.into()) as u32;
-        match self.dice.below(40) {
+        let node = self.rng.below(NODES.into()) as u32;
+        match self.rng.below(40) {
             0 if self.down[node as usize].is_none() => self.kill(node),
             1..3 => self.start(node),
             26 if self.down[0].is_some() && self.fault == Fault::None => self.lost = true,
@@ -281,15 +287,15 @@ impl World {
             }
             20 => self.town.apart.clear(),
             21..26 => {
-                let front = self.dice.below(2) as u32;
+                let front = self.rng.below(2) as u32;
                 self.ask(THREAD, front);
             }
             _ => {
-                let front = self.dice.below(2) as u32;
+                let front = self.rng.below(2) as u32;
                 self.ask(front as usize, front);
             }
         }
-        let ms = self.dice.below(20);
+        let ms = self.rng.below(20);
         self.pass(ms);
     }
 
@@ -304,7 +310,7 @@ impl World {
         self.town.host(node).node().rows("state").expect("a table").into_iter().map(number).collect()
     }
 
-    /// All nodes are up, and disks work.
+    /// Runs without faults: all nodes are up, and their disks work.
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             for node in 0..NODES {
@@ -318,12 +324,12 @@ impl World {
         }
     }
 
-    /// Runs to a quiet end; gives what is wrong then.
+    /// Runs until quiescence. Returns the violation, if any, and the number of fenced nodes.
     fn run(mut self) -> (Option<String>, u64) {
         (0..150).for_each(|_| self.happens());
         self.town.still.clear();
         self.town.apart.clear();
-        // A connection that carries nothing is given up after five seconds.
+        // A silent connection times out after five seconds.
         self.rest(7000);
         let last = self.next;
         (0..2).for_each(|front| self.ask(front as usize, front));
@@ -351,7 +357,7 @@ impl World {
 }
 
 #[test]
-fn what_was_told_stands_and_what_survives_fits_together() {
+fn committed_responses_survive_and_state_is_consistent() {
     let mut cut_off = 0;
     let seeds = std::env::var("SEEDS").map_or(300, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
@@ -363,7 +369,7 @@ fn what_was_told_stands_and_what_survives_fits_together() {
 }
 
 #[test]
-fn so_it_is_while_nodes_leave_join_and_move() {
+fn state_is_consistent_while_nodes_leave_join_and_move() {
     let seeds = std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().expect("a number"));
     for seed in 0..seeds {
         let world = World { directories: Some(Default::default()), ..World::new(seed, Fault::None) };
@@ -372,7 +378,7 @@ fn so_it_is_while_nodes_leave_join_and_move() {
 }
 
 #[test]
-fn who_breaks_a_rule_is_caught() {
+fn injected_bugs_are_detected() {
     let faults = [
         Fault::Breaks(Breach::Stale),
         Fault::Breaks(Breach::Forgets),

@@ -1,4 +1,4 @@
-//! The laws of `Data`, typed and erased, for everything that comes with it and for derived types.
+//! Checks the laws of `Data`, typed and erased, for all built-in and some derived types.
 
 use anabranch_core::data::Bytes;
 use anabranch_core::data::{Address, Data, Schema, StableHasher, laws};
@@ -70,7 +70,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn laws_hold_for_what_has_no_parts() {
+fn laws_hold_for_primitives() {
     laws::check(&[()]);
     laws::check(&[false, true]);
     macro_rules! ints {

@@ -1,5 +1,5 @@
-//! Hosts and clients that talk over buffers, on a clock of their own: the rules that keep one sick node, disk or stranger from
-//! stopping the others.
+//! Tests of hosts and clients over in-memory connections with a simulated clock. Mostly they check that one faulty
+//! node, disk or connection cannot stop the others.
 
 #[allow(dead_code)]
 use crate::town;
@@ -24,7 +24,7 @@ fn echo(nodes: &[u32]) -> Town {
     town
 }
 
-/// A disk that does nothing holds requests back for a moment, in the hope that it goes on, and then no longer.
+/// A hung disk causes backpressure only briefly, in case it recovers.
 #[test]
 fn a_hung_disk_holds_the_others_up_for_half_a_second() {
     let mut town = echo(&[1, 1]);
@@ -38,7 +38,7 @@ fn a_hung_disk_holds_the_others_up_for_half_a_second() {
     assert!(ms < 10, "after {ms} ms");
 }
 
-/// One that is only slow may have the others wait for it, but not for ever.
+/// A slow disk may cause backpressure for longer, but not forever.
 #[test]
 fn a_slow_disk_holds_the_others_up_for_some_seconds() {
     let mut town = echo(&[1, 1]);
@@ -56,7 +56,7 @@ fn a_slow_disk_holds_the_others_up_for_some_seconds() {
     assert!((4..7).contains(&after.as_secs()), "after {after:?}");
 }
 
-/// So does a node that says that it is under pressure, and is then heard no more, though its connections stay.
+/// Backpressure also expires if the node that signalled it falls silent with its connections open.
 #[test]
 fn a_stopped_node_holds_nobody_up() {
     let mut town = echo(&[1, 1]);
@@ -64,14 +64,14 @@ fn a_stopped_node_holds_nobody_up() {
     town.pass(50);
     town.hosts[1].1.outside.hangs_with = 100 << 20;
     town.pass(5);
-    // It neither works nor closes anything.
+    // The node neither runs nor closes its connections.
     let stopped = town.hosts.pop().expect("two nodes");
     let (_, ms) = town.ask(client, b"still there?", 3000).expect("an answer");
     assert!(ms < 1200, "after {ms} ms");
     drop(stopped);
 }
 
-/// Late answers make a client patient, but not with a node that is heard no more.
+/// Slow responses lengthen the retry timeout, but not for a node that has missed its heartbeats.
 #[test]
 fn a_request_to_a_silent_node_is_repeated_soon() {
     let protocol = Mock { resend: true, ..Mock::new(Echo, &["front"]) };
@@ -100,7 +100,7 @@ fn a_long_request_is_repeated_later_than_a_short_one() {
         (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
         let client = town.client(7);
         town.pass(50);
-        // It is heard, and its answers wait for a disk that does nothing.
+        // The node sends heartbeats, but its responses wait for a hung disk.
         let desk = &mut town.host(0).outside;
         (desk.contested, desk.log) = (true, Some(Vec::new()));
         town.ask(client, &vec![0; bytes], 3000).expect("an answer").1
@@ -108,7 +108,8 @@ fn a_long_request_is_repeated_later_than_a_short_one() {
     assert_eq!([10, 500_000].map(|bytes| answered_after(bytes) / 100), [3, 10]);
 }
 
-/// A node that may have been replaced unnoticed says nothing, though it has nothing to store, until its log has taken a record.
+/// A node that may have been replaced without noticing sends nothing until its WAL has accepted a record, even if it
+/// has no changes to store.
 #[test]
 fn a_contested_node_waits_for_its_log() {
     let mut town = echo(&[1, 1]);
@@ -124,7 +125,8 @@ fn a_contested_node_waits_for_its_log() {
     assert!(done.outcome.is_ok(), "{done:?}");
 }
 
-/// Of two processes that serve as one node, the first stays; a later start takes over, and the earlier one ends.
+/// Of two processes with the same incarnation, the first stays. A later incarnation takes over, and the earlier one
+/// exits.
 #[test]
 fn a_node_that_runs_twice_is_told() {
     let mut town = echo(&[1, 1]);
@@ -142,9 +144,9 @@ fn a_node_that_runs_twice_is_told() {
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);
 }
 
-/// Whichever of the two dials, the one that was left ends, and its next life does not end the other.
+/// Whichever of the two dials, the survivor exits, and its next incarnation does not make the other exit.
 #[test]
-fn no_node_meets_two_lives_of_one_whose_fate_it_shares() {
+fn no_node_meets_two_incarnations_of_a_group_member() {
     for (restarted, left) in [(0, 1), (1, 0)] {
         let mut town =
             Town::new(Mock { fate: true, ..Mock::new(Echo, &["front", "back"]) }.shared(), &[1, 1]);
@@ -161,9 +163,10 @@ fn no_node_meets_two_lives_of_one_whose_fate_it_shares() {
     }
 }
 
-/// The first start in an empty folder looks like the first one in the folder that was lost. Whoever has met that one knows better.
+/// A start in an empty data directory looks like the first start in the lost one. A peer that met the lost one detects
+/// this.
 #[test]
-fn a_first_life_is_not_lived_twice() {
+fn a_second_start_as_incarnation_one_is_detected() {
     for durable in [true, false] {
         let mut town = echo(&[1, 1]);
         town.host(0).outside.log = durable.then(Vec::new);
@@ -177,7 +180,7 @@ fn a_first_life_is_not_lived_twice() {
     }
 }
 
-/// With another idea of who is the arbiter, or without a log, it would undo what others take for certain.
+/// A node with another arbiter, or without a WAL, could roll back what others consider committed.
 #[test]
 fn nodes_that_differ_in_durability_do_not_talk() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
@@ -194,9 +197,9 @@ fn nodes_that_differ_in_durability_do_not_talk() {
     assert_eq!(town.ask(client, b"", 500), None, "it may be the one that is wrong");
 }
 
-/// Whoever says that it has what was never sent is not refused for ever: it has to start again, and then it is welcome.
+/// A peer that acknowledges frames which were never sent must restart, and is then accepted.
 #[test]
-fn accounts_that_contradict_each_other_end_in_a_restart() {
+fn contradictory_stream_positions_force_a_restart() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
     town.start(0, 1, 100);
     let (mut near, far) = pipe();
@@ -229,9 +232,9 @@ fn accounts_that_contradict_each_other_end_in_a_restart() {
     assert!(town.hosts[1].1.peer(NodeIndex(0), town.now).connected);
 }
 
-/// The system delivers what was written to a connection that has long been given up.
+/// The network may deliver a handshake long after its connection was abandoned.
 #[test]
-fn greetings_that_come_late_change_nothing() {
+fn stale_handshakes_change_nothing() {
     let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
     town.tapped = Some(Vec::new());
     town.start(0, 1, 100);
@@ -239,7 +242,7 @@ fn greetings_that_come_late_change_nothing() {
     let client = town.client(7);
     let answered =
         |town: &mut Town| town.ask(client, b"?", 5000).is_some_and(|(done, _)| done.outcome.is_ok());
-    // The first greetings know nobody; those after a break say how far they were.
+    // The first handshakes name no peer incarnation. Those after a reconnect carry stream positions.
     for _ in 0..2 {
         assert!(answered(&mut town));
         for (_, halves) in town.tapped.iter().flatten() {
@@ -262,9 +265,9 @@ fn greetings_that_come_late_change_nothing() {
     assert_eq!((town.host(0).counted().broken_links, &town.ended[..]), (broken, &[][..]));
 }
 
-/// Machines forget sessions by the time that requests carry: nobody may turn it forward.
+/// State machines expire sessions by the time in request numbers, so no client may advance that time.
 #[test]
-fn a_client_from_the_future_is_not_heard() {
+fn a_client_whose_clock_is_far_ahead_is_refused() {
     let mut town = echo(&[1, 1]);
     let clients = [town.client(7), town.client(8)];
     for (client, minutes) in clients.into_iter().zip([4, 6]) {
@@ -278,7 +281,7 @@ fn a_client_from_the_future_is_not_heard() {
     assert!(reason.contains("clock is minutes ahead"), "{reason}");
 }
 
-/// The node that clients ask is an hour behind the two others, or ahead of them.
+/// The clock of the node that receives requests is an hour behind the two others, or an hour ahead.
 #[test]
 fn one_wrong_clock_neither_keeps_clients_out_nor_lets_the_future_in() {
     let hours = |n: u64| Duration::from_secs(3600 * n);
@@ -297,7 +300,7 @@ fn one_wrong_clock_neither_keeps_clients_out_nor_lets_the_future_in() {
     }
 }
 
-/// Else `Sessions` would forget it as soon as another client writes.
+/// Otherwise `Sessions` would expire the client's session as soon as another client writes.
 #[test]
 fn the_numbers_of_a_client_that_is_never_idle_keep_up_with_the_time() {
     for (text, waits) in [("machine m", true), ("", false)] {
@@ -330,7 +333,7 @@ fn ids_differ_beyond_forty_bits() {
     assert!(later != first && later == minter.unique_again(0, 0, 0, |_| {}));
 }
 
-/// Clients that are too many are told so, and nodes still find their way.
+/// Clients beyond the connection limit are refused, and nodes can still connect.
 #[test]
 fn there_is_room_for_nodes_beside_clients() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
@@ -344,7 +347,7 @@ fn there_is_room_for_nodes_beside_clients() {
     town.start(1, 1, 101);
     town.pass(100);
     assert!(town.hosts[0].1.peer(NodeIndex(1), town.now).connected);
-    // One leaves, another comes.
+    // One client leaves, and another connects.
     let now = town.now;
     town.clients[0].bye(now);
     town.clients.truncate(2);
@@ -354,9 +357,10 @@ fn there_is_room_for_nodes_beside_clients() {
     assert!(town.ask(next, b"another", 500).is_some());
 }
 
-/// Whoever waits to be accepted gets the place of the oldest, and nobody loses his who has said who he is.
+/// A connection that waits to be accepted evicts the oldest unidentified one. Connections that have completed the
+/// handshake are never evicted.
 #[test]
-fn silent_strangers_give_way_before_the_last_in_the_queue_gives_up() {
+fn silent_connections_are_evicted_before_the_accept_queue_times_out() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
     town.guests = 2;
     (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
@@ -409,7 +413,7 @@ fn tool(town: &mut Town) -> town::Pipe {
     near
 }
 
-/// A tool may be silent for ever, so nothing else tells that its machine is gone.
+/// A tool may be silent forever, so no timeout detects that its machine is gone.
 #[test]
 fn tools_hold_no_room_that_others_need() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
@@ -482,7 +486,7 @@ fn one_node_that_refuses_keeps_no_client_out() {
     assert_eq!(town.clients[client].connected(), Ok((true, false)));
 }
 
-/// Sends far more than it was sent, to and fro, and answers with it.
+/// Amplifies a request, sends it to the back and back again, and replies with it.
 #[derive(Clone)]
 struct Swells;
 impl Behaviour for Swells {
@@ -502,9 +506,10 @@ impl Behaviour for Swells {
     }
 }
 
-/// Limits bind what clients send. What rules make of it takes as many frames as it needs.
+/// The frame limit applies to client requests. Messages and replies from rules are split over as many frames as
+/// necessary.
 #[test]
-fn size_is_no_fault_of_the_program() {
+fn messages_and_replies_may_exceed_the_frame_limit() {
     let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
     town.limits.frame_bytes = 10_000;
     (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
@@ -515,7 +520,7 @@ fn size_is_no_fault_of_the_program() {
     assert!(town.ended.is_empty());
 }
 
-/// What it is asked says how long the messages are that it sends to all, itself too. Each is noted where it arrives.
+/// Broadcasts messages to all nodes including itself, with the lengths given in the request. Records each on arrival.
 #[derive(Clone, Default)]
 struct ToAll(Vec<Value>);
 impl Behaviour for ToAll {
@@ -568,9 +573,9 @@ fn long_messages_to_all_arrive_once_at_each() {
     }
 }
 
-/// Twelve megabytes are sent at once where three may wait. Only a receiver that takes none of them is given up.
+/// Twelve megabytes are sent at once, with a queue limit of three. Only a receiver that makes no progress is evicted.
 #[test]
-fn a_burst_is_no_fault_of_its_receiver() {
+fn a_burst_does_not_evict_its_receiver() {
     for takes in [true, false] {
         let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
         (town.limits.queue_bytes, town.limits.pressure_bytes) = (3_000_000, 1_000_000);
@@ -589,9 +594,9 @@ fn a_burst_is_no_fault_of_its_receiver() {
     }
 }
 
-/// The sender of such a burst stands still: for a moment, or until its connections are broken.
+/// The sender of a burst pauses, either briefly or until its connections time out.
 #[test]
-fn a_pause_of_the_sender_is_no_fault_of_its_receiver() {
+fn a_pause_of_the_sender_does_not_evict_its_receiver() {
     for (sender, pause) in [(0, 4900), (0, 20_000), (2, 20_000)] {
         let mut town = Town::new(Mock::new(Swells, &["front", "back", "other"]).shared(), &[1, 1, 1]);
         (town.limits.queue_bytes, town.limits.pressure_bytes) = (3_000_000, 1_000_000);
@@ -614,7 +619,8 @@ fn a_pause_of_the_sender_is_no_fault_of_its_receiver() {
     }
 }
 
-/// Messages to a node are dropped while it is out of reach. A life that began before has missed them; for a later one they are lost in a crash.
+/// Messages to an unreachable node are dropped. An incarnation that started before the drop must exit. For a later one,
+/// they count as lost in a crash.
 #[test]
 fn a_node_that_begins_after_a_drop_stays() {
     for (receiver_dials, later) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -642,7 +648,7 @@ fn a_node_that_begins_after_a_drop_stays() {
         assert_eq!(town.ended.is_empty(), later, "{:?}", town.ended);
         let now = town.now;
         assert_eq!(town.host(sender).peer(NodeIndex(receiver), now).connected, later);
-        // Whatever keeps the next life away, it was not given up.
+        // The next incarnation does not count as evicted, even while it is unreachable.
         town.hosts.retain(|(node, _)| *node != receiver);
         town.start(receiver, 3, 300);
         town.pass(2000);
@@ -653,7 +659,7 @@ fn a_node_that_begins_after_a_drop_stays() {
     }
 }
 
-/// Sends much to every node of the second role.
+/// Sends a large message to every node of the second role.
 #[derive(Clone)]
 struct Shouts;
 impl Behaviour for Shouts {
@@ -666,10 +672,10 @@ impl Behaviour for Shouts {
     fn message(&mut self, _: &mut Cx<'_>, _: &[u8]) {}
 }
 
-/// Whoever is alone ends: a receiver that takes nothing, or a sender from whom most take nothing.
+/// The minority exits: either a receiver that makes no progress, or a sender that cannot reach most receivers.
 #[test]
-fn a_node_that_is_cut_off_ends_no_majority() {
-    // Whether connections break before the drop, the sender, who takes nothing, and who ends.
+fn a_partitioned_node_does_not_evict_a_majority() {
+    // Whether connections break before the drop, the sender, the unreachable receivers, and the node that exits.
     for (broken, sender, away, ends) in
         [(true, 0, &[1, 2, 3][..], 0), (true, 4, &[1, 3], 4), (false, 0, &[1, 2, 3], 0), (true, 0, &[2], 2)]
     {
@@ -694,9 +700,9 @@ fn a_node_that_is_cut_off_ends_no_majority() {
     }
 }
 
-/// Nor does one that began while it was cut off, and has never met them.
+/// The same holds for a node that started while partitioned, and has never met its peers.
 #[test]
-fn a_node_that_begins_cut_off_ends_no_majority() {
+fn a_node_that_starts_partitioned_does_not_evict_a_majority() {
     let mut town = Town::new(Mock::new(Shouts, &["front", "back"]).shared(), &[1, 3]);
     (town.limits.queue_bytes, town.limits.pressure_bytes) = (1_000_000, 500_000);
     (1..4).for_each(|node| town.part(0, node));
@@ -711,7 +717,7 @@ fn a_node_that_begins_cut_off_ends_no_majority() {
     assert!(matches!(&town.ended[..], [(0, _)]), "{:?}", town.ended);
 }
 
-/// Nodes that stutter, or whose disks do, and catch up each time. They set the pace only where they are needed.
+/// Nodes or their disks stall repeatedly, and catch up each time. They cause backpressure only if a quorum needs them.
 #[test]
 fn a_slow_minority_does_not_set_the_pace() {
     let votes = "back.majority()";
@@ -725,7 +731,7 @@ fn a_slow_minority_does_not_set_the_pace() {
         let client = town.client(7);
         town.pass(2000);
         let mut early = 0;
-        // Each 450 ms they stand for 400.
+        // They stall for 400 ms of every 450 ms.
         for step in 0..200 {
             let stands = step % 9 < 8;
             if disk {
@@ -743,9 +749,9 @@ fn a_slow_minority_does_not_set_the_pace() {
     }
 }
 
-/// A node on a slow link may be restarted again and again.
+/// A node on a slow link may be restarted repeatedly.
 #[test]
-fn a_slow_node_is_not_waited_for_in_each_life() {
+fn a_slow_node_is_not_waited_for_in_each_incarnation() {
     let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
     (town.limits.pressure_bytes, town.limits.batch_bytes, town.node_room) = (500_000, 1000, 1000);
     town.start(0, 1, 100);
@@ -764,7 +770,8 @@ fn a_slow_node_is_not_waited_for_in_each_life() {
     }
 }
 
-/// A service asks on behalf of many clients at once, and reads as fast as it can. Only who reads nothing is dropped.
+/// A proxy sends requests for many clients at once, and reads as fast as it can. Only a client that reads nothing is
+/// dropped.
 #[test]
 fn a_client_may_ask_for_more_than_it_can_read_at_once() {
     for reads in [true, false] {
@@ -772,14 +779,14 @@ fn a_client_may_ask_for_more_than_it_can_read_at_once() {
         (town.limits.queue_bytes, town.client_room) = (4_000_000, 100_000);
         (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
         let client = town.client(7);
-        // That it had nothing to read for long does not count.
+        // A long idle time does not count as failing to read.
         town.pass(10_000);
         for token in 0..12 {
             let now = town.now;
             town.clients[client].submit(ASK, b"ten bytes!", None, token, Duration::from_secs(60), now);
             town.turn();
         }
-        // It does something else for most of the time, or for all of it.
+        // The client is busy for most of the time, or for all of it.
         for _ in 0..if reads { 200 } else { 1 } {
             let busy = town.clients.remove(client);
             town.pass(if reads { 300 } else { 8000 });
@@ -792,7 +799,7 @@ fn a_client_may_ask_for_more_than_it_can_read_at_once() {
     }
 }
 
-/// A traced request gets steps of its own wherever it leads, and each names the one before.
+/// A traced request gets its own macro-step at every node, and each span names its parent.
 #[test]
 fn a_traced_request_is_followed_from_node_to_node() {
     let mut town = Town::new(Mock::new(Swells, &["front", "back"]).shared(), &[1, 1]);
@@ -822,9 +829,9 @@ fn a_traced_request_is_followed_from_node_to_node() {
     assert!(between.cause.trace == trace && answered.cause.trace == trace);
 }
 
-/// Somebody asks for much and goes. What a round leaves for the next one still counts.
+/// A client sends many requests and disconnects. Requests that a round leaves for the next one are still processed.
 #[test]
-fn what_arrived_before_the_end_is_taken() {
+fn requests_that_arrived_before_a_disconnect_are_processed() {
     let mut town = echo(&[1, 1]);
     let client = town.client(7);
     town.pass(50);

@@ -1,5 +1,5 @@
-//! For any crash point and anything that a disk may do, recovery finds a prefix of what was written that
-//! holds everything reported stable; and what rots is never taken for good.
+//! Tests of WAL recovery. For any crash point and disk fault, recovery must find a prefix of the written records that
+//! includes all those reported as durable. Corrupted data must never be accepted.
 
 use anabranch_core::data::StableHasher;
 use anabranch_core::disk::{Crash, Disk, SimDisk};
@@ -17,16 +17,16 @@ const OPENING: usize = 40 + 2 * 32;
 
 const SMALL: LogOptions = LogOptions { segment_bytes: 300, reserve_bytes: 0 };
 
-/// Segments that are lengthened never, for one more record, or for several.
-fn reserving(dice: &mut Dice) -> LogOptions {
-    LogOptions { reserve_bytes: [0, 50, 400][dice.below(3) as usize], ..SMALL }
+/// Random options that preallocate nothing, about one record, or several.
+fn reserving(rng: &mut Rng) -> LogOptions {
+    LogOptions { reserve_bytes: [0, 50, 400][rng.below(3) as usize], ..SMALL }
 }
 
-/// Numbers from a seed.
-struct Dice(StableHasher);
-impl Dice {
-    fn new(seed: u64) -> Dice {
-        Dice(StableHasher::new(seed))
+/// A seeded random number generator.
+struct Rng(StableHasher);
+impl Rng {
+    fn new(seed: u64) -> Rng {
+        Rng(StableHasher::new(seed))
     }
     fn below(&mut self, n: u64) -> u64 {
         self.0.word(n);
@@ -36,7 +36,7 @@ impl Dice {
 
 type State = Vec<(u64, Vec<u8>)>;
 
-/// A snapshot's image is the list of records that it stands for.
+/// Encodes a snapshot as the list of records that it covers.
 fn image(state: &[(u64, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (tick, body) in state {
@@ -61,7 +61,7 @@ fn state(recovered: &Recovered) -> State {
     state
 }
 
-/// What the outside knows.
+/// The reference model: the records written, and how many were reported as durable.
 #[derive(Default)]
 struct Model {
     history: State,
@@ -70,14 +70,15 @@ struct Model {
     cuts: u64,
     lives: u64,
     snapshots: u64,
-    /// Snapshots that the disk did not take.
+    /// Snapshots that failed to be written.
     abandoned: u64,
 }
 
-/// One life of a node, until the disk crashes, a sync fails, or `steps` are over. Each is another version of the program.
-fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String> {
-    let options = reserving(dice);
-    let catalog = dice.below(3) as u8;
+/// Runs one incarnation until the disk crashes, a sync fails, or its steps are done. Each incarnation has a random
+/// catalog.
+fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> {
+    let options = reserving(rng);
+    let catalog = rng.below(3) as u8;
     let identity = Identity { catalog: vec![catalog], ..identity() };
     let (recovered, mut log) = match Log::open(disk.clone(), &identity, options) {
         Ok(opened) => opened,
@@ -107,19 +108,19 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
     model.cuts += u64::from(recovered.cut.is_some());
     let mut batch = log.batch();
     let mut beside = None;
-    for _ in 0..dice.below(30) {
+    for _ in 0..rng.below(30) {
         let crashed = |error: LogError| match error {
             LogError::Disk(_) => Ok(()),
             error => Err(format!("failed: {error}")),
         };
-        // A snapshot that is written while the log goes on.
+        // A background snapshot, written while the WAL continues.
         match beside.take() {
-            None if dice.below(6) == 0 => {
+            None if rng.below(6) == 0 => {
                 let covered = &model.history[..model.stable];
                 let tick = covered.last().map_or(0, |(tick, _)| *tick);
                 beside = Some((log.begin_snapshot(log.stable(), tick), image(covered)));
             }
-            Some((snapshot, image)) if dice.below(3) == 0 => {
+            Some((snapshot, image)) if rng.below(3) == 0 => {
                 if snapshot.write(&mut disk.clone(), |put| image.chunks(50).for_each(put)).is_err() {
                     model.abandoned += 1;
                 } else {
@@ -129,7 +130,7 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
             }
             other => beside = other,
         }
-        if dice.below(6) == 0 && batch.is_empty() && beside.is_none() {
+        if rng.below(6) == 0 && batch.is_empty() && beside.is_none() {
             let tick = model.history.last().map_or(0, |(tick, _)| *tick);
             if let Err(error) = log.snapshot(tick, &image(&model.history)) {
                 return crashed(error);
@@ -138,10 +139,10 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
             model.stable = model.history.len();
             model.snapshots += 1;
         }
-        for _ in 0..dice.below(5) {
+        for _ in 0..rng.below(5) {
             let tick = model.history.len() as u64 + 100;
             let mut body = vec![catalog];
-            body.extend((0..dice.below(70)).map(|_| dice.below(256) as u8));
+            body.extend((0..rng.below(70)).map(|_| rng.below(256) as u8));
             batch.push(tick, &mut body.clone(), log.stable());
             model.history.push((tick, body));
         }
@@ -150,11 +151,11 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
         }
         model.stable = model.history.len();
         batch.clear();
-        if dice.below(3) > 0 {
+        if rng.below(3) > 0 {
             log.mark();
         }
     }
-    if dice.below(3) == 0 {
+    if rng.below(3) == 0 {
         let _ = log.close();
     }
     Ok(())
@@ -162,21 +163,21 @@ fn live(disk: &SimDisk, model: &mut Model, dice: &mut Dice) -> Result<(), String
 
 fn lives(seed: u64) -> Model {
     let disk = SimDisk::new();
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut model = Model::default();
     for _ in 0..6 {
-        match dice.below(3) {
-            0 => disk.fail_sync(dice.below(20), dice.below(u64::MAX)),
-            _ => disk.crash_after(dice.below(80)),
+        match rng.below(3) {
+            0 => disk.fail_sync(rng.below(20), rng.below(u64::MAX)),
+            _ => disk.crash_after(rng.below(80)),
         }
-        live(&disk, &mut model, &mut dice).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-        disk.restart(if dice.below(3) == 0 { Crash::Process } else { Crash::Power(dice.below(u64::MAX)) });
+        live(&disk, &mut model, &mut rng).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        disk.restart(if rng.below(3) == 0 { Crash::Process } else { Crash::Power(rng.below(u64::MAX)) });
     }
     model
 }
 
 #[test]
-fn every_crash_leaves_a_prefix_with_all_that_was_stable() {
+fn every_crash_leaves_a_prefix_with_all_durable_records() {
     let (mut cuts, mut records, mut snapshots, mut abandoned, mut starts) = (0, 0, 0, 0, 0);
     for seed in 0..8000 {
         let model = lives(seed);
@@ -186,7 +187,7 @@ fn every_crash_leaves_a_prefix_with_all_that_was_stable() {
         abandoned += model.abandoned;
         starts += model.lives;
     }
-    // The test is worth something only if these happen.
+    // Check that the test exercised these cases.
     assert!(cuts > 200, "{cuts} torn tails");
     assert!(records > 30_000 && snapshots > 3000 && starts > 6000, "{records} {snapshots} {starts}");
     assert!(abandoned > 100, "{abandoned} snapshots failed");
@@ -195,16 +196,16 @@ fn every_crash_leaves_a_prefix_with_all_that_was_stable() {
 /// A log with several segments and perhaps a snapshot.
 fn written(seed: u64, mark: bool, close: bool) -> (SimDisk, State, usize) {
     let disk = SimDisk::new();
-    let mut dice = Dice::new(seed);
-    let options = reserving(&mut dice);
+    let mut rng = Rng::new(seed);
+    let options = reserving(&mut rng);
     let (_, mut log) = Log::open(disk.clone(), &identity(), options).expect("a new log");
     let mut history = State::new();
     let mut batch = log.batch();
     let mut provable = 0;
-    for round in 0..5 + dice.below(20) {
+    for round in 0..5 + rng.below(20) {
         provable = history.len();
-        for _ in 0..1 + dice.below(3) {
-            let body: Vec<u8> = (0..dice.below(60)).map(|_| dice.below(256) as u8).collect();
+        for _ in 0..1 + rng.below(3) {
+            let body: Vec<u8> = (0..rng.below(60)).map(|_| rng.below(256) as u8).collect();
             batch.push(round, &mut body.clone(), log.stable());
             history.push((round, body));
         }
@@ -214,7 +215,7 @@ fn written(seed: u64, mark: bool, close: bool) -> (SimDisk, State, usize) {
             log.mark();
             provable = history.len();
         }
-        if dice.below(8) == 0 {
+        if rng.below(8) == 0 {
             log.snapshot(round, &image(&history)).expect("snapshot");
         }
     }
@@ -230,14 +231,14 @@ fn a_flipped_bit_is_reported_or_harmless() {
     let (mut refused, mut harmless) = (0, 0);
     for seed in 0..4000 {
         let (disk, history, provable) = written(seed, seed % 2 == 0, seed % 3 == 0);
-        let mut dice = Dice::new(seed ^ 77);
+        let mut rng = Rng::new(seed ^ 77);
         let sizes = disk.sizes();
-        let (name, size) = &sizes[dice.below(sizes.len() as u64) as usize];
+        let (name, size) = &sizes[rng.below(sizes.len() as u64) as usize];
         if *size == 0 {
             continue;
         }
-        let offset = dice.below(*size as u64);
-        disk.flip(name, offset as usize, dice.below(8) as u8);
+        let offset = rng.below(*size as u64);
+        disk.flip(name, offset as usize, rng.below(8) as u8);
         match Log::open(disk.clone(), &identity(), SMALL) {
             Err(OpenError::Corrupt { file, .. }) => {
                 assert_eq!(&file, name, "seed {seed}: the damaged file is named");
@@ -276,7 +277,7 @@ fn corruption_in_the_middle_names_segment_and_offset() {
          from a copy that has every write (an older copy is not always detected, and can lose acknowledged writes)"
     );
     assert_eq!(disk.sizes(), before, "a refusal changes nothing");
-    // The third record was never called stable by anything: damaged, it passes for a torn tail.
+    // No later record shows that the third was durable, so damage to it looks like a torn tail.
     disk.flip("0000000000000001.log", OPENING + 48 + 32 + 5, 3);
     disk.flip("0000000000000001.log", OPENING + 48 + 48 + 32 + 5, 3);
     let (recovered, _) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("torn");
@@ -293,7 +294,7 @@ fn a_missing_file_is_noticed() {
             let (disk, history, _) = written(seed, seed % 2 == 0, seed % 3 == 0);
             disk.clone().remove(&name).expect("remove");
             match Log::open(disk, &identity(), SMALL) {
-                // Nothing is missing if the records are there that a snapshot covers.
+                // A missing snapshot is harmless if the records that it covers still exist.
                 Ok((recovered, _)) => assert_eq!(state(&recovered), history, "seed {seed}, {name}"),
                 Err(error) => {
                     assert!(matches!(error, OpenError::Corrupt { .. }), "seed {seed}, {name}: {error}")
@@ -303,8 +304,8 @@ fn a_missing_file_is_noticed() {
     }
 }
 
-/// A log in one segment, two groups, whose process died after the second was reported (and its mark written, if
-/// `mark`), and where in it the second group begins.
+/// A WAL with two groups in one segment, whose process crashed after the second was reported as durable (and marked, if
+/// `mark`). Also returns the offset of the second group.
 fn killed(mark: bool) -> (SimDisk, usize) {
     let disk = SimDisk::new();
     let options = LogOptions { reserve_bytes: 0, ..LogOptions::default() };
@@ -327,7 +328,7 @@ fn killed(mark: bool) -> (SimDisk, usize) {
 }
 
 #[test]
-fn a_last_group_that_rotted_is_told_from_a_torn_tail() {
+fn a_corrupted_last_group_is_distinguished_from_a_torn_tail() {
     let open = |disk: SimDisk| Log::open(disk, &identity(), LogOptions::default());
     let (disk, begin) = killed(true);
     let (segment, len) = disk.sizes()[0].clone();
@@ -339,14 +340,14 @@ fn a_last_group_that_rotted_is_told_from_a_torn_tail() {
         let error = open(disk).map(|_| ()).expect_err("damaged").to_string();
         assert!(error.contains("a later record shows that it was durable"), "{offset}: {error}");
     }
-    // A mark that rotted takes nothing with it.
+    // A corrupted mark loses no records.
     for offset in begin + group..len {
         let (disk, _) = killed(true);
         disk.flip(&segment, offset, (offset % 8) as u8);
         let (recovered, _) = open(disk).expect("nothing is lost");
         assert_eq!(recovered.records.len(), 4);
     }
-    // Without the mark (power failed before it was written back) nothing tells: this is the limit.
+    // The known limit: without the mark (power failed before its writeback), the damage is undetectable.
     let (disk, begin) = killed(false);
     disk.flip(&segment, begin + 5, 0);
     let (recovered, _) = open(disk).expect("taken for a torn tail");
@@ -371,7 +372,7 @@ fn a_last_segment_that_lost_its_header_is_refused() {
 }
 
 #[test]
-fn another_folder_is_refused() {
+fn a_foreign_data_directory_is_refused() {
     let disk = SimDisk::new();
     drop(Log::open(disk.clone(), &identity(), SMALL).expect("a new log"));
     let refused = |other: Identity| Log::open(disk.clone(), &other, SMALL).expect_err("refused").to_string();
@@ -384,7 +385,7 @@ fn another_folder_is_refused() {
     assert!(error.ends_with("start each node with its own data directory"), "{error}");
     let error = refused(Identity { protocol: "voting".into(), ..identity() });
     assert!(error.ends_with("give each deployment a `data_dir` of its own"), "{error}");
-    // What records are about may change.
+    // The catalog may change.
     Log::open(disk.clone(), &Identity { catalog: vec![1, 2, 3], ..identity() }, SMALL).expect("opens");
     let mut file = disk.clone().read("node").expect("node");
     file[8] = 2;
@@ -401,7 +402,7 @@ fn another_folder_is_refused() {
 }
 
 #[test]
-fn a_lost_folder_is_replaced_until_something_is_logged() {
+fn a_node_counts_as_replaced_until_it_logs_a_change() {
     let disk = SimDisk::new();
     assert_eq!(is_new(&mut disk.clone()), Ok(true));
     claim(&mut disk.clone(), &identity(), 70, true).expect("claimed");
@@ -419,7 +420,7 @@ fn a_lost_folder_is_replaced_until_something_is_logged() {
 }
 
 #[test]
-fn a_lost_folder_is_replaced_again_when_what_was_logged_is_given_up() {
+fn a_node_counts_as_replaced_again_after_its_changes_are_discarded() {
     use anabranch_core::log::{Note, push_note, push_tick};
     for cut_off in [false, true] {
         let disk = SimDisk::new();
@@ -446,7 +447,7 @@ fn a_lost_folder_is_replaced_again_when_what_was_logged_is_given_up() {
     }
 }
 
-/// A client stores what it knows of the format: records that call others stable. The node dies while it writes that.
+/// A client stores forged records, which claim that earlier ones are durable. The node crashes while it writes them.
 #[test]
 fn a_stored_value_is_no_record() {
     let other = SimDisk::new();
@@ -470,9 +471,9 @@ fn a_stored_value_is_no_record() {
     assert_eq!((recovered.records.len(), recovered.cut.is_some()), (1, true));
 }
 
-/// The system says that a group could not be written, and shows it to the next process all the same.
+/// After a failed fsync, the next process still reads the group from the page cache.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_written_anew() {
+fn records_cached_after_a_failed_sync_are_rewritten() {
     for seed in 0..100 {
         let disk = SimDisk::new();
         let (_, mut log) = Log::open(disk.clone(), &identity(), LogOptions::default()).expect("a new log");
@@ -495,7 +496,7 @@ fn what_a_failed_sync_left_in_memory_is_written_anew() {
 fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
     for room in 0..400 {
         let disk = SimDisk::new();
-        let options = reserving(&mut Dice::new(room as u64));
+        let options = reserving(&mut Rng::new(room as u64));
         let (_, mut log) = Log::open(disk.clone(), &identity(), options).expect("a new log");
         let used: usize = disk.sizes().iter().map(|(_, size)| size).sum();
         disk.limit(Some(used + room));
@@ -546,7 +547,7 @@ fn most_groups_do_not_change_the_files_length() {
     );
 }
 
-/// As long as an image that a machine jumps to.
+/// The record is as long as an installed state machine snapshot.
 #[test]
 fn a_long_record_is_not_copied_and_lies_among_the_others() {
     let disk = SimDisk::new();
@@ -587,10 +588,10 @@ fn snapshots_free_what_they_cover() {
     assert!(disk.syncs() < 650, "{}", disk.syncs());
 }
 
-/// A node hears in its second life that its first one was cut off, and dies at any point while it gives the rest up. Others tell by its ends
-/// whether it has done so.
+/// In its second incarnation, a node learns that its first was fenced, and crashes at any point while it discards the
+/// later records. Its ends must show peers whether it has finished.
 #[test]
-fn records_that_were_cut_off_outlive_no_end_that_denies_them() {
+fn ends_are_updated_only_after_fenced_records_are_gone() {
     for ops in 0.. {
         let disk = SimDisk::new();
         let open = || Log::open(disk.clone(), &identity(), SMALL).expect("it opens");
@@ -621,9 +622,10 @@ fn records_that_were_cut_off_outlive_no_end_that_denies_them() {
     }
 }
 
-/// A node with nothing to lose is back in an old folder, and hears where a life in another one has ended.
+/// A node without durable state runs in an old data directory, and is told where an incarnation in another directory
+/// ended.
 #[test]
-fn a_cut_below_the_snapshot_leaves_a_folder_that_opens() {
+fn fencing_below_the_snapshot_leaves_a_valid_directory() {
     let disk = SimDisk::new();
     let open = || Log::open(disk.clone(), &identity(), SMALL).expect("it opens");
     let (_, mut log) = open();

@@ -1,4 +1,4 @@
-//! Nodes that come, leave and move while others serve.
+//! Tests of membership changes: nodes join, leave and move while the others serve.
 
 #[allow(dead_code)]
 use crate::town;
@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use town::Town;
 use town::mock::{ASK, Behaviour, Cx, Echo, Keeper, Mock};
 
-/// A front gives the number of each request to all backs, which keep it.
+/// A front sends the number in each request to all backs, which store it.
 #[derive(Clone, Default)]
 struct Spread(Keeper);
 
@@ -38,7 +38,7 @@ fn at(port: u16) -> Option<SocketAddr> {
     Some(SocketAddr::from(([10, 0, 0, 7], port)))
 }
 
-/// A front, two backs, a seat for a third, and a client.
+/// A front, two backs, an empty member slot for a third, and a client.
 fn spread() -> Town {
     let mut town = Town::new(Mock::new(Spread::default(), &["front", "back"]).shared(), &[1, 3]);
     town.directory = Directory::without([NEW]);
@@ -63,7 +63,7 @@ fn numbers(all: &[u64]) -> Vec<Value> {
     all.iter().map(|&n| Value::tuple([Value::Int(n.into())])).collect()
 }
 
-/// Whether a node is connected with so many others.
+/// The number of other nodes that `node` is connected to.
 fn met(town: &mut Town, node: u32) -> usize {
     let (now, nodes) = (town.now, town.layout.nodes());
     let host = town.host(node);
@@ -80,7 +80,7 @@ fn a_newcomer_is_let_in_and_hears_all_from_then_on() {
     let reason = town.host(FRONT).counted().refused_reason;
     assert!(reason.contains("not a member of the deployment"), "{reason}");
 
-    // It need not be the front that is told.
+    // Any node can accept the change, not only the front.
     town.host(2).change(NEW, at(3)).expect("there is a seat");
     town.pass(1500);
     assert_eq!((met(&mut town, NEW), met(&mut town, FRONT)), (3, 3));
@@ -95,7 +95,7 @@ fn a_newcomer_is_let_in_and_hears_all_from_then_on() {
 }
 
 #[test]
-fn whoever_leaves_ends_and_does_not_come_back_by_itself() {
+fn a_removed_node_exits_and_cannot_rejoin_by_itself() {
     let mut town = spread();
     town.host(FRONT).change(2, None).expect("it is there");
     town.pass(200);
@@ -114,9 +114,10 @@ fn whoever_leaves_ends_and_does_not_come_back_by_itself() {
     assert_eq!(kept(&mut town, 2), numbers(&[2]));
 }
 
-/// Where a node has moved, only a later start counts: the old process may still run, and another one may have an older disk.
+/// After a move, only a later incarnation is accepted: the old process may still run, and another one may have an older
+/// disk.
 #[test]
-fn a_node_that_moves_is_one() {
+fn a_moved_node_needs_a_later_incarnation() {
     let mut town = spread();
     town.host(FRONT).change(1, at(9)).expect("it is there");
     town.pass(200);
@@ -131,7 +132,8 @@ fn a_node_that_moves_is_one() {
     assert_eq!(kept(&mut town, 1), numbers(&[1]));
 }
 
-/// Its file says that the newest node is not there. It is: what it is sent before anybody has said so must arrive.
+/// The front's deployment file omits the newest node. Messages sent to that node before the front learns of it must
+/// still arrive.
 #[test]
 fn an_old_deployment_file_loses_nothing() {
     let mut town = spread();
@@ -139,7 +141,7 @@ fn an_old_deployment_file_loses_nothing() {
     town.host(1).change(NEW, at(3)).expect("there is a seat");
     town.pass(1500);
     town.kill(FRONT);
-    // For a while nobody can tell it.
+    // For a while, no node can tell the front.
     let others = std::mem::take(&mut town.hosts);
     town.pass(5);
     town.start(FRONT, 2, 300);
@@ -151,7 +153,7 @@ fn an_old_deployment_file_loses_nothing() {
 }
 
 #[test]
-fn two_who_decide_at_once_agree_in_the_end() {
+fn concurrent_changes_converge() {
     let mut town = spread();
     town.host(FRONT).change(NEW, at(1)).expect("there is a seat");
     town.host(2).change(NEW, at(2)).expect("there is a seat");
@@ -161,7 +163,7 @@ fn two_who_decide_at_once_agree_in_the_end() {
     assert!(town.host(FRONT).change(4, at(1)).is_err(), "there are four seats");
 }
 
-/// Whichever address is the greater, and however many changes the one who was away has made.
+/// The later change wins, whichever address is greater, and however many changes the partitioned node has made.
 #[test]
 fn a_change_that_few_have_heard_of_does_not_undo_a_later_one() {
     let mut town = spread();
@@ -174,14 +176,15 @@ fn a_change_that_few_have_heard_of_does_not_undo_a_later_one() {
     }
     assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1), at(9)]);
     town.apart.clear();
-    // A greeting that was lost is given up after five seconds.
+    // A lost handshake times out after five seconds.
     town.pass(8000);
     assert_eq!([FRONT, 2].map(|node| town.host(node).directory().address(1)), [at(1); 2]);
 }
 
-/// Nobody is left whom it knows: the new one has a higher number than it, or a lower one.
+/// All peers that the returning node knows have left. The new peer has a higher index in one case, and a lower one in
+/// the other.
 #[test]
-fn who_was_away_while_all_others_changed_hears_of_it() {
+fn a_returning_node_learns_that_all_its_peers_changed() {
     for (away, new) in [(0, 2), (2, 0)] {
         let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 2]);
         town.directory = Directory::without([new]);
@@ -199,7 +202,7 @@ fn who_was_away_while_all_others_changed_hears_of_it() {
 }
 
 #[test]
-fn a_node_does_not_move_to_an_empty_folder_though_nobody_has_met_it() {
+fn a_node_cannot_move_to_an_empty_directory_even_if_never_met() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[1, 1]);
     town.start(0, 2, 100);
     town.host(0).change(1, at(9)).expect("it is there");
@@ -209,9 +212,9 @@ fn a_node_does_not_move_to_an_empty_folder_though_nobody_has_met_it() {
     assert_eq!(town.ended.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [1]);
 }
 
-/// It is started again where it was, often. Node 2 knows of no move, and meets it first.
+/// The moved node is restarted many times at its old address. Node 2 does not know of the move, and meets it first.
 #[test]
-fn a_process_at_the_old_address_ends_and_nobody_else() {
+fn only_the_process_at_the_old_address_exits() {
     let mut town = spread();
     [1, 2].into_iter().for_each(|node| drop(town.kill(node)));
     town.host(FRONT).change(1, at(9)).expect("it is there");
@@ -224,7 +227,7 @@ fn a_process_at_the_old_address_ends_and_nobody_else() {
     town.start(2, 2, 202);
     town.pass(200);
     assert_eq!(met(&mut town, 2), 1);
-    // Whoever has heard of the move dials elsewhere.
+    // A node that knows of the move dials the new address.
     town.apart = vec![(2, 1)];
     town.pass(8000);
     assert!(matches!(&town.ended[..], [(1, why)] if why.contains("another address")), "{:?}", town.ended);
@@ -237,7 +240,7 @@ fn a_process_at_the_old_address_ends_and_nobody_else() {
     assert_eq!((met(&mut town, 1), &town.ended[..]), (2, &[][..]));
 }
 
-/// Nobody dials it any more, and it has no lower one to dial.
+/// No peer dials the old address, and node 0 has no lower-numbered peer to dial.
 #[test]
 fn the_first_node_hears_that_it_has_moved() {
     let mut town = spread();
@@ -251,7 +254,7 @@ fn the_first_node_hears_that_it_has_moved() {
 }
 
 #[test]
-fn who_waits_for_a_seat_does_not_end_for_the_one_that_has_left_it() {
+fn a_node_waiting_to_join_ignores_the_removal_of_its_predecessor() {
     let mut town = spread();
     town.kill(1);
     town.host(FRONT).change(1, None).expect("it is there");
@@ -262,7 +265,7 @@ fn who_waits_for_a_seat_does_not_end_for_the_one_that_has_left_it() {
     assert_eq!(town.ended, []);
 }
 
-/// Its data folder says that the node is elsewhere. It may have come from there.
+/// The process's saved directory gives another address for its node, from which it may have been copied.
 #[test]
 fn a_process_that_knows_of_another_address_waits_until_its_node_moves_to_it() {
     let mut town = spread();
@@ -279,9 +282,9 @@ fn a_process_that_knows_of_another_address_waits_until_its_node_moves_to_it() {
     assert!(town.host(1).counted().steps > 0 && town.ended.is_empty(), "{:?}", town.ended);
 }
 
-/// A machine is gone for good: clients no longer wait for it.
+/// Clients stop waiting for a node that was removed.
 #[test]
-fn clients_forget_who_has_left() {
+fn clients_forget_removed_nodes() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 1]);
     (0..3).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
     let client = town.client(7);
@@ -298,7 +301,7 @@ fn clients_forget_who_has_left() {
     }
 }
 
-/// Its deployment file is as it was in the beginning.
+/// The client has the original deployment file.
 #[test]
 fn a_client_finds_spare_nodes_when_all_others_have_left() {
     let mut town = Town::new(Mock::new(Echo, &["front", "back"]).shared(), &[2, 2]);
@@ -319,8 +322,8 @@ fn a_client_finds_spare_nodes_when_all_others_have_left() {
     assert_eq!(town.clients[client].connected(), Ok((true, true)));
 }
 
-/// Whatever is decided where and in which order, while whoever ends is started again with an old deployment file: in the end all
-/// who are there agree, are connected with each other and with nobody else, and hear everything.
+/// Applies random changes at random nodes, and restarts exited nodes with an old deployment file. In the end all
+/// members must agree, be connected exactly to each other, and receive every message.
 #[test]
 fn changes_settle_in_any_order() {
     for seed in 0..20 {
@@ -381,7 +384,7 @@ fn changes_settle_in_any_order() {
 
 #[test]
 fn nothing_is_lost_between_nodes_that_share_fate_and_join_one_after_the_other() {
-    // The new one is the part of the second front.
+    // The new node is the part of the second front.
     let protocol = Mock { fate: true, ..Mock::new(Spread::default(), &["front", "back"]) };
     let mut town = Town::new(protocol.shared(), &[2, 2]);
     town.directory = Directory::without([NEW]);
@@ -393,7 +396,7 @@ fn nothing_is_lost_between_nodes_that_share_fate_and_join_one_after_the_other() 
     assert_eq!(town.host(1).counted().ticks, 0, "it sends nothing before its part has joined");
     town.host(FRONT).change(NEW, at(3)).expect("there is a seat");
     town.pass(1500);
-    // Fronts are asked in turn.
+    // The client uses the fronts round robin.
     (2..4).for_each(|number| tell(&mut town, number));
     assert_eq!((town.host(1).counted().requests_in, kept(&mut town, NEW)), (1, numbers(&[2, 3])));
 }

@@ -18,7 +18,7 @@ thread_local! {
 #[allow(unsafe_code)]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // A thread that is ending has nothing to count with.
+        // The thread-local is unavailable while a thread exits.
         let _ = ALLOCATED.try_with(|n| n.set(n.get() + layout.size()));
         // SAFETY: the caller's promises are passed on.
         unsafe { System.alloc(layout) }
@@ -39,7 +39,7 @@ fn allocated(act: impl FnOnce()) -> usize {
 }
 
 #[test]
-fn lies_about_lengths_cost_nothing() {
+fn false_lengths_allocate_little() {
     for claimed in [40, 1000, 1 << 20, 1 << 40, u64::MAX] {
         let mut lie = Vec::new();
         put_varint(claimed, &mut lie);
@@ -59,7 +59,7 @@ fn lies_about_lengths_cost_nothing() {
 }
 
 #[test]
-fn a_frame_is_judged_before_it_is_waited_for() {
+fn an_oversized_frame_is_rejected_by_its_header() {
     let mut head = Vec::new();
     frame::push(&mut head, frame::Header::side(frame::Kind::Ask), b"x");
     head[0..4].copy_from_slice(&u32::MAX.to_le_bytes());

@@ -1,5 +1,5 @@
-//! Two endpoints whose connections break at any byte, which crash, hold frames back and give each other up:
-//! what one live incarnation sends another arrives exactly once and in order.
+//! A randomized test of two endpoints with broken connections, crashes, held frames and eviction. Messages between two
+//! live incarnations must arrive exactly once and in order.
 
 use anabranch_core::data::StableHasher;
 use anabranch_core::session::frame::{self, Kind};
@@ -9,8 +9,8 @@ use anabranch_core::session::{Fate, attach};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-struct Dice(StableHasher);
-impl Dice {
+struct Rng(StableHasher);
+impl Rng {
     fn below(&mut self, n: usize) -> usize {
         self.0.word(n as u64);
         (self.0.finish() % n as u64) as usize
@@ -23,10 +23,10 @@ struct Side {
     stream: Stream,
     peer: Option<u64>,
     fate: Fate,
-    /// Marks of frames that wait for the log.
+    /// The marks of frames that wait for the WAL.
     held: VecDeque<u64>,
     connected: bool,
-    /// Bytes on their way here.
+    /// Bytes in flight to this side.
     inbox: Vec<u8>,
 }
 
@@ -44,7 +44,7 @@ impl Side {
     }
 }
 
-/// Who sent a message, and when.
+/// The sender of a message, and the time of sending.
 struct Sent {
     from: usize,
     boot: u64,
@@ -59,7 +59,7 @@ struct Tally {
     resumed: usize,
     crashes: usize,
     refused: usize,
-    /// Incarnations that began after a drop, and stayed.
+    /// Incarnations that started after a drop, and so did not have to exit.
     spared: usize,
     contradictions: usize,
 }
@@ -70,7 +70,7 @@ struct World {
     boots: u64,
     sent: BTreeMap<u64, Sent>,
     delivered: BTreeSet<u64>,
-    /// The last message taken, by receiver, of the sender's incarnation.
+    /// By receiver: the sender's boot id and the id of the last message received.
     last: [Option<(u64, u64)>; 2],
     /// When an incarnation of a side last died.
     death: [u64; 2],
@@ -125,14 +125,14 @@ impl World {
         self.sides[1 - from].inbox.extend(bytes);
     }
 
-    /// Takes all whole frames that have arrived.
+    /// Processes all complete frames that have arrived.
     fn read(&mut self, at: usize) {
         let input = std::mem::take(&mut self.sides[at].inbox);
         let mut rest = &input[..];
         while let Some((header, payload, used)) = frame::parse(rest, 100).expect("sound frames") {
             rest = &rest[used..];
             if !self.sides[at].stream.acked(header.ack) {
-                // The dialler read on after it had said how far it was: the next handshake puts it right.
+                // The dialler kept reading after it had sent its position. The next handshake corrects this.
                 self.tally.contradictions += 1;
                 return self.disconnect();
             }
@@ -192,7 +192,7 @@ impl World {
 
     /// Side 0 dials side 1. The handshake may break off in the middle. A refused side restarts.
     fn connect(&mut self, breaks: usize) {
-        // What the dialler says. It may still read what came by the old connection.
+        // The position in the dialler's handshake. The dialler may still read data from the old connection afterwards.
         let (knows, received) = (self.sides[0].peer, self.sides[0].stream.received());
         if breaks > 1 {
             self.read(0);
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// Lets everything arrive, then looks for what is missing without excuse.
+    /// Delivers everything in flight, then checks that only crashes have lost messages.
     fn settle(&mut self) {
         while !(self.sides[0].connected && self.sides[1].connected) {
             self.connect(1);
@@ -285,20 +285,20 @@ impl World {
 }
 
 fn run(seed: u64) -> Tally {
-    let mut dice = Dice(StableHasher::new(seed));
+    let mut rng = Rng(StableHasher::new(seed));
     let mut world = World::new();
-    let calm = dice.below(3) == 0;
+    let calm = rng.below(3) == 0;
     for _ in 0..200 {
         world.clock += 1;
-        let side = dice.below(2);
-        match dice.below(40) {
+        let side = rng.below(2);
+        match rng.below(40) {
             0..12 => world.send(side),
             12..20 => world.release(side),
-            20..26 => world.write(side, dice.below(200)),
+            20..26 => world.write(side, rng.below(200)),
             26..32 => world.read(side),
             32..34 => world.beat(side),
             34..36 => world.disconnect(),
-            36..38 => world.connect(dice.below(4)),
+            36..38 => world.connect(rng.below(4)),
             38 if !calm => world.crash(side),
             39 if !calm => world.give_up(side),
             _ => {}
@@ -322,7 +322,7 @@ fn live_incarnations_get_everything_once_and_in_order() {
         all.spared += tally.spared;
         all.contradictions += tally.contradictions;
     }
-    // The test is worth something only if these happen.
+    // Check that the test exercised these cases.
     assert!(all.delivered > 100_000 && all.lost > 10_000, "{} {}", all.delivered, all.lost);
     assert!(all.duplicates > 100 && all.spared > 100, "{} {}", all.duplicates, all.spared);
     assert!(all.contradictions < 1000, "{} of few late reads", all.contradictions);
@@ -368,7 +368,7 @@ fn each_fault_of_a_frame_has_its_name() {
     assert_eq!(with(5, 4), "frame out of sequence");
     assert_eq!(with(8, 0), "frame out of sequence");
     assert_eq!(with(50, 0), "wrong checksum");
-    // Every single bit counts.
+    // Every single-bit error is detected.
     for bit in 0..sound.len() * 8 {
         let mut bytes = sound.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);

@@ -1,4 +1,5 @@
-//! Speculative durability, step by step: what leaves when, and what a node does when another one has lost what it took.
+//! Step-by-step tests of speculative durability: when outputs leave, and how a node rolls back after another has lost
+//! records.
 
 #[allow(dead_code)]
 use crate::town;
@@ -16,7 +17,7 @@ use town::mock::{ASK, Behaviour, Cx, Mock, Relay};
 
 const BACK: u32 = 2;
 
-/// Two fronts, each with a client, and whatever else there is, whose disks do nothing yet.
+/// Two fronts with a client each, and one node of every other role. No disk syncs until the test says so.
 fn town(behaviour: impl Behaviour, roles: &'static [&'static str], change: impl FnOnce(&mut Town)) -> Town {
     let mut protocol = Mock::new(behaviour, roles);
     protocol.by = Some(0);
@@ -39,20 +40,20 @@ fn send(town: &mut Town, client: usize, words: &[u64]) {
     ask(town, client, client as u32, words);
 }
 
-/// The same with either front.
+/// Like `send`, to any front.
 fn ask(town: &mut Town, client: usize, front: u32, words: &[u64]) {
     let (now, args) = (town.now, bytes(words));
     let route = (0..).find(|&route| instance_of(route, 2) == front).map(u64::from);
     town.clients[client].submit(ASK, &args, route, client as u64, Duration::from_secs(60), now);
 }
 
-/// A client asks its front to note its own number, and some time passes.
+/// A client asks its front to store the client's index, and some time passes.
 fn note(town: &mut Town, client: usize) {
     send(town, client, &[client as u64]);
     town.pass(20);
 }
 
-/// A node that was killed starts again, and says where it ended.
+/// Restarts a killed node, which announces where its last incarnation ended.
 fn restart(town: &mut Town, node: u32, incarnation: u64, log: Vec<Vec<u8>>, mut ends: Vec<(u64, u64)>) {
     ends.push((incarnation - 1, log.len() as u64));
     town.speculate(node, incarnation, log, &ends);
@@ -105,7 +106,7 @@ fn messages_leave_at_once_and_answers_when_all_logs_are_stable() {
     assert_eq!(answers(&mut town, 0).len(), 1);
 }
 
-/// The back has its answer for a new thread before it knows that this is one, so the answer does not say what it rests on.
+/// The back responds before it knows that the new client speculates, so the response carries no dependencies.
 #[test]
 fn an_answer_that_was_made_for_a_plain_client_waits() {
     let mut town = town(Strict::default(), &["front", "back"], |_| {});
@@ -124,9 +125,9 @@ fn an_answer_that_was_made_for_a_plain_client_waits() {
     assert_eq!(answers(&mut town, thread).len(), 1, "from now on at once");
 }
 
-/// The back is asked to end while the front goes on sending, and its disk is always a little behind.
+/// The back shuts down while the front keeps sending, and the back's disk always lags a little.
 #[test]
-fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
+fn no_node_waits_for_one_that_stopped_gracefully() {
     let mut town = relay();
     let began = town.now;
     town.host(BACK).stop(began);
@@ -140,7 +141,7 @@ fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
         }
     }
     assert!(town.host(BACK).rests_on().count() == 0 && town.now - began < Duration::from_secs(2));
-    // Only the empty record that says so may be left for the log's closing sync.
+    // Only the empty record that marks the state as committed may be left for the WAL's closing sync.
     let desk = &town.host(BACK).outside;
     let unstable = &desk.log.as_ref().expect("it has a log")[desk.stable as usize..];
     assert!(unstable.len() <= 1 && unstable.iter().all(Vec::is_empty), "{unstable:?}");
@@ -150,7 +151,8 @@ fn nobody_waits_for_a_node_that_has_ended_in_good_order() {
     assert_eq!(town.host(0).rests_on().count(), 0);
 }
 
-/// A front loses its disk. The back has kept what it took in its journal, with what that rested on then, and a client has heard of it.
+/// A front loses its disk after a client got the response. The back's journal still has the input with its original
+/// dependencies.
 #[test]
 fn what_was_answered_outlives_a_lost_disk() {
     let mut town = relay();
@@ -164,9 +166,9 @@ fn what_was_answered_outlives_a_lost_disk() {
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![0], 0));
 }
 
-/// The back logs where one front has ended, while it rests on the other one, which then stays away.
+/// The back logs where one front's incarnation ended, while it depends on the other front, which then stays down.
 #[test]
-fn a_stateless_node_restarts_without_what_it_rested_on() {
+fn a_stateless_node_restarts_without_its_dependencies() {
     #[derive(Clone, Default)]
     struct Passes(Relay);
     impl Behaviour for Passes {
@@ -194,9 +196,10 @@ fn a_stateless_node_restarts_without_what_it_rested_on() {
     assert_eq!(answers(&mut town, 1).len(), 1);
 }
 
-/// The back is down when a front says what it has lost, and the front's folder is lost before the back hears of that.
+/// The back is down when a front announces its loss, and the front's data directory is lost before the back hears of
+/// that.
 #[test]
-fn an_end_outlives_the_folder_that_had_it() {
+fn an_announced_end_survives_the_loss_of_its_data_directory() {
     let mut town = relay();
     note(&mut town, 0);
     town.sync(BACK);
@@ -213,7 +216,7 @@ fn an_end_outlives_the_folder_that_had_it() {
     assert_eq!(noted(&mut town, BACK), []);
 }
 
-/// Only the back can tell that the front's folder is an old copy, and it hears of that start late.
+/// Only the back can detect that the front's data directory is an old copy, and it meets that incarnation late.
 #[test]
 fn an_old_copy_takes_nothing_from_a_node_that_refuses_it() {
     for late_ms in [500, 3000] {
@@ -238,9 +241,9 @@ fn an_old_copy_takes_nothing_from_a_node_that_refuses_it() {
     }
 }
 
-/// The other front might refuse the folder.
+/// The other front might still reject the data directory.
 #[test]
-fn nobody_hears_where_a_log_ended_before_all_have_judged_its_folder() {
+fn an_end_is_announced_only_after_peers_accept_the_directory() {
     let mut town = relay();
     note(&mut town, 0);
     let log = town.kill(0);
@@ -249,17 +252,17 @@ fn nobody_hears_where_a_log_ended_before_all_have_judged_its_folder() {
     town.pass(1000);
     assert_eq!(noted(&mut town, BACK), [0]);
     town.pass(1000);
-    assert_eq!(noted(&mut town, BACK), [], "who is silent for long is not waited for");
+    assert_eq!(noted(&mut town, BACK), [], "the wait for a silent peer times out");
 }
 
-/// The back lives and has taken two numbers. It gives up the one that is lost, keeps the other, and its client notices nothing.
+/// The back has received two numbers. It rolls back the lost one and keeps the other, whose client notices nothing.
 #[test]
-fn a_node_that_lives_goes_back_and_takes_the_rest_again() {
+fn a_live_node_rolls_back_and_reprocesses_the_other_inputs() {
     let mut town = relay();
     note(&mut town, 0);
     note(&mut town, 1);
     assert_eq!(noted(&mut town, BACK), [0, 1]);
-    // What the back has written cannot save what the front has lost.
+    // The back's durable record cannot preserve a write that the front has lost.
     town.sync(BACK);
     let log = town.kill(0);
     assert!(log.is_empty());
@@ -274,19 +277,19 @@ fn a_node_that_lives_goes_back_and_takes_the_rest_again() {
     assert!(answer.outcome.is_ok(), "{answer:?}");
     assert!(answers(&mut town, 0).iter().all(|answer| answer.outcome.is_err()), "nobody knows");
 
-    // The log says what is void.
+    // The rollback is recorded in the WAL.
     let log = town.kill(BACK);
     let end = log.len() as u64;
     town.speculate(BACK, 2, log, &[(1, end)]);
     assert_eq!(noted(&mut town, BACK), [1]);
 }
 
-/// Rules may count on it: `start` comes alone, and `gone` after its request.
+/// Rules may rely on this: `start` arrives alone, and `gone` after its request.
 #[test]
-fn what_came_in_several_macro_steps_is_taken_again_in_as_many() {
+fn reprocessed_inputs_keep_their_macro_steps() {
     let mut town = relay();
     note(&mut town, 0);
-    // From the first answer on, the other front rests on the first one.
+    // From the first response on, the second front depends on the first.
     (0..11).for_each(|_| note(&mut town, 1));
     let (log, before) = (town.kill(0), town.host(1).counted().steps);
     town.speculate(0, 2, log, &[(1, 0)]);
@@ -296,9 +299,9 @@ fn what_came_in_several_macro_steps_is_taken_again_in_as_many() {
     assert!(steps >= 10, "ten requests in {steps} macro-steps");
 }
 
-/// A node that has restarted finds what it took on its disk, and learns only then that it is void.
+/// A restarted node recovers a record from its disk, and only then learns that the record depends on lost state.
 #[test]
-fn a_recovered_node_goes_back_when_it_hears_what_was_lost() {
+fn a_recovered_node_rolls_back_when_it_learns_of_a_loss() {
     let mut town = relay();
     note(&mut town, 0);
     town.sync(BACK);
@@ -313,9 +316,9 @@ fn a_recovered_node_goes_back_when_it_hears_what_was_lost() {
     assert!(town.ended.is_empty(), "{:?}", town.ended);
 }
 
-/// What was on the disk when a node died is not lost, and nobody goes back.
+/// Records that were durable at a crash are not lost, so no node rolls back.
 #[test]
-fn what_was_stable_stays_with_all() {
+fn durable_records_cause_no_rollback() {
     let mut town = relay();
     note(&mut town, 0);
     town.sync(0);
@@ -328,9 +331,9 @@ fn what_was_stable_stays_with_all() {
     assert_eq!(town.host(BACK).counted().undone, 0);
 }
 
-/// What can never be undone is forgotten, and what came later can still be.
+/// The checkpoint advances over committed state, and later inputs can still be rolled back.
 #[test]
-fn a_node_goes_back_beyond_what_it_meant_to_forget_next() {
+fn a_node_rolls_back_past_its_proposed_checkpoint() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.limits.snapshot_bytes = 0);
     note(&mut town, 1);
     (0..3).for_each(|node| town.sync(node));
@@ -342,10 +345,10 @@ fn a_node_goes_back_beyond_what_it_meant_to_forget_next() {
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![1], 1));
 }
 
-/// The back dies again before anybody can say what its log rests on. What it took meanwhile was in flight when it died; nobody is told that
-/// it was noted, and all go on.
+/// The back crashes again before the status of its dependencies is known. Inputs that it received in between count as
+/// in flight at the crash: none is acknowledged, and all nodes continue.
 #[test]
-fn a_node_dies_while_it_does_not_know_what_it_has() {
+fn a_node_crashes_again_with_unresolved_dependencies() {
     let mut town = relay();
     note(&mut town, 0);
     town.sync(BACK);
@@ -354,7 +357,7 @@ fn a_node_dies_while_it_does_not_know_what_it_has() {
     restart(&mut town, BACK, 2, back, Vec::new());
     note(&mut town, 1);
     (1..3).for_each(|node| town.sync(node));
-    assert!(answers(&mut town, 1).is_empty(), "it rests on what the front has lost");
+    assert!(answers(&mut town, 1).is_empty(), "it depends on what the front has lost");
     assert_eq!(noted(&mut town, BACK), [0, 1]);
     let back = town.kill(BACK);
     restart(&mut town, BACK, 3, back, vec![(1, first)]);
@@ -367,9 +370,9 @@ fn a_node_dies_while_it_does_not_know_what_it_has() {
     assert!(town.ended.is_empty(), "{:?}", town.ended);
 }
 
-/// One front cannot reach the other, on whose log its answer waits. The back has heard.
+/// One front cannot reach the other, on whose WAL its response depends. The back knows that WAL's durable position.
 #[test]
-fn who_is_out_of_reach_is_asked_after() {
+fn other_nodes_report_on_an_unreachable_node() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.apart.push((1, 0)));
     note(&mut town, 0);
     note(&mut town, 1);
@@ -388,7 +391,7 @@ fn a_newcomer_takes_part() {
     note(&mut town, 0);
     (0..3).for_each(|node| town.sync(node));
     assert_eq!(answers(&mut town, 0).len(), 1);
-    assert!(town.host(BACK).change(0, None).is_err(), "answers may rest on its log");
+    assert!(town.host(BACK).change(0, None).is_err(), "responses may depend on its WAL");
     town.host(BACK).change(NEW, "10.0.0.7:1".parse().ok()).expect("there is a seat");
     town.pass(1500);
     note(&mut town, NEW as usize);
@@ -397,7 +400,7 @@ fn a_newcomer_takes_part() {
     let [answer] = &answers(&mut town, NEW as usize)[..] else { panic!("one answer") };
     assert!(answer.outcome.is_ok(), "{answer:?}");
     assert_eq!(noted(&mut town, BACK), [0, 1]);
-    // A thread is told of the change before it is told whether the node speculates.
+    // A speculative client learns of the change before it learns whether the node speculates.
     town.quick = true;
     let thread = town.client(9);
     ask(&mut town, thread, 0, &[2]);
@@ -405,11 +408,11 @@ fn a_newcomer_takes_part() {
     assert_eq!(answers(&mut town, thread).len(), 1);
 }
 
-/// Fronts pass pairs on, and the back keeps the second of each under the first, which must not change.
+/// Fronts forward key-value pairs, and the back stores them. A second value for a key violates its invariant.
 #[derive(Clone, Default)]
 struct Strict(BTreeMap<u64, u64>);
 
-/// The key for which a function of its says so, by a panic.
+/// For this key, the violation is a panic in user code.
 const PANICS: u64 = 2;
 
 impl Behaviour for Strict {
@@ -436,9 +439,10 @@ impl Behaviour for Strict {
     }
 }
 
-/// The back holds what one front has lost, and takes from the other what came instead. That is no fault of the program.
+/// The back holds a value that one front has lost, and receives its replacement from the other. The conflict is not a
+/// bug of the program.
 #[test]
-fn a_fault_in_a_void_state_is_void() {
+fn a_violation_in_a_rolled_back_state_is_ignored() {
     for key in [1, PANICS] {
         let mut town = town(Strict::default(), &["front", "back"], |_| {});
         send(&mut town, 0, &[key, 10]);
@@ -455,9 +459,9 @@ fn a_fault_in_a_void_state_is_void() {
     }
 }
 
-/// If nothing was lost it is one, and said as soon as that is known.
+/// If nothing was lost, the conflict is a bug, and is reported as soon as that is known.
 #[test]
-fn a_fault_in_a_certain_state_ends_the_node() {
+fn a_violation_in_a_committed_state_stops_the_node() {
     for key in [1, PANICS] {
         let mut town = town(Strict::default(), &["front", "back"], |_| {});
         send(&mut town, 0, &[key, 10]);
@@ -474,9 +478,9 @@ fn a_fault_in_a_certain_state_ends_the_node() {
     }
 }
 
-/// All that the back took is certain, but the arbiter could still cut off what it made of that.
+/// All inputs of the back are committed, but the arbiter could still fence the back before its resulting records.
 #[test]
-fn a_fault_waits_for_the_arbiters_word() {
+fn a_violation_waits_for_the_arbiters_acknowledgement() {
     let mut town = town(Strict::default(), &["front", "back"], |town| {
         (town.cut_off, town.committing) = (Some(Duration::from_secs(5)), vec![1]);
     });
@@ -492,7 +496,7 @@ fn a_fault_waits_for_the_arbiters_word() {
     assert!(matches!(&town.ended[..], [(BACK, _)]), "{:?}", town.ended);
 }
 
-/// Fronts pass numbers on; the back has each called outside, and tells the archive, which answers.
+/// Fronts forward numbers. The back makes an external call for each and forwards it to the archive, which responds.
 #[derive(Clone, Default)]
 struct Reports(BTreeSet<u64>);
 
@@ -523,10 +527,10 @@ impl Behaviour for Reports {
     }
 }
 
-/// The archive is under group commit, and functions outside cannot take anything back: neither hears of what was lost, and both hear of the
-/// rest, once.
+/// Neither the archive, which uses group commit, nor external functions can roll back. They must never see lost data,
+/// and must see the rest once.
 #[test]
-fn what_is_outside_hears_only_what_is_certain() {
+fn external_effects_see_only_committed_state() {
     const ARCHIVE: u32 = 3;
     let roles = &["front", "back", "archive"];
     let mut town = town(Reports::default(), roles, |town| town.committing.push(ARCHIVE));
@@ -546,7 +550,7 @@ fn what_is_outside_hears_only_what_is_certain() {
     assert!(answers(&mut town, 1).is_empty(), "the archive's log is not stable");
     town.sync(ARCHIVE);
     assert_eq!(answers(&mut town, 1).len(), 1);
-    // Its frames are in order after some were taken back.
+    // The stream stays in sequence after some frames were withdrawn.
     note(&mut town, 1);
     (0..4).for_each(|node| town.sync(node));
     town.pass(20);
@@ -555,9 +559,10 @@ fn what_is_outside_hears_only_what_is_certain() {
     assert!(town.ended.is_empty(), "{:?}", town.ended);
 }
 
-/// The archive takes whatever it is sent. That nothing may leave yet is not its fault.
+/// The archive receives everything that is sent. Frames that are held until they commit must not count towards evicting
+/// it.
 #[test]
-fn nobody_is_given_up_for_what_could_not_leave() {
+fn held_frames_do_not_evict_their_receiver() {
     let mut town = town(Relay::default(), &["front", "back"], |town| {
         town.committing.push(BACK);
         town.limits.queue_bytes = 1000;
@@ -568,7 +573,7 @@ fn nobody_is_given_up_for_what_could_not_leave() {
     assert_eq!(town.host(0).counted().given_up, 0);
 }
 
-/// Fronts pass on what they are asked and keep nothing; the back answers.
+/// Fronts forward requests and store nothing. The back responds.
 #[derive(Clone)]
 struct Passes;
 
@@ -583,9 +588,10 @@ impl Behaviour for Passes {
     }
 }
 
-/// A front that may have been replaced has nothing to store. What it says counts once its log has taken a record since.
+/// A front that may have been replaced has no changes to store. Its outputs commit once its WAL has accepted a later
+/// record.
 #[test]
-fn what_a_contested_node_says_rests_on_its_next_record() {
+fn outputs_of_a_contested_node_depend_on_its_next_record() {
     let mut town = town(Passes, &["front", "back"], |_| {});
     note(&mut town, 1);
     assert_eq!(answers(&mut town, 1).len(), 1);
@@ -602,7 +608,7 @@ fn passed(town: &mut Town, client: usize) -> Vec<(u64, bool)> {
     std::mem::take(&mut town.clients[client].passed)
 }
 
-/// A client that speculates does not wait for any log, and can ask later whether what it heard stands.
+/// A speculative client waits for no WAL, and can ask later whether its responses are committed.
 #[test]
 fn a_barrier_says_when_quick_answers_are_certain() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
@@ -619,7 +625,7 @@ fn a_barrier_says_when_quick_answers_are_certain() {
     assert_eq!(passed(&mut town, 0), [(2, true)]);
 }
 
-/// The back has heard that the front's record is stable, and has had nothing to write since.
+/// The back has learned that the front's record is durable, and has had no changes to write since.
 #[test]
 fn what_was_certain_is_not_awaited_again_after_a_crash() {
     let mut town = relay();
@@ -635,7 +641,7 @@ fn what_was_certain_is_not_awaited_again_after_a_crash() {
 }
 
 #[test]
-fn what_is_certain_is_forgotten_before_there_is_no_room() {
+fn the_journal_is_trimmed_before_it_is_full() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.limits.queue_bytes = 20_000);
     for _ in 0..100 {
         (0..10).for_each(|_| send(&mut town, 0, &[0]));
@@ -648,7 +654,7 @@ fn what_is_certain_is_forgotten_before_there_is_no_room() {
 
 /// The front is under group commit from its next start on.
 #[test]
-fn nobody_waits_for_the_word_of_a_node_that_speculates_no_more() {
+fn a_barrier_fails_if_its_node_no_longer_speculates() {
     for committing in [vec![0], vec![0, 1, BACK]] {
         let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
         note(&mut town, 0);
@@ -662,13 +668,13 @@ fn nobody_waits_for_the_word_of_a_node_that_speculates_no_more() {
     }
 }
 
-/// Nodes would judge by numbers that they are going to use again.
+/// The nodes would decide by record numbers that they are going to reuse.
 #[test]
-fn a_thread_is_undone_when_all_nodes_go_back_to_copies() {
+fn a_session_is_rolled_back_when_all_nodes_are_restored() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
     let restart_all = |town: &mut Town, incarnation| {
         (0..3).for_each(|node| _ = town.kill(node));
-        // Clients find that nobody listens.
+        // Clients notice that no node is listening.
         town.pass(200);
         (0..3).for_each(|node| restart(town, node, incarnation, Vec::new(), Vec::new()));
         town.pass(2000);
@@ -681,9 +687,9 @@ fn a_thread_is_undone_when_all_nodes_go_back_to_copies() {
     assert_eq!((passed(&mut town, 0), passed(&mut town, 1)), (vec![(1, false)], vec![(1, true)]));
 }
 
-/// What it asked for because of an answer is undone with the answer, wherever it asked.
+/// Requests that follow from a response are rolled back with it, on any node.
 #[test]
-fn what_came_of_a_quick_answer_is_lost_with_it() {
+fn effects_of_a_speculative_response_are_rolled_back_with_it() {
     let mut town = town(Relay::default(), &["front", "back"], |town| town.quick = true);
     note(&mut town, 0);
     assert_eq!(answers(&mut town, 0).len(), 1);
@@ -699,10 +705,10 @@ fn what_came_of_a_quick_answer_is_lost_with_it() {
     assert_eq!(passed(&mut town, 0), [(1, false)]);
     assert_eq!((noted(&mut town, 1), noted(&mut town, BACK)), (vec![1], vec![1]));
     note(&mut town, 0);
-    assert!(answers(&mut town, 0).iter().all(|answer| answer.outcome.is_err()), "it has to begin anew");
+    assert!(answers(&mut town, 0).iter().all(|answer| answer.outcome.is_err()), "the client must start over");
 }
 
-/// A relay whose fronts note 100 more than the number of a client that has gone.
+/// A relay whose fronts store the request's number plus 100 when its client has gone.
 #[derive(Clone, Default)]
 struct Watcher(Relay);
 
@@ -723,7 +729,7 @@ impl Behaviour for Watcher {
 }
 
 #[test]
-fn no_client_has_gone_from_a_request_that_is_void() {
+fn a_rolled_back_request_causes_no_gone_event() {
     for goes_first in [false, true] {
         let mut town = town(Watcher::default(), &["front", "back"], |town| town.quick = true);
         note(&mut town, 0);
@@ -779,9 +785,10 @@ fn a_barrier_ends_when_the_nodes_were_rescaled() {
     assert_eq!(passed(&mut town, 0), [(1, false)]);
 }
 
-/// The back goes back to before its start, a tick breaks once more, and a message comes while it stands still.
+/// The back rolls back to before its start, a tick violates the invariant again, and a message arrives while the back
+/// is paused.
 #[test]
-fn a_start_comes_alone_after_a_void_fault() {
+fn start_arrives_alone_after_a_rolled_back_violation() {
     let mut town = town(Strict::default(), &["front", "back"], |_| {});
     send(&mut town, 0, &[5, 50]);
     town.pass(20);
@@ -803,9 +810,9 @@ fn a_start_comes_alone_after_a_void_fault() {
     assert_eq!((noted(&mut town, BACK), town.host(BACK).is_in_doubt()), (vec![70], false));
 }
 
-/// As a participant does that is opened after a change of durability.
+/// This happens to a `Participant` that is opened after a change of durability.
 #[test]
-fn who_comes_to_rest_on_nodes_that_speculate_no_more_is_undone() {
+fn a_new_dependency_on_a_non_speculating_node_fails_the_barrier() {
     let mut town = town(Relay::default(), &["front", "back"], |town| {
         (town.quick, town.committing) = (true, vec![0, 1, BACK]);
     });
@@ -814,7 +821,7 @@ fn who_comes_to_rest_on_nodes_that_speculate_no_more_is_undone() {
     assert_eq!(passed(&mut town, 0), [(1, false)]);
 }
 
-/// Fronts send so much that it is acknowledged at once; the back writes, and says nothing.
+/// Fronts send enough to trigger an immediate acknowledgement. The back logs each message, and sends nothing.
 #[derive(Clone)]
 struct Swallows;
 
@@ -863,7 +870,7 @@ fn timers_wait_while_the_journal_is_full() {
     assert!(town.host(BACK).counted().timers_fired > before, "they go on");
 }
 
-/// The other front is down, so the trial takes its time.
+/// The other front is down, so the wait for peers to accept the data directory runs to its timeout.
 #[test]
 fn a_replaced_node_takes_no_request_before_it_has_said_so() {
     let mut town = relay();

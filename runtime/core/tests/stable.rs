@@ -1,5 +1,5 @@
-//! Stable hashes decide where a message goes, which id belongs to which partition, and what `choose` and `index()`
-//! give. Nodes of different versions must agree on them, so they never change: here they are, written down.
+//! Pins the values of stable hashes. They determine message routing, the partition of an id, and the results of
+//! `choose` and `index()`. Nodes of different versions must agree on them, so they must never change.
 //!
 //! The numbers were computed by a second implementation from the definition (SplitMix64's finaliser over words,
 //! the state starting from the seed xor 0x9e3779b97f4a7c15), not by the code under test.
@@ -24,7 +24,7 @@ struct Pair {
     b: u32,
 }
 
-/// Of a value, typed and erased.
+/// The hash of `value`, which must be the same typed and erased.
 fn hashed<T: Data>(value: &T, seed: u64) -> u64 {
     let (mut typed, mut erased) = (StableHasher::new(seed), StableHasher::new(seed));
     value.stable_hash(&mut typed);

@@ -1,4 +1,4 @@
-//! Containers of compiled roles beside naive twins: aggregated views, groups of events, single rows, machines.
+//! Compares containers with naive models: aggregated views, event groups, single rows, and the state machine runner.
 
 use anabranch_core::data::Bytes;
 use anabranch_core::machine::Machine;
@@ -7,11 +7,11 @@ use anabranch_core::store::{Aggregated, EventGroups, Map, One};
 use std::collections::BTreeMap;
 
 /// Random numbers (SplitMix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl Rng {
+    fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
     /// A number below `n`.
     fn below(&mut self, n: u64) -> u64 {
@@ -24,15 +24,15 @@ impl Dice {
 }
 
 #[test]
-fn it_does_as_a_map_with_one_key() {
-    let mut dice = Dice::new(5);
+fn one_behaves_as_a_map_with_one_key() {
+    let mut rng = Rng::new(5);
     let (mut one, mut twin) = (One::<(u64, bool)>::default(), Map::<(), (u64, bool)>::default());
     for _ in 0..5000 {
-        let row = (dice.below(4), dice.below(2) == 0);
-        match dice.below(6) {
+        let row = (rng.below(4), rng.below(2) == 0);
+        match rng.below(6) {
             0 | 1 => assert_eq!(one.insert((), row), twin.insert((), row)),
             2 => assert_eq!(one.remove(&()), twin.remove(&())),
-            3 if dice.below(5) == 0 => {
+            3 if rng.below(5) == 0 => {
                 one.clear();
                 twin.clear();
             }
@@ -53,13 +53,13 @@ fn it_does_as_a_map_with_one_key() {
 
 #[test]
 fn groups_keep_what_was_added_in_order_of_first_contribution() {
-    let mut dice = Dice::new(6);
+    let mut rng = Rng::new(6);
     let mut groups = EventGroups::<(u64, u64), Vec<u64>>::default();
-    // Groups of one tick are forgotten before the next, whatever their number.
+    // A tick's groups are cleared before the next, however many there are.
     for tick in 0..300 {
         let mut twin: Vec<((u64, u64), Vec<u64>)> = Vec::new();
-        for n in 0..dice.below(if tick % 10 == 0 { 500 } else { 20 }) {
-            let group = (dice.below(30), dice.below(4));
+        for n in 0..rng.below(if tick % 10 == 0 { 500 } else { 20 }) {
+            let group = (rng.below(30), rng.below(4));
             groups.group(group).push(n);
             match twin.iter_mut().find(|(g, _)| *g == group) {
                 Some((_, members)) => members.push(n),
@@ -77,21 +77,21 @@ fn groups_keep_what_was_added_in_order_of_first_contribution() {
     }
 }
 
-/// Sums by group over combinations that come and go, beside a naive twin.
+/// Compares grouped sums under additions and retractions with a naive model.
 #[test]
 fn settling_gives_the_difference_and_nothing_else() {
-    let mut dice = Dice::new(7);
+    let mut rng = Rng::new(7);
     let mut sums = Aggregated::<u64, i64, i64>::default();
     let mut members: Vec<(u64, i64)> = Vec::new();
     let mut shown: BTreeMap<u64, i64> = BTreeMap::new();
     for _ in 0..3000 {
-        for _ in 0..dice.below(6) {
-            if dice.below(3) > 0 || members.is_empty() {
-                let (group, n) = (dice.below(5), dice.below(4) as i64);
+        for _ in 0..rng.below(6) {
+            if rng.below(3) > 0 || members.is_empty() {
+                let (group, n) = (rng.below(5), rng.below(4) as i64);
                 *sums.change(group, 1) += n;
                 members.push((group, n));
             } else {
-                let (group, n) = members.swap_remove(dice.below(members.len() as u64) as usize);
+                let (group, n) = members.swap_remove(rng.below(members.len() as u64) as usize);
                 *sums.change(group, -1) -= n;
             }
         }
@@ -109,12 +109,12 @@ fn settling_gives_the_difference_and_nothing_else() {
             assert_eq!(change, (old != new).then_some((old, new)));
         }
         sums.recycle(dirty);
-        // Groups that nobody touched are as they were; empty ones have no row, whatever their state.
+        // Untouched groups are unchanged. Empty groups have no row, whatever their accumulator holds.
         assert_eq!(sums.iter().map(|(g, n)| (*g, *n)).collect::<BTreeMap<_, _>>(), expected);
         assert_eq!((sums.len(), sums.is_empty()), (expected.len(), expected.is_empty()));
         (0..5).for_each(|group| assert_eq!(sums.get(&group), expected.get(&group)));
         shown = expected;
-        if dice.below(100) == 0 {
+        if rng.below(100) == 0 {
             sums.clear();
             members.clear();
             shown.clear();
@@ -154,7 +154,7 @@ impl Machine for History {
     }
 }
 
-/// What slot `n` is fed with.
+/// The command for slot `n`.
 fn command(n: u64) -> u8 {
     (n * 7 % 200) as u8
 }
@@ -162,13 +162,13 @@ fn command(n: u64) -> u8 {
 #[test]
 fn slots_come_once_and_in_order_however_they_are_fed() {
     for seed in 0..200 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut runner = Runner::<History>::default();
         let (mut done, mut fed) = (0, std::collections::BTreeSet::new());
         for _ in 0..40 {
-            for _ in 0..dice.below(5) {
-                // Old, repeated and early slots among them.
-                let slot = (runner.next() + dice.below(9)).saturating_sub(3);
+            for _ in 0..rng.below(5) {
+                // Includes old, duplicate and early slots.
+                let slot = (runner.next() + rng.below(9)).saturating_sub(3);
                 assert!(runner.feed(slot, command(slot)).is_ok());
                 fed.insert(slot);
             }
@@ -187,9 +187,9 @@ fn slots_come_once_and_in_order_however_they_are_fed() {
             assert_eq!((runner.next(), done), (next, next));
             let early: Vec<u64> = runner.early().map(|(slot, _)| slot).collect();
             assert_eq!(early, fed.range(next..).copied().collect::<Vec<_>>());
-            if dice.below(10) == 0 {
-                // Another node is ahead: its image saves the slots between.
-                let to = next + dice.below(6);
+            if rng.below(10) == 0 {
+                // Another node is ahead, and its snapshot skips the slots in between.
+                let to = next + rng.below(6);
                 let image: Vec<u8> = (0..to).map(command).collect();
                 assert!(runner.load(to, &image));
                 assert_eq!(*runner.save(), *image);
@@ -203,13 +203,13 @@ fn slots_come_once_and_in_order_however_they_are_fed() {
 
 #[test]
 fn slots_far_ahead_wait_too() {
-    let mut dice = Dice::new(5);
+    let mut rng = Rng::new(5);
     let mut runner = Runner::<History>::default();
     let mut slots: Vec<u64> = (0..15_000).collect();
     for i in (1..slots.len()).rev() {
         // Two halves come one after the other, the upper one first, each in any order.
         let half = if i >= 7500 { 7500 } else { 0 };
-        slots.swap(i, half + dice.below((i - half + 1) as u64) as usize);
+        slots.swap(i, half + rng.below((i - half + 1) as u64) as usize);
     }
     slots.rotate_left(7500);
     let mut done = 0;
@@ -234,7 +234,7 @@ fn slots_far_ahead_wait_too() {
 }
 
 #[test]
-fn an_image_that_is_none_or_no_progress_changes_nothing() {
+fn an_invalid_or_outdated_snapshot_changes_nothing() {
     let mut runner = Runner::<History>::default();
     assert!(runner.feed(0, 1).is_ok() && runner.feed(2, 9).is_ok());
     assert_eq!(runner.feed(1, 255), Err(Unfed::Later), "nor does a command that it does not know");

@@ -41,7 +41,7 @@ pub enum Schema {
 }
 
 impl Schema {
-    /// Feeds the schema, including its names, to a hasher. This is part of a protocol's fingerprint, so that nodes with
+    /// Feeds the schema, including its names, to a hasher. [`Schema::fingerprint`] uses this, so that nodes with
     /// different enums do not connect.
     pub fn stable_hash(&self, hasher: &mut StableHasher) {
         let fields = |hasher: &mut StableHasher, fields: &[(String, Schema)]| {

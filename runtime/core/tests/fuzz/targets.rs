@@ -1,7 +1,7 @@
-//! Decoders against sound, damaged and random input. Each target makes one input from a seed, feeds it, and
-//! checks what must hold of any input; nothing may panic or take more memory than the input justifies.
+//! Fuzz targets for the decoders, with valid, corrupted and random input. Each target generates one input from a seed,
+//! decodes it, and checks invariants. No decoder may panic, or use more memory than the input justifies.
 //!
-//! Shared by the test (a hundred thousand inputs) and the example `fuzz` (as many as one likes).
+//! The test (a hundred thousand inputs) and the example `fuzz` (any number) share these targets.
 
 use anabranch_core::data::Bytes;
 use anabranch_core::data::{Data, StableHasher};
@@ -17,28 +17,28 @@ use anabranch_core::session::{Fate, attach};
 use anabranch_core::wire::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What became of an input.
+/// The result of decoding an input.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outcome {
-    /// Taken.
+    /// The input was accepted.
     Accepted,
-    /// Refused with a reason.
+    /// The input was rejected with an error.
     Refused,
 }
 
 /// A target by name.
-pub type Target = (&'static str, fn(&mut Dice) -> Outcome);
+pub type Target = (&'static str, fn(&mut Rng) -> Outcome);
 
 /// All targets.
 pub const TARGETS: [Target; 6] =
     [("frame", frames), ("stream", streams), ("hello", hellos), ("data", data), ("text", text), ("log", log)];
 
-/// Numbers from a seed.
-pub struct Dice(StableHasher);
+/// A seeded random number generator.
+pub struct Rng(StableHasher);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(StableHasher::new(seed))
+impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(StableHasher::new(seed))
     }
     pub fn word(&mut self) -> u64 {
         self.0.word(1);
@@ -53,7 +53,7 @@ impl Dice {
     fn bytes(&mut self, limit: usize) -> Vec<u8> {
         (0..self.below(limit)).map(|_| self.word() as u8).collect()
     }
-    /// Numbers that are often at an edge.
+    /// A random number, biased towards edge cases.
     fn number(&mut self) -> u64 {
         match self.below(4) {
             0 => self.below(4) as u64,
@@ -62,7 +62,7 @@ impl Dice {
             _ => self.word(),
         }
     }
-    /// Damages bytes, or not.
+    /// Applies up to three random mutations.
     fn damage(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..self.below(4) {
             let at = self.below(bytes.len() + 1);
@@ -74,7 +74,7 @@ impl Dice {
                 3 => bytes[at] ^= 1 << self.below(8),
                 4 => bytes[at] = [0, 1, 0x7f, 0x80, 0xfe, 0xff][self.below(6)],
                 _ => {
-                    // A piece from elsewhere.
+                    // Copy a range from elsewhere in the input.
                     let from = self.below(bytes.len());
                     let len = self.below(16).min(bytes.len() - at.max(from));
                     bytes.copy_within(from..from + len, at);
@@ -84,22 +84,22 @@ impl Dice {
     }
 }
 
-fn frames(dice: &mut Dice) -> Outcome {
+fn frames(rng: &mut Rng) -> Outcome {
     const KINDS: [Kind; 5] = [Kind::Hello, Kind::Beat, Kind::Messages, Kind::Requests, Kind::Ask];
     let limit = 200;
     let mut bytes = Vec::new();
-    if dice.one_in(10) {
-        bytes = dice.bytes(300);
+    if rng.one_in(10) {
+        bytes = rng.bytes(300);
     } else {
-        for _ in 0..dice.below(4) {
-            let kind = KINDS[dice.below(KINDS.len())];
-            let seq = if matches!(kind, Kind::Messages | Kind::Requests) { dice.number().max(1) } else { 0 };
-            let (pressed, more) = (dice.one_in(2), dice.one_in(4));
-            let header = Header { kind, pressed, more, seq, ack: dice.number(), stable: dice.number() };
-            let payload = dice.bytes(limit);
+        for _ in 0..rng.below(4) {
+            let kind = KINDS[rng.below(KINDS.len())];
+            let seq = if matches!(kind, Kind::Messages | Kind::Requests) { rng.number().max(1) } else { 0 };
+            let (pressed, more) = (rng.one_in(2), rng.one_in(4));
+            let header = Header { kind, pressed, more, seq, ack: rng.number(), stable: rng.number() };
+            let payload = rng.bytes(limit);
             frame::push(&mut bytes, header, &payload);
         }
-        dice.damage(&mut bytes);
+        rng.damage(&mut bytes);
     }
     let mut rest = &bytes[..];
     loop {
@@ -114,7 +114,7 @@ fn frames(dice: &mut Dice) -> Outcome {
                 );
                 rest = &rest[used..];
             }
-            // Whatever is waited for fits into the limit.
+            // An incomplete frame fits within the limit.
             Ok(None) => {
                 assert!(rest.len() < frame::HEADER + limit);
                 return Outcome::Accepted;
@@ -127,25 +127,25 @@ fn frames(dice: &mut Dice) -> Outcome {
     }
 }
 
-fn streams(dice: &mut Dice) -> Outcome {
+fn streams(rng: &mut Rng) -> Outcome {
     let mut stream = Stream::default();
     let (mut boot, mut fate) = (None, Fate::default());
     let mut refused = false;
-    for _ in 0..dice.below(40) {
+    for _ in 0..rng.below(40) {
         let before = stream.received();
-        match dice.below(9) {
+        match rng.below(9) {
             0 => {
-                stream.put(Kind::Messages, &dice.bytes(60), 20, dice.one_in(2));
-                stream.close(dice.one_in(2));
+                stream.put(Kind::Messages, &rng.bytes(60), 20, rng.one_in(2));
+                stream.close(rng.one_in(2));
             }
             1 => stream.release_all(),
             2 => {
                 let len = stream.unwritten();
-                stream.wrote(dice.below(len + 1));
+                stream.wrote(rng.below(len + 1));
             }
             3 | 4 => {
-                let seq = if dice.one_in(3) { dice.number() } else { before + dice.below(3) as u64 };
-                let accepted = stream.accept(seq, dice.below(100));
+                let seq = if rng.one_in(3) { rng.number() } else { before + rng.below(3) as u64 };
+                let accepted = stream.accept(seq, rng.below(100));
                 let expected = match seq {
                     seq if seq <= before => Accept::Duplicate,
                     seq if seq == before + 1 => Accept::New,
@@ -154,14 +154,14 @@ fn streams(dice: &mut Dice) -> Outcome {
                 assert_eq!(accepted, expected);
                 assert_eq!(stream.received(), before + u64::from(accepted == Accept::New));
             }
-            5 => refused |= !stream.acked(if dice.one_in(2) { dice.number() } else { dice.below(6) as u64 }),
+            5 => refused |= !stream.acked(if rng.one_in(2) { rng.number() } else { rng.below(6) as u64 }),
             6 => {
-                let theirs = dice.below(3) as u64;
-                let received = if dice.one_in(2) { dice.number() } else { dice.below(6) as u64 };
+                let theirs = rng.below(3) as u64;
+                let received = if rng.one_in(2) { rng.number() } else { rng.below(6) as u64 };
                 refused |= fate.admit(boot, theirs).is_err()
-                    || !attach(&mut boot, &mut stream, theirs, dice.one_in(2), received);
+                    || !attach(&mut boot, &mut stream, theirs, rng.one_in(2), received);
             }
-            7 => fate.give_up(&mut stream, boot.filter(|_| dice.one_in(2)), Default::default()),
+            7 => fate.give_up(&mut stream, boot.filter(|_| rng.one_in(2)), Default::default()),
             _ => assert!(stream.beat(false).ack == before),
         }
         assert!(stream.unwritten() <= stream.queued());
@@ -169,47 +169,47 @@ fn streams(dice: &mut Dice) -> Outcome {
     if refused { Outcome::Refused } else { Outcome::Accepted }
 }
 
-fn exchanged(dice: &mut Dice) -> Vec<Exchanged> {
-    (0..dice.below(4)).map(|i| Exchanged { name: format!("message_{i}"), hash: dice.number() }).collect()
+fn exchanged(rng: &mut Rng) -> Vec<Exchanged> {
+    (0..rng.below(4)).map(|i| Exchanged { name: format!("message_{i}"), hash: rng.number() }).collect()
 }
 
-fn hellos(dice: &mut Dice) -> Outcome {
-    let from = match dice.below(3) {
-        0 => Who::Node(dice.word() as u32),
-        1 => Who::Client(dice.number()),
+fn hellos(rng: &mut Rng) -> Outcome {
+    let from = match rng.below(3) {
+        0 => Who::Node(rng.word() as u32),
+        1 => Who::Client(rng.number()),
         _ => Who::Tool,
     };
-    let extent = Extent { epoch: dice.number(), record: dice.number() };
+    let extent = Extent { epoch: rng.number(), record: rng.number() };
     let hello = Hello {
-        deployment: dice.number(),
+        deployment: rng.number(),
         version: Version {
-            fingerprint: dice.number(),
-            compatible: (0..dice.below(3)).map(|_| dice.number()).collect(),
-            messages: exchanged(dice),
-            requests: exchanged(dice),
+            fingerprint: rng.number(),
+            compatible: (0..rng.below(3)).map(|_| rng.number()).collect(),
+            messages: exchanged(rng),
+            requests: exchanged(rng),
         },
-        layout: dice.number(),
-        durability: dice.number(),
-        at: dice.number(),
-        seat: ["", "3 9 2 10.0.0.7:1\n"][dice.below(2)].parse().expect("an entry"),
+        layout: rng.number(),
+        durability: rng.number(),
+        at: rng.number(),
+        seat: ["", "3 9 2 10.0.0.7:1\n"][rng.below(2)].parse().expect("an entry"),
         extent,
         from,
-        to: dice.word() as u32,
-        incarnation: dice.number(),
-        boot: dice.number(),
-        peer_boot: dice.number(),
-        received: dice.number(),
+        to: rng.word() as u32,
+        incarnation: rng.number(),
+        boot: rng.number(),
+        peer_boot: rng.number(),
+        received: rng.number(),
     };
     assert_eq!(Hello::decode(&hello.encode()), Some(hello.clone()));
-    let (incarnation, boot) = (dice.number(), dice.number());
-    let welcome = Welcome { incarnation, boot, peer_boot: dice.number(), received: dice.number(), extent };
+    let (incarnation, boot) = (rng.number(), rng.number());
+    let welcome = Welcome { incarnation, boot, peer_boot: rng.number(), received: rng.number(), extent };
     assert_eq!(Welcome::decode(&welcome.encode()), Some(welcome));
-    let mut bytes = match dice.below(3) {
+    let mut bytes = match rng.below(3) {
         0 => welcome.encode(),
-        1 => dice.bytes(100),
+        1 => rng.bytes(100),
         _ => hello.encode(),
     };
-    dice.damage(&mut bytes);
+    rng.damage(&mut bytes);
     let refusal = Refusal::decode(&bytes);
     assert!(refusal == Refusal::Malformed || bytes.len() >= 24, "{refusal}");
     match (Hello::decode(&bytes), Welcome::decode(&bytes)) {
@@ -232,35 +232,35 @@ enum Command {
 #[data(crate = anabranch_core)]
 struct Unit;
 
-fn command(dice: &mut Dice) -> Command {
-    match dice.below(5) {
+fn command(rng: &mut Rng) -> Command {
+    match rng.below(5) {
         0 => Command::Nothing,
         1 => {
-            let key = String::from_utf8_lossy(&dice.bytes(9)).into_owned();
-            let when = dice.one_in(2).then(|| u128::from(dice.number()) << dice.below(64));
-            Command::Put { key, value: dice.bytes(40).into(), when }
+            let key = String::from_utf8_lossy(&rng.bytes(9)).into_owned();
+            let when = rng.one_in(2).then(|| u128::from(rng.number()) << rng.below(64));
+            Command::Put { key, value: rng.bytes(40).into(), when }
         }
         2 => {
-            let req = |dice: &mut Dice| Req { session: dice.number(), number: dice.number() };
-            Command::Many((0..dice.below(5)).map(|_| (req(dice), dice.word() as i16)).collect(), Unit)
+            let req = |rng: &mut Rng| Req { session: rng.number(), number: rng.number() };
+            Command::Many((0..rng.below(5)).map(|_| (req(rng), rng.word() as i16)).collect(), Unit)
         }
         3 => {
-            let set = (0..dice.below(5)).map(|_| dice.number() as i64).collect();
-            let bools = |dice: &mut Dice| (0..dice.below(4)).map(|_| dice.one_in(2)).collect();
-            Command::Sets(set, (0..dice.below(3)).map(|_| (dice.word() as u8, bools(dice))).collect())
+            let set = (0..rng.below(5)).map(|_| rng.number() as i64).collect();
+            let bools = |rng: &mut Rng| (0..rng.below(4)).map(|_| rng.one_in(2)).collect();
+            Command::Sets(set, (0..rng.below(3)).map(|_| (rng.word() as u8, bools(rng))).collect())
         }
         _ => {
-            let id = Id { route: dice.word() as u32, node: dice.word() as u32, serial: dice.number() };
-            Command::Pair([dice.number() as u32, 7], id)
+            let id = Id { route: rng.word() as u32, node: rng.word() as u32, serial: rng.number() };
+            Command::Pair([rng.number() as u32, 7], id)
         }
     }
 }
 
-fn data(dice: &mut Dice) -> Outcome {
-    let mut bytes = if dice.one_in(8) { dice.bytes(60) } else { Vec::new() };
+fn data(rng: &mut Rng) -> Outcome {
+    let mut bytes = if rng.one_in(8) { rng.bytes(60) } else { Vec::new() };
     if bytes.is_empty() {
-        command(dice).encode(&mut bytes);
-        dice.damage(&mut bytes);
+        command(rng).encode(&mut bytes);
+        rng.damage(&mut bytes);
     }
     let whole = Bytes::from(bytes);
     let mut reader = Reader::shared(&whole);
@@ -271,14 +271,14 @@ fn data(dice: &mut Dice) -> Outcome {
     let erased = schema.decode(&mut erased_reader);
     match typed {
         Err(_) => {
-            // Erased decoding knows lists only, and takes unsorted sets.
+            // Erased decoding treats sets as lists, so it accepts unsorted ones.
             if let Ok(value) = erased {
                 assert_eq!(Command::from_value(&value), None, "only what is no set may differ");
             }
             Outcome::Refused
         }
         Ok(command) => {
-            // There is one encoding of each value, so what was read is what it is written as.
+            // Each value has one encoding, so re-encoding must give the bytes that were read.
             let mut again = Vec::new();
             command.encode(&mut again);
             assert_eq!(again, whole[..used]);
@@ -289,13 +289,13 @@ fn data(dice: &mut Dice) -> Outcome {
     }
 }
 
-fn text(dice: &mut Dice) -> Outcome {
+fn text(rng: &mut Rng) -> Outcome {
     let schema = Command::schema();
     let roles = ["a", "b"];
-    let value = command(dice).to_value();
+    let value = command(rng).to_value();
     let mut bytes = schema.print(&value, &roles).into_bytes();
     assert_eq!(schema.parse(std::str::from_utf8(&bytes).expect("printed"), &roles), Ok(value));
-    dice.damage(&mut bytes);
+    rng.damage(&mut bytes);
     let text = String::from_utf8_lossy(&bytes);
     match schema.parse(&text, &roles) {
         Ok(value) => {
@@ -310,37 +310,37 @@ fn text(dice: &mut Dice) -> Outcome {
     }
 }
 
-fn log(dice: &mut Dice) -> Outcome {
+fn log(rng: &mut Rng) -> Outcome {
     let identity = Identity { protocol: "fuzz".into(), node: "a.0".into(), ..Identity::default() };
     let options = LogOptions { segment_bytes: 200, reserve_bytes: 64 };
     let disk = SimDisk::new();
     let (_, mut log) = Log::open(disk.clone(), &identity, options).expect("an empty disk");
     let mut batch = log.batch();
     let mut bodies = Vec::new();
-    for tick in 0..dice.below(8) as u64 {
-        let body = dice.bytes(60);
+    for tick in 0..rng.below(8) as u64 {
+        let body = rng.bytes(60);
         batch.push(tick, &mut body.clone(), log.stable());
         bodies.push(body);
-        if dice.one_in(2) {
+        if rng.one_in(2) {
             log.commit(&batch).expect("commit");
             batch.clear();
-            if dice.one_in(6) {
+            if rng.one_in(6) {
                 log.snapshot(tick, &(bodies.len() as u64).to_le_bytes()).expect("snapshot");
             }
         }
     }
     drop(log);
     let names: Vec<String> = disk.sizes().into_iter().map(|(name, _)| name).collect();
-    for _ in 0..1 + dice.below(2) {
-        let name = &names[dice.below(names.len())];
+    for _ in 0..1 + rng.below(2) {
+        let name = &names[rng.below(names.len())];
         let Ok(mut bytes) = disk.clone().read(name) else { continue };
-        match dice.below(8) {
+        match rng.below(8) {
             0 => disk.clone().remove(name).expect("remove"),
-            1 => disk.put(name, &dice.bytes(200)),
-            2 => disk.put(&format!("{:016x}.log", dice.number()), &bytes),
-            3 => disk.put(&format!("{:016x}.snap", dice.number()), &bytes),
+            1 => disk.put(name, &rng.bytes(200)),
+            2 => disk.put(&format!("{:016x}.log", rng.number()), &bytes),
+            3 => disk.put(&format!("{:016x}.snap", rng.number()), &bytes),
             _ => {
-                dice.damage(&mut bytes);
+                rng.damage(&mut bytes);
                 disk.put(name, &bytes);
             }
         }
@@ -355,7 +355,7 @@ fn log(dice: &mut Dice) -> Outcome {
             let expected: Vec<&Vec<u8>> = bodies.iter().skip(skip).take(found.len()).collect();
             assert_eq!(found, expected, "what is recovered was written, from the snapshot on");
             drop(log);
-            disk.restart(Crash::Power(dice.word()));
+            disk.restart(Crash::Power(rng.word()));
             let (again, _) = Log::open(disk, &identity, options).expect("what was repaired opens");
             assert!(again.records.len() == recovered.records.len() && again.cut.is_none());
             Outcome::Accepted

@@ -1,4 +1,5 @@
-//! Hosts and clients that talk over buffers, on a clock of their own, each host with a log that is stable when a test says so.
+//! `Town`, a test cluster: hosts and clients with in-memory connections and a simulated clock. Tests decide when each
+//! host's WAL becomes durable.
 
 #[path = "../../../src/tests/mock.rs"]
 pub mod mock;
@@ -18,18 +19,18 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Earlier incarnations, and what the last record of each was.
+/// Earlier incarnations, each with its last record.
 type Ends = Vec<(u64, u64)>;
 
 #[derive(Default)]
 pub struct Half {
     pub bytes: VecDeque<u8>,
     pub closed: bool,
-    /// What is written gets nowhere.
+    /// Whether writes are silently dropped.
     broken: bool,
-    /// So many bytes may wait to be read; 0: any number.
+    /// The capacity of the buffer in bytes. 0 means unlimited.
     pub room: usize,
-    /// What was written first.
+    /// The bytes of the first write.
     pub first: Vec<u8>,
 }
 
@@ -85,23 +86,23 @@ impl Drop for Pipe {
     }
 }
 
-/// What a host has around it: a disk that may hang, and connections that others have yet to accept.
+/// A host's simulated environment: a disk that may hang, and outgoing connections that are not yet accepted.
 #[derive(Default)]
 pub struct Desk {
     pub dialled: Vec<(u32, Pipe)>,
-    /// So many bytes wait for a disk that does nothing.
+    /// The simulated disk backlog, in bytes.
     pub hangs_with: usize,
     pub spans: Vec<Span>,
-    /// What was logged, if anything is, and how much of it is on the disk.
+    /// The WAL records, if the node has a WAL. `stable` is how many are durable.
     pub log: Option<Vec<Vec<u8>>>,
     pub stable: u64,
-    /// Whether everything passes for stable: a deliberate fault.
+    /// An injected bug: all records are reported as durable.
     pub early: bool,
     /// Whether the node may have been replaced.
     pub contested: bool,
-    /// Whether it asks for images.
+    /// Whether a snapshot is due.
     pub wants_snapshot: bool,
-    /// What was called outside.
+    /// The encoded external calls that the node has made.
     pub called: Vec<u8>,
 }
 
@@ -158,39 +159,39 @@ pub struct Town {
     pub limits: Limits,
     pub guests: usize,
     pub durability: u64,
-    /// So many bytes may wait for a client to read them; 0: any number.
+    /// The receive buffer of a client's connection, in bytes. 0 means unlimited.
     pub client_room: usize,
-    /// The same for a node.
+    /// The receive buffer of a connection between nodes, in bytes. 0 means unlimited.
     pub node_room: usize,
-    /// What nodes and clients know of the directory when they start.
+    /// The membership directory that nodes and clients start with.
     pub directory: Directory,
     /// Nodes that stay under group commit while others speculate.
     pub committing: Vec<u32>,
     /// Nodes whose behaviour logs nothing.
     pub stateless: Vec<u32>,
-    /// A node that is silent for so long is cut off.
+    /// The fencing timeout.
     pub cut_off: Option<Duration>,
-    /// A rule that all nodes break.
+    /// A bug that is injected into all nodes.
     pub breach: Option<Breach>,
     /// Whether clients speculate.
     pub quick: bool,
-    /// Who never reaches whom.
+    /// Pairs of nodes in which the first cannot dial the second.
     pub apart: Vec<(u32, u32)>,
-    /// Where nodes that start take themselves to be, if they tell.
+    /// The address that starting nodes announce as their own, if any.
     pub address: Option<std::net::SocketAddr>,
-    /// All connections that were made, and to whom, if a test wants them.
+    /// If set, records every new connection with the node that it leads to.
     pub tapped: Option<Vec<(u32, Halves)>>,
     /// Connections between nodes.
     wires: Vec<((u32, u32), Weak<RefCell<[Half; 2]>>)>,
-    /// By node; who was started again comes last.
+    /// The running hosts with their node indices, in order of start.
     pub hosts: Vec<(u32, Host<Desk>)>,
     pub clients: Vec<Client<Pipe>>,
     pub ended: Vec<(u32, String)>,
-    /// What is on the disks of nodes that ended by themselves.
+    /// The durable WALs of nodes that exited by themselves.
     pub left: BTreeMap<u32, Vec<Vec<u8>>>,
-    /// What each node has kept of the directory.
+    /// The membership directory that each node has saved.
     pub directories: BTreeMap<u32, Directory>,
-    /// Nodes that are stopped: they do nothing, and are there.
+    /// Paused nodes: they do not run, but their connections stay open.
     pub still: Vec<u32>,
     /// By node: how far its clock is ahead of `now`.
     pub clocks: BTreeMap<u32, Duration>,
@@ -240,7 +241,8 @@ impl Town {
         self.open(node, incarnation, boot, None);
     }
 
-    /// Starts a node that speculates, unless it is to stay under group commit, from these records of its log, all on the disk; earlier incarnations ended as said.
+    /// Starts a node from the durable records `log`, with `ends` as the ends of its earlier incarnations. It speculates
+    /// unless it is in `committing`.
     pub fn speculate(&mut self, node: u32, incarnation: u64, log: Vec<Vec<u8>>, ends: &[(u64, u64)]) {
         self.open(node, incarnation, u64::from(node) << 32 | incarnation, Some((log, ends.to_vec())));
     }
@@ -282,19 +284,19 @@ impl Town {
         self.hosts.push((node, host));
     }
 
-    /// The host of a node that runs.
+    /// The host of a running node.
     pub fn host(&mut self, node: u32) -> &mut Host<Desk> {
         let found = self.hosts.iter_mut().find(|(number, _)| *number == node);
         &mut found.expect("it runs").1
     }
 
-    /// All of a node's log so far gets onto the disk.
+    /// Makes all of a node's WAL durable.
     pub fn sync(&mut self, node: u32) {
         let desk = &mut self.host(node).outside;
         desk.stable = desk.log.as_ref().map_or(0, |log| log.len() as u64);
     }
 
-    /// Stops a node at once, and gives what is on its disk.
+    /// Kills a node, and returns its durable records.
     pub fn kill(&mut self, node: u32) -> Vec<Vec<u8>> {
         let at = self.hosts.iter().position(|(number, _)| *number == node).expect("it runs");
         let desk = self.hosts.remove(at).1.outside;
@@ -322,7 +324,7 @@ impl Town {
         }
     }
 
-    /// Two nodes hear nothing of each other from now on, and are not told so.
+    /// Partitions two nodes from each other silently: their connections stay open.
     #[allow(dead_code)]
     pub fn part(&mut self, one: u32, other: u32) {
         let both = [(one, other), (other, one)];
@@ -388,7 +390,7 @@ impl Town {
         (0..ms).for_each(|_| self.turn());
     }
 
-    /// Asks, and gives the answer and after how many milliseconds it came.
+    /// Sends a request, and returns its completion with the latency in milliseconds.
     pub fn ask(&mut self, client: usize, text: &[u8], patience_ms: u64) -> Option<(Completion, u64)> {
         let now = self.now;
         self.clients[client].submit(ASK, text, None, 0, Duration::from_secs(60), now);
