@@ -1,7 +1,9 @@
-//! Writes a batch of programs as Rust: those in `programs/`, which once were compiled wrongly, and
-//! `ANABRANCH_BATCH` random ones from the seed `ANABRANCH_BATCH_SEED`. Then programs with faults planted in their code,
-//! at most `ANABRANCH_BATCH_PLACES` of a kind in each: two of the written ones and `ANABRANCH_BATCH_FAULTS` random ones.
-//! Last, as many programs for speculation as there are random ones.
+//! Generates Rust for a batch of programs:
+//! - the regression programs in `programs/`, and `ANABRANCH_BATCH` random programs from the seed
+//!   `ANABRANCH_BATCH_SEED`;
+//! - mutants of two regression programs and of `ANABRANCH_BATCH_FAULTS` random programs, each with at most
+//!   `ANABRANCH_BATCH_PLACES` injected bugs of a kind;
+//! - `ANABRANCH_BATCH` random programs for speculative durability.
 
 use anabranch_campaigns::campaign::misprints;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
@@ -12,9 +14,9 @@ use anabranch_verifier::random::Dice;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Among so many programs those are chosen that have places for many faults.
+/// Number of random programs from which those with the most kinds of mutation sites are chosen.
 const POOL: u64 = 60;
-/// The written programs that always have faults.
+/// The regression programs that are always mutated.
 const BUSY: &[&str] = &["everything", "deletion_with_value"];
 
 fn main() {
@@ -50,7 +52,7 @@ fn main() {
                     .expect("memory");
             }
             Err(None) => assert!(module.starts_with("seed"), "{module} is no program"),
-            // The types of some expressions cannot be told; the test bounds how many.
+            // The generator cannot infer the types of some expressions. The test bounds the number of such programs.
             Err(Some(message)) => {
                 refused += 1;
                 writeln!(list, "// {module}: {message}").expect("memory");
@@ -94,7 +96,8 @@ fn main() {
     std::fs::write(std::path::Path::new(&out).join("programs.rs"), text).expect("the output can be written");
 }
 
-/// A program's name and code; nothing if the checks refuse it, and the message if the generator does.
+/// Returns a program's name and generated code. The error is `None` if the checks reject the program, and the
+/// generator's message if the generator does.
 fn code(text: &str) -> Result<(String, String), Option<String>> {
     let parsed = anabranch_lang::parse_str(text);
     let protocol = parsed.protocol.ok_or(None)?;
@@ -115,7 +118,7 @@ struct Candidate {
     lively: usize,
 }
 
-/// How much of a program comes to life, and goes, in a few runs.
+/// Scores how active a program is in a few runs: how many relations gain rows and lose rows.
 fn lively(seed: u64, text: &str) -> usize {
     let Ok(program) = Program::new(text) else { return 0 };
     let (mut had, mut lost, mut rest) = (BTreeSet::new(), BTreeSet::new(), 0);
@@ -142,7 +145,7 @@ fn candidate(module: String, seed: u64, text: String, places: usize) -> Option<C
     Some(Candidate { module: format!("faulty_{module}"), seed, text, name, code, kinds, lively })
 }
 
-/// Random programs with faults: each adds as many kinds of faults for its size as it can.
+/// Greedily chooses `count` random mutants, so that each adds the most new kinds of bugs for its code size.
 fn chosen(count: usize, places: usize) -> Vec<Candidate> {
     let mut pool: Vec<Candidate> = (1..=POOL)
         .filter_map(|seed| {
@@ -161,7 +164,7 @@ fn chosen(count: usize, places: usize) -> Vec<Candidate> {
             let kinds: BTreeSet<&str> = c.kinds.iter().copied().collect();
             kinds.difference(&covered).count()
         };
-        // New kinds for its size, if it runs; once all kinds are there, the lively ones.
+        // Prefer new kinds per code size, among active programs. Once all kinds are covered, prefer activity.
         let worth = |c: &Candidate| (1 + 100 * adds(c)) * c.lively * 1000 / c.code.len();
         let best = (0..pool.len()).max_by_key(|&i| worth(&pool[i])).expect("it is not empty");
         let best = pool.swap_remove(best);

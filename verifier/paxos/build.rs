@@ -1,8 +1,9 @@
-//! Plants mistakes in the text of MultiPaxos as it is shipped. The parameter `mistake` chooses one, so that the rules are compiled once.
+//! Injects bugs into the shipped text of MultiPaxos. The parameter `mistake` selects one at run time, so that the rules
+//! are compiled only once.
 
 const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
 
-/// A piece of the text, and what takes its place.
+/// A piece of the shipped text, and its replacement.
 const EDITS: &[(&str, &str)] = &[
     ("role replica;", "role replica; param mistake: u64 = 0; use crate::{Mistake, all_at_once, damaged};"),
     (

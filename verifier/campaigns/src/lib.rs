@@ -1,9 +1,10 @@
-//! What tests the compiler and the verifier themselves. No user's program depends on it.
+//! Tests of the compiler and the verifier themselves. No user's program depends on this crate.
 //!
-//! [`random`] makes programs. [`campaign`] runs them on two engines and shrinks what differs. [`planted`] and [`pairs`] are wrong
-//! rewrites, drawn and hand-made, which a comparison must find. Random rewrites need the rewriter: see `anabranch-soundness`.
+//! [`random`] generates programs. [`campaign`] runs them on two engines and shrinks any difference. [`planted`]
+//! (generated) and [`pairs`] (handwritten) provide incorrect rewrites, which the equivalence check must detect. Random
+//! rewrites need the rewriter: see `anabranch-soundness`.
 
-// Syntax trees hold spans, which stay on their thread; so do engines. `Arc` spares them a lifetime.
+// Syntax trees and engines hold spans, which cannot leave their thread. `Arc` only avoids a lifetime parameter.
 #![allow(clippy::arc_with_non_send_sync)]
 
 pub mod campaign;

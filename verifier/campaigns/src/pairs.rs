@@ -1,31 +1,31 @@
-//! Hand-made pairs: programs that break when a rewrite is made without its precondition, and
-//! right rewrites beside them.
+//! Handwritten pairs of programs: rewrites that break because their precondition does not hold, and correct rewrites
+//! for comparison.
 
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::Pair;
 use anabranch_verifier::world::{Call, Scope, System};
 
-/// A pair with what is known about it.
+/// A pair of programs and the expected verdict.
 #[derive(Clone, Copy, Debug)]
 pub struct HandMade {
-    /// What it shows.
+    /// What the pair demonstrates.
     pub name: &'static str,
-    /// Whether the second program is a right rewrite of the first.
+    /// Whether `derived` is a correct rewrite of `base`.
     pub right: bool,
-    /// The first program.
+    /// The original program.
     pub base: &'static str,
-    /// The second.
+    /// The rewritten program.
     pub derived: &'static str,
-    /// Instances by role, of both.
+    /// Number of instances of each role, in `base` and in `derived`.
     pub instances: (&'static [u32], &'static [u32]),
-    /// What each client asks: request and numbers as arguments.
+    /// Each client's requests, as a name and numeric arguments.
     pub clients: &'static [&'static [(&'static str, &'static [u64])]],
-    /// Crashes.
+    /// Maximum number of crashes.
     pub crashes: u32,
 }
 
 impl HandMade {
-    /// The pair, on the reference interpreter or on the plan executor.
+    /// Builds the pair, on the plan executor if `planned` and otherwise on the reference interpreter.
     pub fn pair(&self, planned: bool) -> Result<Pair, String> {
         let system = |text: &str, instances: &[u32]| {
             let full = format!("protocol p;\n{text}");
@@ -172,7 +172,7 @@ text!(
     done(t) <+ new answer(_, t); asked(t, r) <- new answer(r, t); }"
 );
 
-/// `go` makes a node derive something that is counted or merged; `rest` is the counting part.
+/// A `go` request makes the node derive rows that are counted or merged. Each pair appends the rules that do so.
 const GO: &str = "role c; request go(x: u64) -> (n: u64) at c;";
 const GO_SPLIT: &str =
     "role c, shares fate; role d of c, shares fate; request go(x: u64) -> (n: u64) at c; message f(r: Req, y: u64) to d;
@@ -224,7 +224,8 @@ const LOGS: &str =
         reply check(r, false, false) <~ check(r, x), !seen(x), !work(x);
     }";
 
-/// The halves answer together: what the first has seen travels with the question, and waits for what crossed before.
+/// Both parts contribute to the response to `check`: `c` forwards the request with its own result, and the request
+/// reaches `d` after the earlier writes.
 const LOGS_SPLIT: &str = "role c; role d; request put(x: u64) -> () at c;
     request check(x: u64) -> (seen: bool, work: bool) at c;
     message f(x: u64, r: Req) to d; message q(r: Req, x: u64, s: bool) to d;
@@ -269,7 +270,7 @@ const BY_KEY_RULES: &str = "at c {
         reply get(r, v) <~ get(r, k), kv(k, v);
     }";
 
-/// All of them.
+/// All pairs.
 pub const ALL: &[HandMade] = &[
     HandMade {
         name: "mutually independent halves",

@@ -1,7 +1,8 @@
-//! Planted faults in protocols: what a wrong rewrite, or a wrong hand, might leave in a rule.
+//! Mutation testing of the equivalence check: injects the bugs that an incorrect rewrite or manual edit might leave in
+//! a rule.
 //!
-//! A comparison that finds nothing is worth as much as what it would have found. So faults are drawn over all rules of the
-//! protocols that rewrites gave, and each is compared with its base like any result of a rewrite.
+//! A check that finds nothing is useful only if it would have found a bug. Mutants are therefore generated for all
+//! rules of the scaled protocols, and each is compared with its original protocol like any result of a rewrite.
 
 use crate::random::Dice;
 use anabranch_core::value::Value;
@@ -15,23 +16,24 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A protocol with a fault in it.
+/// A mutant: a protocol with one injected bug.
 #[derive(Clone, Debug)]
 pub struct Planted {
-    /// What was done, to which rule or declaration.
+    /// The mutation, and the rule or declaration that it was applied to.
     pub what: String,
-    /// What became of the rule, or of the routing that it depends on; nothing if it was dropped.
+    /// The text of the mutated rule or routing. Empty if the rule was dropped.
     pub now: String,
-    /// What it gives.
+    /// The mutated protocol.
     pub protocol: Arc<Protocol>,
 }
 
-/// A change of one rule, and its name. `None`: it does not fit there.
+/// Mutates one rule and returns the mutation's name, or `None` if the mutation does not apply.
 type Change = fn(&Protocol, &mut Rule, &mut Dice) -> Option<&'static str>;
 
 const CHANGES: &[Change] = &[swap_head, swap_atom, drop_literal, turn_condition, other_moment, next_number];
 
-/// Draws a fault in a rule. Programs that would not be accepted are drawn again; `None` if nothing fits.
+/// Injects a random bug into the rule at index `place`. Retries if the checks reject the mutant, and returns `None` if
+/// no mutation applies.
 pub fn plant(protocol: &Protocol, place: usize, dice: &mut Dice) -> Option<Planted> {
     let rule = rule_text(protocol, &protocol.rules[place]);
     for _ in 0..200 {
@@ -76,7 +78,7 @@ pub fn plant(protocol: &Protocol, place: usize, dice: &mut Dice) -> Option<Plant
     None
 }
 
-/// Two places of a list that hold different things of one type.
+/// Picks two indices that have the same type and different contents.
 fn two(types: &[&Tokens], differ: &dyn Fn(usize, usize) -> bool, dice: &mut Dice) -> Option<(usize, usize)> {
     let all = (0..types.len()).flat_map(|a| (a + 1..types.len()).map(move |b| (a, b)));
     let fit: Vec<(usize, usize)> = all.filter(|(a, b)| types[*a] == types[*b] && differ(*a, *b)).collect();
@@ -155,7 +157,7 @@ fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static 
 
 fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static str> {
     fn changed(tokens: TokenStream, done: &mut bool) -> TokenStream {
-        // What stands after a dot is the place of a part.
+        // A number after a dot is a tuple index, and must not change.
         let mut part = false;
         let each = tokens.into_iter().map(|token| match (std::mem::replace(&mut part, dot(&token)), token) {
             (false, TokenTree::Literal(literal)) if !*done => match literal.to_string().parse::<u64>() {
@@ -191,7 +193,7 @@ fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static s
     done.then_some("a number changed")
 }
 
-/// What the rule reads or sends is routed by another column.
+/// Routes a relation that the rule reads or sends by another column.
 fn reroute(p: &mut Protocol, place: usize, dice: &mut Dice) -> Option<&'static str> {
     let rule = &p.rules[place];
     let atoms = rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a.rel) } else { None });
@@ -209,18 +211,18 @@ fn reroute(p: &mut Protocol, place: usize, dice: &mut Dice) -> Option<&'static s
     Some("routed by another column")
 }
 
-/// A protocol that a rewrite gave and that is checked in, with its base.
+/// A checked-in scaled protocol and its original.
 pub struct Scaled {
-    /// What it was made from.
+    /// The original protocol.
     pub base: Protocol,
-    /// The Rust around it.
+    /// The Rust items in the original protocol's file.
     pub items: Items,
-    /// The protocol.
+    /// The scaled protocol.
     pub derived: Protocol,
 }
 
 impl Scaled {
-    /// All that there are under `protocols`: each has a plan beside it, which names its base.
+    /// Loads the scaled protocols under `protocols`. Each has a plan file, which names its original.
     ///
     /// # Panics
     /// If a file cannot be read, or holds no protocol.
@@ -242,7 +244,7 @@ impl Scaled {
             line.expect("a plan says it").trim().trim_matches('"').to_string()
         };
         let plans = texts.iter().filter(|(path, _)| path.to_string_lossy().ends_with(".plan.toml"));
-        // What assumes that keys crash apart differs from its base without any fault.
+        // A protocol that assumes that keys may fail independently differs from its original even without a bug.
         let assumes = |text: &str| text.contains("\nassume") || text.contains("rewrite = \"shard\"");
         let scaled = plans.filter(|(_, text)| !assumes(text)).map(|(_, text)| {
             let (base, items) = protocol(&said(text, "protocol"));
@@ -251,7 +253,7 @@ impl Scaled {
         scaled.collect()
     }
 
-    /// The first protocols of two files.
+    /// Loads the first protocol of each of two files.
     ///
     /// # Errors
     /// If a file cannot be read, or has no protocol without errors.
@@ -268,8 +270,8 @@ impl Scaled {
         Ok(Scaled { base, items: Items::of_file(&text), derived: read(derived)?.0 })
     }
 
-    /// All rules of all of them, as protocol and rule, in the order in which faults are planted. That follows from each rule's
-    /// text alone: who changes a protocol finds the faults in all other rules as they were.
+    /// Returns all rules as (protocol index, rule index), in mutation order. The order depends only on each rule's own
+    /// text, so editing one rule does not change the mutants of the others.
     pub fn order(all: &[Scaled]) -> Vec<(usize, usize)> {
         let mut places: Vec<(u64, usize, usize)> = Vec::new();
         for (i, scaled) in all.iter().enumerate() {
@@ -279,12 +281,12 @@ impl Scaled {
         places.into_iter().map(|(_, scaled, rule)| (scaled, rule)).collect()
     }
 
-    /// The fault that is planted in a rule, if any fits.
+    /// Returns the mutant for a rule, if any mutation applies.
     pub fn planted(&self, rule: usize) -> Option<Planted> {
         plant(&self.derived, rule, &mut Dice::new(self.drawn(rule)))
     }
 
-    /// What is drawn for a rule.
+    /// The RNG seed for a rule, hashed from its text.
     fn drawn(&self, rule: usize) -> u64 {
         let rule = &self.derived.rules[rule];
         let role = &self.derived.role(rule.role).name;
@@ -292,7 +294,7 @@ impl Scaled {
         anabranch_verifier::draw::hash(&[Value::str(&text)], PLANTED)
     }
 
-    /// Compares something in the place of the protocol with its base.
+    /// Compares `derived`, instead of the scaled protocol, with the original.
     ///
     /// # Errors
     /// As [`of_sources`].
@@ -301,14 +303,14 @@ impl Scaled {
     }
 }
 
-/// The seed of all faults.
+/// The base seed of all mutations.
 const PLANTED: u64 = 2024;
 
-/// Faults that no comparison with its defaults finds, each with the reason: a line that says the protocol and what was done, and
-/// an indented one with the reason.
+/// Returns the mutants that the equivalence check does not detect with its default options, each with the reason. In
+/// the file, one line names the protocol and the mutation, and the next, indented line gives the reason.
 ///
 /// # Panics
-/// If the file is not there, or damaged.
+/// If the file is missing or malformed.
 pub fn argued() -> BTreeMap<String, String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/planted.txt");
     let text = std::fs::read_to_string(path).expect("a text");
@@ -323,7 +325,7 @@ pub fn argued() -> BTreeMap<String, String> {
 
 fn all_files(folder: &Path, out: &mut Vec<PathBuf>) {
     let entries = std::fs::read_dir(folder).expect("a folder").map(|e| e.expect("an entry").path());
-    // Tests have protocols of their own.
+    // Skip the protocols that belong to tests.
     let mut entries: Vec<PathBuf> = entries.filter(|path| !path.ends_with("tests")).collect();
     entries.sort();
     for path in entries {

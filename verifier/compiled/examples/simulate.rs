@@ -1,4 +1,4 @@
-//! Simulates two-phase commit over many seeds on one thread and says how fast: `simulate [SEEDS] [FAULTS]`.
+//! Simulates two-phase commit for many seeds on one thread, and prints the speed: `simulate [SEEDS] [FAULTS]`.
 
 use anabranch_core::node::Layout;
 use anabranch_verifier::sim::{Faults, Shape, Tally, Tester, Workload};

@@ -1,28 +1,28 @@
-//! The library's MultiPaxos, with mistakes that the parameter `mistake` switches on. `build.rs` plants them.
+//! The library's MultiPaxos, with bugs that `build.rs` injects and the parameter `mistake` switches on.
 
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
 use anabranch::{Bytes, Data, Image};
 use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
 
-/// What can be wrong; 0 is nothing.
+/// An injected bug. The parameter value 0 selects none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mistake {
-    /// A new leader fills all slots that phase 1 has found with nothing.
+    /// A new leader fills all slots found in phase 1 with no-ops.
     NoReproposal = 1,
-    /// An acceptor that restarts knows its votes, and not its promise.
+    /// An acceptor that restarts remembers its votes, but not its promise.
     VolatilePromise,
     /// One vote chooses a value.
     QuorumOfOne,
     /// Replicas execute commands in the order in which they arrive.
     OutOfOrder,
-    /// An image lacks the record of what clients were told.
+    /// A snapshot lacks the session records, which hold the responses sent to clients.
     NoRecordsInImage,
-    /// One change lets two acceptors join.
+    /// A single membership change adds two acceptors.
     TwoChangesAtOnce,
-    /// A leader says how far a read must be without asking whether he still leads.
+    /// A leader returns a read index without confirming that it is still the leader.
     UnconfirmedRead,
-    /// An image lacks one key of the store.
+    /// A snapshot lacks one key of the store.
     NoKeyInImage,
 }
 
@@ -37,7 +37,7 @@ fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, mistake
     (0..steps).fold(now.to_vec(), |members, _| toward(&members, named, count))
 }
 
-/// An image of `Sessions` is that of its machine, the time, and a list of records.
+/// Applies the snapshot bugs. A `Sessions` snapshot is the inner snapshot, the time, and a list of session records.
 fn damaged(image: &Image, mistake: u64) -> Image {
     let image = image.read(0, u64::MAX);
     let mut input = Reader::new(&image);

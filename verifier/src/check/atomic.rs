@@ -1,13 +1,14 @@
-//! Read atomicity: a transaction that sees one write of another sees all of that other's writes, or newer ones; and
-//! nothing of transactions that did not commit (Bailis et al. 2014, *RAMP*; the promise of AFT).
+//! Read atomicity: a transaction that sees one write of transaction V sees all of V's writes, or newer versions. It
+//! sees nothing of transactions that did not commit (Bailis et al. 2014, *RAMP*; the guarantee of AFT).
 //!
-//! If T reads x from V, which wrote y too, and reads y from W, then V's y must not be newer than W's. Where versions
-//! show their order (lists, or values that carry it) that is checked as it stands. Otherwise some order of versions
-//! must exist: "V before W" is an edge, as is every read, and a cycle means that there is none (Biswas and Enea 2019,
-//! whose sessions are left out, since read atomicity promises nothing across transactions). A version that was
-//! never written is older than all others, so reading nothing beside a write of V breaks the promise by itself.
+//! If T reads x from V, which also wrote y, and T reads y from W, then V's y must not be newer than W's.
+//! - If versions reveal their order (lists, or ordered values), the condition is checked directly.
+//! - Otherwise some version order must exist. "V before W" is an edge, as is every read, and a cycle means that no
+//!   order exists (Biswas and Enea 2019, without their sessions: read atomicity guarantees nothing across
+//!   transactions).
+//! - The initial version is older than all others, so finding y unwritten is a violation by itself.
 //!
-//! Own writes and repeated reads are checked too: see [`super::txn`].
+//! Reads of a transaction's own writes, and repeated reads, are checked too: see [`super::txn`].
 
 use super::Verdict;
 use super::cycle::Graph;
@@ -18,17 +19,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How the versions of a register are ordered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Versions {
-    /// As follows from what was read.
+    /// The order is inferred from the reads.
     Inferred,
-    /// As the written values are: they begin with a timestamp, say.
+    /// The order is that of the written values, which may for example start with a timestamp.
     ByValue,
 }
 
-/// Why a writer precedes another transaction: a read has its version.
+/// Why a writer precedes another transaction: `read` saw the writer's version.
 #[derive(Clone, Copy)]
 struct Reason<'a> {
     read: &'a Read,
-    /// The same reader's read of the other's version, of a key that both wrote. Without it the other is the reader.
+    /// The same reader's read of the later transaction's version, of a key that both transactions wrote. `None` if the
+    /// later transaction is the reader itself.
     beside: Option<&'a Read>,
 }
 
@@ -98,7 +100,7 @@ pub fn read_atomic(history: &History, versions: Versions) -> Verdict {
     )
 }
 
-/// Where a writer's version stands in a list's order; one that nobody saw comes after all.
+/// The position of a writer's version in a list's order. A version that was never read comes last.
 fn position(facts: &Facts, read: &Read, writer: usize) -> usize {
     let order = &facts.orders[&read.key];
     order.iter().rposition(|&t| t == writer).unwrap_or(order.len())

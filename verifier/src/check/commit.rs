@@ -1,14 +1,14 @@
-//! Atomic commitment: all who decide a transaction decide alike, and clients are told what was decided.
+//! Atomic commitment: all decisions on a transaction agree, and responses to clients match the decision.
 //!
-//! The history's operations, the transaction's name being the first argument:
-//! - `commit(txn, …) -> bool`: a client asks, and is told whether it committed. *Fail* means it was told that it did
-//!   not and will not;
-//! - `vote(txn, participant) -> bool`: a participant votes (once: `ok` at once after the invocation will do);
-//! - `decide(txn, participant) -> bool`: a participant (or coordinator) takes the decision to commit or abort.
+//! The history has these operations, whose first argument names the transaction:
+//! - `commit(txn, …) -> bool`: a client's request, and whether the transaction committed. *Fail* means that it did not
+//!   commit and never will;
+//! - `vote(txn, participant) -> bool`: a participant votes once. The `ok` may directly follow the invocation;
+//! - `decide(txn, participant) -> bool`: a participant or the coordinator decides to commit or abort.
 //!
-//! Checked: no two decisions differ, no participant decides twice differently, nobody decides commit when someone
-//! votes no, and answers fit decisions and each other. Not checked: that a decision is ever taken (liveness), and
-//! that a transaction without failures commits (an abort is always allowed).
+//! The checker requires that no two decisions differ (even at one participant), that nothing commits after a *no* vote,
+//! and that responses agree with the decisions and each other. It does not check that a decision is ever taken
+//! (liveness), or that a transaction commits if nothing fails (an abort is always allowed).
 
 use super::{Verdict, Violation, operations};
 use crate::history::{History, Operation, Outcome};
@@ -24,7 +24,7 @@ struct Txn<'a> {
     is_decided: bool,
 }
 
-/// Checks all transactions of a history; operations of other names are left out.
+/// Checks all transactions of a history. Operations with other names are ignored.
 pub fn atomic_commit(history: &History) -> Verdict {
     let ops = match operations(history) {
         Ok(ops) => ops,
@@ -37,7 +37,7 @@ pub fn atomic_commit(history: &History) -> Verdict {
     }
     let names: BTreeSet<&Value> = known.iter().map(|op| first(&op.args)).collect();
     for op in known {
-        // A name may be a tuple itself, and the only argument.
+        // A transaction's name may itself be a tuple, and be the only argument.
         let name = if names.contains(&op.args) { &op.args } else { first(&op.args) };
         let txn = txns.entry(name).or_default();
         txn.is_asked |= op.f == "commit";
@@ -47,8 +47,7 @@ pub fn atomic_commit(history: &History) -> Verdict {
             (Outcome::Ok(Value::Bool(false)), "vote") => txn.against.push(op),
             (Outcome::Ok(Value::Bool(true)), _) => txn.commit.push(op),
             (Outcome::Ok(Value::Bool(false)), _) => txn.abort.push(op),
-            // A client may be refused and so knows that nothing happened; a participant that fails to decide has
-            // not decided.
+            // A refused client knows that nothing happened, which counts as an abort. A failed `decide` is no decision.
             (Outcome::Failed, "commit") => txn.abort.push(op),
             (Outcome::Unknown | Outcome::Failed, _) => {}
             (Outcome::Ok(other), _) => {

@@ -1,4 +1,4 @@
-//! Cycles in graphs whose edges have reasons.
+//! Finds cycles in graphs whose edges are labelled with reasons.
 
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A directed graph over `0..n`.
 pub(super) struct Graph<E> {
-    /// By node: successors. The first edge between two nodes with one reason's rank is kept.
+    /// Each node's outgoing edges, by (target, rank). Only the first edge of each rank between two nodes is kept.
     out: Vec<BTreeMap<(usize, u8), E>>,
     rank: fn(&E) -> u8,
 }
 
 impl<E: Clone> Graph<E> {
-    /// Without edges. `rank` sorts reasons into kinds; lower ones make better explanations.
+    /// Creates a graph without edges. `rank` classifies the reasons; lower ranks give better explanations.
     pub fn new(nodes: usize, rank: fn(&E) -> u8) -> Graph<E> {
         Graph { out: (0..nodes).map(|_| BTreeMap::new()).collect(), rank }
     }
 
-    /// Adds an edge; an edge from a node to itself says nothing and is left out.
+    /// Adds an edge. Self-loops are ignored.
     pub fn add(&mut self, from: usize, to: usize, why: E) {
         if from != to {
             let rank = (self.rank)(&why);
@@ -25,12 +25,12 @@ impl<E: Clone> Graph<E> {
         }
     }
 
-    /// The successors of a node, perhaps with repetitions.
+    /// The successors of a node, possibly with duplicates.
     pub fn after(&self, node: usize) -> impl Iterator<Item = usize> {
         self.out[node].keys().map(|(to, _)| *to)
     }
 
-    /// A shortest cycle over edges of the kinds allowed: its nodes, each with the edge that leaves it.
+    /// A shortest cycle over edges of the allowed ranks, as a list of nodes with their outgoing edges.
     pub fn cycle(&self, allowed: impl Fn(u8) -> bool) -> Option<Vec<(usize, E)>> {
         let core = self.core(&allowed);
         let mut best: Option<Vec<(usize, E)>> = None;
@@ -47,7 +47,7 @@ impl<E: Clone> Graph<E> {
         best
     }
 
-    /// A shortest cycle with exactly one edge of a kind, all others being of kinds allowed.
+    /// A shortest cycle with exactly one edge of rank `kind`. All other edges have allowed ranks.
     pub fn cycle_with_one(&self, kind: u8, allowed: impl Fn(u8) -> bool) -> Option<Vec<(usize, E)>> {
         let mut best: Option<Vec<(usize, E)>> = None;
         for (from, out) in self.out.iter().enumerate() {
@@ -66,7 +66,7 @@ impl<E: Clone> Graph<E> {
         best
     }
 
-    /// The nodes that lie on a cycle of allowed edges, ascending.
+    /// The nodes that are on a cycle of allowed edges, in ascending order.
     fn core(&self, allowed: &impl Fn(u8) -> bool) -> Vec<usize> {
         let edges = self.out.iter().enumerate().flat_map(|(from, out)| {
             out.keys().filter(|(_, rank)| allowed(*rank)).map(move |(to, _)| (from as u32, *to as u32))
@@ -78,7 +78,7 @@ impl<E: Clone> Graph<E> {
         nodes
     }
 
-    /// A shortest way of at least one edge.
+    /// A shortest path of at least one edge, over edges of any rank.
     pub fn way(&self, from: usize, to: usize) -> Option<Vec<(usize, E)>> {
         self.search(from, to, &|_| true)
     }

@@ -1,18 +1,20 @@
-//! Linearizability: each operation takes effect at one moment between its invocation and its answer.
+//! Linearizability: each operation takes effect at one instant between its invocation and its response.
 //!
-//! The search is Wing and Gong's (1993) with Lowe's memory of (operations placed, state) pairs that led nowhere
-//! (2017), over a linked list of events as Horn and Kroening describe it (2015), who also show that a history
-//! may be split by key (P-compositionality). An operation with unknown outcome has an invocation only: it may
-//! be placed anywhere after that, or never. Two facts keep those cheap, as they are what costs most: placing one
-//! that does not change the state is pointless, and of two unknown operations with equal arguments the one
-//! invoked first may as well be the first to take effect.
+//! The search is Wing and Gong's (1993), with Lowe's memoization (2017) of the (linearized operations, state) pairs
+//! that were dead ends. It uses a linked list of events as described by Horn and Kroening (2015), who also show that a
+//! history may be split by key (P-compositionality).
 //!
-//! Why no library: `stateright` 0.31 has a tester that allows operations in flight, but it remembers nothing
-//! (exponential on ordinary histories of a hundred operations), splits nothing and cannot give up; `todc-utils` 0.1.1
-//! remembers, but wants every operation completed, and rests since 2023. Neither says why a history is bad.
+//! An operation with an unknown outcome has only an invocation: it may take effect at any later time, or never. Such
+//! operations dominate the cost, so two rules prune them. One that does not change the state is never linearized, and
+//! two with equal arguments are linearized only in invocation order.
 //!
-//! The explanation names the answer that no order gets past, and a set of answers, none of which can be left out,
-//! that no order gives all of, whatever became of the other operations.
+//! Existing libraries do not fit. The tester of `stateright` 0.31 allows operations in flight, but has no memoization
+//! (it is exponential on ordinary histories of a hundred operations), no splitting and no budget. `todc-utils` 0.1.1
+//! has memoization, but requires every operation to be complete, and was last updated in 2023. Neither explains a
+//! violation.
+//!
+//! The explanation names the first response that no order can produce, and a minimal set of responses that no order
+//! produces together, whatever the outcome of the other operations.
 
 use super::{Budget, Model, Verdict, Violation, operations};
 use crate::history::{History, Operation, Outcome};
@@ -23,7 +25,7 @@ mod search;
 
 use search::{Found, search};
 
-/// A mistake in the checker, put there on purpose: its tests must notice.
+/// A bug that can be injected into the checker. The checker's tests must detect each one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Planted {
     /// All operations count as concurrent.
@@ -32,7 +34,7 @@ pub enum Planted {
     InfoIsFail,
     /// The history is split by all arguments instead of the key.
     SplitByArguments,
-    /// What was seen to lead nowhere is remembered without the state.
+    /// The memoization of dead ends ignores the state.
     MemoryWithoutState,
 }
 
@@ -41,7 +43,7 @@ pub fn check<M: Model>(model: &M, history: &History) -> Verdict {
     check_with(model, history, Budget::default(), None)
 }
 
-/// Checks, with a budget and perhaps a planted mistake.
+/// Checks with the given budget and, optionally, an injected bug.
 pub fn check_with<M: Model>(
     model: &M,
     history: &History,
@@ -67,7 +69,7 @@ pub fn check_with<M: Model>(
                 return Verdict::Violated(explain(model, key.as_ref(), &part, &small, &stuck));
             }
             Found::OutOfBudget => {
-                // Another part may be violated, which is more than undecided.
+                // Continue: another key may have a violation, which takes precedence over undecided.
                 undecided.get_or_insert_with(|| match key {
                     Some(key) => format!("no verdict on key {key:?} within {} steps", budget.steps),
                     None => format!("no verdict within {} steps", budget.steps),
@@ -95,13 +97,13 @@ fn split<M: Model>(model: &M, ops: Vec<Operation>, planted: Option<Planted>) -> 
     parts.into_iter().map(|(key, ops)| (Some(key), ops)).collect()
 }
 
-/// Drops answers as long as no order gives the rest: what is left contradicts itself. An operation without its
-/// answer stays, as one of unknown outcome.
+/// Minimizes a violation: drops responses as long as no order explains the remaining ones. An operation whose response
+/// is dropped stays in the history, with an unknown outcome.
 fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, planted: Option<Planted>) -> Vec<Operation> {
     let forget = |op: &mut Operation| (op.outcome, op.completed) = (Outcome::Unknown, None);
     let mut ops: Vec<Operation> = part.iter().filter(|op| op.invoked < last).cloned().collect();
-    // What begins later cannot help. The latest answers are the likeliest to be in the way, so the earliest are
-    // tried first.
+    // Operations invoked after `last` are irrelevant. The latest responses are the most likely to be part of the
+    // violation, so try to drop the earliest first.
     for i in 0..ops.len() {
         if !ops[i].outcome.is_ok() {
             continue;

@@ -1,6 +1,6 @@
-//! History checkers: whether what clients saw fits what they were promised.
+//! History checkers: decide whether what clients observed satisfies a consistency model.
 //!
-//! | promise | checker | operations |
+//! | model | checker | operations |
 //! |---|---|---|
 //! | linearizability | [`linear::check`] | those of a [`Model`], see [`models`] |
 //! | serializability, strict or not | [`serial::check`] | transactions, see [`txn`] |
@@ -8,13 +8,12 @@
 //! | session guarantees | [`session::check`] | transactions (of one read or write, mostly) |
 //! | atomic commitment | [`commit::atomic_commit`] | `vote`, `decide`, `commit` |
 //!
-//! A verdict is *ok*, *violated* with an explanation that names the operations, or *undecided*, when the budget
-//! ran out or the history does not say enough. Undecided is never ok.
+//! A verdict is *ok*, *violated* or *undecided*. A violation has an explanation that names the operations. Undecided
+//! means that the budget ran out or the history is ambiguous, and never counts as ok.
 //!
-//! Operations of a history are told as `[index] process name(arguments) -> answer`; the index is that of the
-//! invocation's event.
+//! Operations are printed as `[index] process name(arguments) -> response`, with the index of the invocation event.
 //!
-//! A protocol has its own vocabulary; [`History::project`] translates it.
+//! [`History::project`] translates a protocol's own requests into a checker's operations.
 //!
 //! ```
 //! use anabranch_verifier::check::{linear, models::Builtin};
@@ -42,34 +41,34 @@ use std::fmt;
 
 pub use models::Model;
 
-/// What a checker says.
+/// The result of checking a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Verdict {
-    /// The promise was kept.
+    /// The history satisfies the consistency model.
     Ok,
-    /// It was not.
+    /// The history violates the consistency model.
     Violated(Violation),
-    /// The checker cannot tell.
+    /// The checker could not decide.
     Undecided {
-        /// Why not.
+        /// The reason.
         why: String,
     },
 }
 
-/// How a promise was broken.
+/// A violation of a consistency model.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The anomaly's name: `not linearizable`, `G1a aborted read`, …
     pub anomaly: String,
-    /// Why, in words that name the operations; one sentence a line.
+    /// The explanation, which names the operations. One sentence per line.
     pub because: Vec<String>,
     /// The operations involved: indexes of their invocations.
     pub operations: Vec<usize>,
 }
 
 impl Verdict {
-    /// Whether the promise was kept. Undecided is not ok.
+    /// Whether the history satisfies the model. False if undecided.
     pub fn is_ok(&self) -> bool {
         *self == Verdict::Ok
     }
@@ -106,10 +105,10 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// How much a search may cost before it ends undecided.
+/// The limit on a search, after which the verdict is undecided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// Steps of the search: operations put in place, over all attempts.
+    /// Maximum number of search steps. A step appends one operation to a candidate order.
     pub steps: u64,
 }
 

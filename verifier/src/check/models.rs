@@ -1,4 +1,4 @@
-//! Sequential models: what an object would do if its operations came one at a time.
+//! Sequential models: how an object behaves if its operations run one at a time.
 
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
@@ -6,19 +6,21 @@ use std::hash::Hash;
 
 /// A sequential object.
 ///
-/// Obligations: [`Model::apply`] is a function of its arguments alone; operations with different keys neither
-/// see nor change each other's state (nothing checks that). Of an object that splits, each key has a state of
-/// its own, which begins as [`Model::initial`].
+/// An implementation must meet two requirements, which are not checked:
+/// - [`Model::apply`] depends only on its arguments.
+/// - Operations with different keys neither read nor change each other's state.
+///
+/// If the history is split by key, each key has its own state, which starts as [`Model::initial`].
 pub trait Model {
-    /// Its state.
+    /// The object's state.
     type State: Clone + Eq + Hash + std::fmt::Debug;
-    /// The state in the beginning.
+    /// The initial state.
     fn initial(&self) -> Self::State;
-    /// What an operation does and answers; `None` if it cannot happen in that state (taking a lock that is
-    /// held), or if there is no such operation.
+    /// Returns the next state and the response. Returns `None` if the operation is unknown, or cannot happen in `state`
+    /// (such as acquiring a lock that is held).
     fn apply(&self, state: &Self::State, f: &str, args: &Value) -> Option<(Self::State, Value)>;
-    /// The part of the object that an operation is about. `None` for an operation that is about all of it: then
-    /// the history is not split at all.
+    /// The key that an operation accesses, or `None` if it accesses the whole object. If any operation has no key, the
+    /// history is not split.
     fn key(&self, f: &str, args: &Value) -> Option<Value> {
         let _ = (f, args);
         None
@@ -35,7 +37,7 @@ pub enum Builtin {
     /// `put(k, v) -> ()`, `get(k) -> Option`, `delete(k) -> ()`, `cas(k, old, new) -> bool`. If `old` is an `Option`, `None`
     /// means that the key is absent. Splits by key.
     Map,
-    /// `acquire(lock, owner) -> ()` and `release(lock, owner) -> ()`, which wait until they can happen;
+    /// `acquire(lock, owner) -> ()` and `release(lock, owner) -> ()`, which block until they can happen, and
     /// `try_acquire(lock, owner) -> bool`. Splits by lock.
     Lock,
     /// `add(n) -> ()`, `read -> int`, `add_and_get(n) -> int`.
@@ -44,7 +46,7 @@ pub enum Builtin {
     AppendList,
 }
 
-/// All of them with their names.
+/// All built-in models with their names.
 pub const BUILTIN: [(&str, Builtin); 6] = [
     ("register", Builtin::Register),
     ("cas-register", Builtin::CasRegister),
@@ -55,7 +57,7 @@ pub const BUILTIN: [(&str, Builtin); 6] = [
 ];
 
 impl Builtin {
-    /// The model with a name.
+    /// Looks up a model by name.
     pub fn named(name: &str) -> Option<Builtin> {
         BUILTIN.into_iter().find(|(n, _)| *n == name).map(|(_, model)| model)
     }
@@ -63,7 +65,7 @@ impl Builtin {
         matches!(self, Builtin::Map | Builtin::Lock | Builtin::AppendList)
     }
 
-    /// A tuple is several arguments, unless the operation takes one.
+    /// Unpacks a tuple into several arguments, unless the operation takes only one.
     fn arguments<'a>(self, f: &str, args: &'a Value) -> &'a [Value] {
         let takes_one = if self.splits() { matches!(f, "get" | "delete" | "read") } else { f == "write" };
         match args {
@@ -98,7 +100,7 @@ impl Model for Builtin {
     fn apply(&self, state: &Value, f: &str, args: &Value) -> Option<(Value, Value)> {
         let stay = |reply: Value| Some((state.clone(), reply));
         let done = |state: Value| Some((state, Value::Unit));
-        // Where the model splits, the first argument is the key, and the state is that of the key.
+        // If the model splits by key, the first argument is the key, and `state` is that key's state.
         let items = self.arguments(f, args);
         let items = if self.splits() { items.get(1..)? } else { items };
         match (self, f, items) {
@@ -136,7 +138,7 @@ impl Model for Builtin {
     }
 }
 
-/// An object without keys, made of one that splits: for tests, and where a model's keys are in doubt.
+/// Wraps a model so that histories are not split by key. For tests, and for models whose keys may not be independent.
 #[derive(Clone, Copy, Debug)]
 pub struct Whole<M>(pub M);
 

@@ -1,17 +1,16 @@
-//! Serializability: some order of the transactions, one after the other, explains what each saw. *Strict*: that
-//! order also keeps real time, so that a transaction sees those that were over before it began.
+//! Serializability: some serial order of the transactions explains every read. *Strict* serializability also requires
+//! that order to respect real time, so that a transaction sees all transactions that completed before it began.
 //!
-//! Adya's dependencies (1999) as edges: *ww* from the writer of a version to that of the next, *wr* from a version's
-//! writer to its readers, *rw* from those readers to the writer of the next version, *rt* in real time. A cycle means
-//! that no order exists, and its edges say why, as in Elle (Kingsbury and Alvaro 2020).
+//! The edges are Adya's dependencies (1999): *ww* from the writer of a version to the writer of the next, *wr* from a
+//! version's writer to its readers, *rw* from those readers to the writer of the next version, and *rt* for real time.
+//! A cycle means that no order exists, and its edges explain why, as in Elle (Kingsbury and Alvaro 2020).
 //!
-//! - Lists show their version order in what is read, so the edges are all there are: no cycle, then an order
-//!   exists (any topological one).
-//! - Registers do not. Orders of versions are inferred where every serial order must have them, again and again
-//!   until nothing follows (as Biswas and Enea 2019 do for weaker promises); what is then still open is decided by
-//!   search, which may run out of budget.
+//! - Reads of lists reveal the version order, so all edges are known. If there is no cycle, any topological order is a
+//!   serial order.
+//! - Reads of registers do not. The checker infers, to a fixpoint, the version orders that every serial order must have
+//!   (as Biswas and Enea 2019 do for weaker models). A search decides the rest, and may run out of budget.
 //!
-//! Omitted: predicate reads, and order within a process (which strictness implies).
+//! Not checked: predicate reads, and the order within a process (which strict serializability implies).
 
 use super::cycle::Graph;
 use super::txn::{Facts, Shape};
@@ -24,12 +23,12 @@ mod place;
 
 use edges::{Edge, RT, RW, WR, WW};
 
-/// What is promised.
+/// The consistency model to check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Promise {
-    /// Some order explains all answers.
+    /// Some serial order explains all responses.
     Serializable,
-    /// Some order that keeps real time does.
+    /// Some serial order that respects real time explains all responses.
     Strict,
 }
 
@@ -38,14 +37,14 @@ pub fn check(history: &History, promise: Promise) -> Verdict {
     check_with(history, promise, Budget::default())
 }
 
-/// Checks.
+/// Checks with the given budget.
 pub fn check_with(history: &History, promise: Promise, budget: Budget) -> Verdict {
     let facts = match Facts::of(history) {
         Ok(facts) => facts,
         Err(verdict) => return verdict,
     };
     let plain = judge(&facts, false, budget);
-    // What is wrong without the clock is told without it.
+    // Prefer an explanation that does not involve real time.
     match promise {
         Promise::Strict if !matches!(plain, Verdict::Violated(_)) => judge(&facts, true, budget),
         _ => plain,
@@ -76,11 +75,11 @@ fn judge(facts: &Facts, strict: bool, budget: Budget) -> Verdict {
     }
 }
 
-/// Adya's name for a cycle depends on its edges; the gravest kind is looked for first.
+/// Finds a cycle, and names it by its edges as Adya does. The most severe kind is searched for first.
 fn cycle(facts: &Facts, graph: &Graph<Edge>, strict: bool) -> Option<Verdict> {
     let plain: [(&str, &[u8]); 2] = [("G0 write cycle", &[WW]), ("G1c circular information flow", &[WW, WR])];
     let suffix = if strict { ", in real time" } else { "" };
-    // Edges of real time go with every kind, but what does without them is told without them.
+    // Every kind of cycle may include real-time edges, but cycles without them are preferred.
     for timed in [false, true] {
         let also = |kinds: &'static [u8]| move |k: u8| kinds.contains(&k) || (timed && k == RT);
         for (name, kinds) in plain {

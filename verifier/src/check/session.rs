@@ -1,18 +1,20 @@
-//! Session guarantees (Terry et al. 1994), as far as clients can tell.
+//! Session guarantees (Terry et al. 1994), as far as clients can observe them.
 //!
 //! | guarantee | a session that … | then … |
 //! |---|---|---|
 //! | read your writes | wrote v to k, and later reads k | sees v or a newer version |
 //! | monotonic reads | saw v of k, and later reads k | sees v or a newer version |
-//! | monotonic writes | wrote v, then w | v is the older one (same key); who sees w of its key and, in the same transaction, reads v's key, sees v there or newer |
-//! | writes follow reads | saw v, then wrote w | the same |
+//! | monotonic writes | wrote v, then w | v is older than w, if they have the same key; a transaction that sees w and reads v's key sees v or a newer version |
+//! | writes follow reads | saw v, then wrote w | as for monotonic writes |
 //!
-//! "Newer" is the order of versions: that of the list where keys are lists, that of the values with
-//! [`Versions::ByValue`], else any order that makes all guarantees asked for hold (a cycle shows that there is none).
-//! The servers behind a session are not seen, so the last two bind other readers only within a transaction.
+//! "Newer" refers to the version order. That is the list order for lists, and the order of values with
+//! [`Versions::ByValue`]. Otherwise it is any order in which all requested guarantees hold; a cycle shows that none
+//! exists. The checker does not see which servers a session uses, so the last two guarantees constrain other readers
+//! only within one transaction.
 //!
-//! A session is a client: process numbers modulo the number of clients, since a process ends with an unknown outcome
-//! and its client does not. Writes with unknown outcome promise nothing to their session; if they are seen, they follow what it did before.
+//! A session is a client, identified by the process number modulo the number of clients, because an unknown outcome
+//! ends a process but not its client. A write with an unknown outcome guarantees nothing to its session. If the write
+//! is observed, it is ordered after the session's earlier operations.
 
 use super::Verdict;
 use super::atomic::Versions;
@@ -22,7 +24,7 @@ use crate::history::History;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A promise to a session.
+/// A session guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Guarantee {
     /// Reads see the session's earlier writes.
@@ -43,7 +45,7 @@ impl Guarantee {
         Guarantee::MonotonicWrites,
         Guarantee::WritesFollowReads,
     ];
-    /// In words.
+    /// The guarantee's name, for reports.
     pub fn name(self) -> &'static str {
         match self {
             Guarantee::ReadYourWrites => "read your writes",
@@ -54,7 +56,8 @@ impl Guarantee {
     }
 }
 
-/// "Of `key`, `newer` (a writer, or `None` for the initial version) must not be older than `older`'s version."
+/// A constraint on `key`: the version of `newer` (`None` for the initial version) must not be older than that of
+/// `older`.
 struct Demand {
     key: Value,
     older: usize,
@@ -71,7 +74,7 @@ struct Reason {
     witness: usize,
 }
 
-/// Checks that the guarantees hold together, for the sessions of so many clients.
+/// Checks that all `guarantees` hold together, in a history of `clients` clients.
 pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions: Versions) -> Verdict {
     let facts = match Facts::of(history) {
         Ok(facts) => facts,
@@ -89,7 +92,7 @@ pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions
     let mut graph = Graph::new(nodes.len(), |_: &Reason| 0);
     for d in &demands {
         let broken = match (d.newer, facts.shape, versions) {
-            // A write that is to follow itself was read before it was made.
+            // A write that must follow itself was read before it was written.
             (Some(newer), ..) if newer == d.older => {
                 newer == d.witness && d.guarantee == Guarantee::WritesFollowReads
             }
@@ -97,10 +100,10 @@ pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions
             (Some(newer), Shape::Lists, _) => {
                 let order = &facts.orders[&d.key];
                 let last = |t| order.iter().rposition(|&o| o == t);
-                // Appends may interleave. A read has all of its version's; a write must follow with its first.
+                // Appends may interleave. A read sees its writer's last append; a write is ordered by its first.
                 let place =
                     if newer == d.witness { order.iter().position(|&o| o == newer) } else { last(newer) };
-                // Versions that nobody saw come last, in an order that nobody knows.
+                // Versions that were never read come last, in an unknown order.
                 match (last(d.older), place) {
                     (Some(older), Some(newer)) => newer < older,
                     (None, Some(_)) => true,
@@ -129,7 +132,7 @@ pub fn check(history: &History, clients: u64, guarantees: &[Guarantee], versions
     facts.violation(&format!("not {}", names.join(" with ")), &txns, because)
 }
 
-/// What the guarantees demand of versions, session by session.
+/// Collects the constraints that the guarantees put on the version order, for each session.
 fn demands(facts: &Facts, clients: u64, guarantees: &[Guarantee]) -> Vec<Demand> {
     let mut reads: Vec<Vec<&Read>> = vec![Vec::new(); facts.txns.len()];
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); facts.txns.len()];
@@ -149,7 +152,7 @@ fn demands(facts: &Facts, clients: u64, guarantees: &[Guarantee]) -> Vec<Demand>
 struct Out<'a> {
     facts: &'a Facts,
     reads: Vec<Vec<&'a Read>>,
-    /// By transaction: who read from it.
+    /// For each transaction, the transactions that read from it.
     readers: Vec<Vec<usize>>,
     wanted: &'a [Guarantee],
     demands: Vec<Demand>,
@@ -158,10 +161,10 @@ struct Out<'a> {
 impl<'a> Out<'a> {
     fn session(&mut self, session: &[usize]) {
         let facts = self.facts;
-        // By key: the session's writes so far, and the versions it saw with who saw them.
+        // For each key: the session's writes so far, and the versions that it read, as (writer, reader).
         let mut wrote: BTreeMap<&Value, Vec<usize>> = BTreeMap::new();
         let mut saw: BTreeMap<&Value, Vec<(usize, usize)>> = BTreeMap::new();
-        // Only where reads are monotonic is the last one the newest.
+        // The last version read is the newest only if reads are monotonic.
         let newest = if self.wanted.contains(&Guarantee::MonotonicReads) { 1 } else { usize::MAX };
         for &t in session {
             for read in self.reads[t].clone() {
@@ -220,7 +223,8 @@ impl<'a> Out<'a> {
         }
     }
 
-    /// Whoever sees a write of `t` and reads one of these keys in the same transaction sees these versions or newer.
+    /// Requires that a transaction that sees a write of `t` also sees the versions in `earlier`, or newer ones, if it
+    /// reads their keys.
     fn observers(&mut self, guarantee: Guarantee, t: usize, earlier: &[(&'a Value, usize)], did: &str) {
         let facts = self.facts;
         if !self.wanted.contains(&guarantee) {

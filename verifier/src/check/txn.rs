@@ -1,19 +1,19 @@
-//! Transactions, and who read what from whom.
+//! Parses a history as transactions, and resolves each read to the transaction that wrote the value.
 //!
-//! A transaction is an operation `txn` whose argument is a list of steps, and whose answer is the list with what
-//! was read filled in. A step is an enum's variant or a tuple that begins with a name: `append(k, v)`, `w(k, v)`,
-//! `r(k, seen)`. Lists and registers do not mix. What a register's read saw is an `Option`, or the value itself; a
-//! list's is a `Vec`, or `None` for an empty one. Single operations are transactions of one step: `put(k, v)`,
-//! `write(v)`, `append(k, v)`, `get(k)`, `read`.
+//! A transaction is an operation `txn`. Its argument is a list of steps, and its response is the same list with the
+//! values read filled in. A step is an enum variant, or a tuple that starts with a name: `append(k, v)`, `w(k, v)` or
+//! `r(k, seen)`. A history has either lists or registers, not both. A register read returns an `Option` or the plain
+//! value. A list read returns a `Vec`, or `None` for an empty list. The operations `put(k, v)`, `write(v)`,
+//! `append(k, v)`, `get(k)` and `read` are transactions of one step.
 //!
-//! Every written value must be new for its key, so that a read says whose write it saw (Adya 1999 assumes version
+//! Every written value must be unique for its key, so that a read identifies its writer (Adya 1999 assumes version
 //! numbers; Kingsbury and Alvaro 2020 recover them this way). Otherwise the verdict is *undecided*.
 //!
-//! Some anomalies show in one transaction and are found here, since every checker forbids them: reads of what was
-//! never written, of what a failed transaction wrote (G1a), of what its writer overwrote itself (G1b), and reads
-//! that do not fit the transaction's own earlier steps.
+//! Every checker forbids the anomalies that are visible within one transaction, so they are detected here: reads of a
+//! value that was never written, that a failed transaction wrote (G1a) or that its own writer overwrote (G1b), and
+//! reads that contradict the transaction's own earlier steps.
 //!
-//! A transaction of unknown outcome counts as committed if somebody saw a write of it, and not at all otherwise.
+//! A transaction with an unknown outcome counts as committed if one of its writes was read, and is ignored otherwise.
 
 use super::{Verdict, Violation, operations};
 use crate::history::{History, Operation, Outcome, Process};
@@ -30,20 +30,20 @@ pub enum Micro {
     Append(Value, Value),
     /// Sets a register.
     Write(Value, Value),
-    /// Reads: for a list all its elements, for a register one or none. `None` if it is not known what was seen.
+    /// Reads a key: all elements of a list, or at most one value of a register. `None` if the result is unknown.
     Read(Value, Option<Vec<Value>>),
 }
 
 /// A transaction.
 #[derive(Clone, Debug)]
 pub struct Txn {
-    /// Its operation.
+    /// The operation in the history.
     pub op: Operation,
-    /// Its steps; of one that is known to have happened with what they saw.
+    /// The steps. If the transaction completed successfully, reads include their results.
     pub steps: Vec<Micro>,
 }
 
-/// What kind of object the keys are.
+/// The kind of object that the keys hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
     /// Lists that are appended to.
@@ -52,18 +52,18 @@ pub enum Shape {
     Registers,
 }
 
-/// What a transaction saw of a key before its own writes to it.
+/// An external read: what a transaction saw of a key, apart from its own writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Read {
-    /// Who read: position in [`Facts::txns`].
+    /// The reader, as an index into [`Facts::txns`].
     pub by: usize,
     /// The key.
     pub key: Value,
-    /// Whose version; `None` for the initial one.
+    /// The writer of the version that was read. `None` for the initial version.
     pub from: Option<usize>,
-    /// All whose writes are in it: of a list, those before that one, too.
+    /// All transactions whose writes the read saw. For a list, this includes the writers before `from`.
     pub writers: std::collections::BTreeSet<usize>,
-    /// What it looked like.
+    /// The value that was read, as text.
     pub saw: String,
 }
 
@@ -72,39 +72,39 @@ pub struct Read {
 pub struct Facts {
     /// Lists or registers.
     pub shape: Shape,
-    /// Transactions that happened, in order of invocation.
+    /// The committed transactions, in order of invocation.
     pub txns: Vec<Txn>,
-    /// All reads from outside, by transactions in order.
+    /// All external reads, in the order of their transactions.
     pub reads: Vec<Read>,
     /// By transaction: the last value that it wrote to each key.
     pub writes: Vec<BTreeMap<Value, Value>>,
-    /// Of lists: by key, writers in the order of their versions, as far as anybody saw them.
+    /// For each list key, the writers in version order, as far as reads revealed it.
     pub orders: BTreeMap<Value, Vec<usize>>,
-    /// Of lists: by key, writers whose committed versions nobody saw. They come after all others.
+    /// For each list key, the committed writers whose versions were never read. They come after all others.
     pub unseen: BTreeMap<Value, Vec<usize>>,
-    /// By key and value: who wrote it. Over all transactions, as positions in `txns`; failed ones are left out.
+    /// Maps (key, value) to its writer, as an index into `txns`. Failed transactions are omitted.
     writer: BTreeMap<(Value, Value), usize>,
 }
 
 impl Facts {
-    /// Reads a history. The error is the verdict that already follows.
+    /// Parses a history. The error is a verdict that needs no further checking.
     pub fn of(history: &History) -> Result<Facts, Verdict> {
         let ops = operations(history)?;
         let (shape, all) = parse::parse(ops)?;
         direct::facts(shape, all)
     }
 
-    /// Who wrote a value.
+    /// The transaction that wrote `value` to `key`.
     pub fn writer(&self, key: &Value, value: &Value) -> Option<usize> {
         self.writer.get(&(key.clone(), value.clone())).copied()
     }
 
-    /// Who wrote to a key.
+    /// The transactions that wrote to `key`.
     pub fn writers<'a>(&'a self, key: &'a Value) -> impl Iterator<Item = usize> + 'a {
         (0..self.txns.len()).filter(|&t| self.writes[t].contains_key(key))
     }
 
-    /// `T[3]`: a short name, by the index of the invocation.
+    /// A transaction's short name, such as `T[3]`, from the index of its invocation.
     pub fn name(&self, txn: usize) -> String {
         format!("T[{}]", self.txns[txn].op.invoked)
     }
@@ -114,12 +114,12 @@ impl Facts {
         self.txns[txn].op.process
     }
 
-    /// A line for each transaction, in its steps.
+    /// Returns one line for each transaction, which lists its steps.
     pub fn describe(&self, txns: &BTreeSet<usize>) -> Vec<String> {
         txns.iter().map(|&t| format!("{} = {}", self.name(t), self.txns[t])).collect()
     }
 
-    /// A violation of some transactions: their steps, then why.
+    /// Builds a violation whose explanation lists the steps of `txns`, followed by `because`.
     pub fn violation(&self, anomaly: &str, txns: &BTreeSet<usize>, because: Vec<String>) -> Verdict {
         let mut lines = self.describe(txns);
         lines.extend(because);

@@ -1,21 +1,21 @@
-//! Where everything stands: a lane for each peer, a row for each step.
+//! Computes the diagram's coordinates: a lane for each peer, and a row for each step.
 
 use super::text;
 use crate::trace::{Peer, Trace, What};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// Room at the left for times and what clients were told.
+/// Left margin, for times and the labels of responses.
 const LEFT: f64 = 150.0;
 const TOP: f64 = 72.0;
 
 pub(super) struct Layout {
     pub width: f64,
     pub height: f64,
-    /// Between lanes.
+    /// Distance between lanes.
     pub gap: f64,
     lanes: BTreeMap<Peer, Lane>,
-    /// By step: its row.
+    /// The y coordinate of each step.
     pub y: Vec<f64>,
     /// Roles with their short names.
     pub roles: Vec<(String, String)>,
@@ -61,7 +61,7 @@ impl Layout {
             let near = |other: &&crate::trace::Step| other.time_us == step.time_us;
             let before = i.checked_sub(1).map(|b| &trace.steps[b]).filter(near);
             let joins = before.is_some_and(|b| leaves_with(&b.what, &step.what));
-            // A tick stands beside the label of what it took.
+            // A tick is drawn beside the label of its input.
             let ticks = trace.steps.get(i + 1).filter(near).is_some_and(|n| matches!(n.what, What::Tick(_)));
             at += if joins { 0.0 } else { above(&step.what) };
             y.push(at);
@@ -84,7 +84,7 @@ impl Layout {
     pub fn top(&self) -> f64 {
         TOP - 18.0
     }
-    /// How a peer is called in labels.
+    /// A peer's short name, for labels.
     pub fn short(&self, peer: Peer) -> String {
         match self.lanes.get(&peer) {
             Some(lane) if !lane.short.is_empty() => lane.short.clone(),
@@ -93,7 +93,7 @@ impl Layout {
         }
     }
 
-    /// The lanes' names.
+    /// Draws the lanes' names at height `y`.
     pub fn names(&self, y: f64, out: &mut String) {
         for lane in self.lanes.values() {
             let name = text::fit(&lane.name, self.gap - 40.0, 7.6);
@@ -106,7 +106,7 @@ impl Layout {
         }
     }
 
-    /// Times at the left, as many as there is room for.
+    /// Draws the time axis on the left, with as many times as fit.
     pub fn axis(&self, trace: &Trace, out: &mut String) {
         let (mut last_y, mut last_time) = (f64::MIN, None);
         for (step, &y) in trace.steps.iter().zip(&self.y) {
@@ -120,7 +120,8 @@ impl Layout {
     }
 }
 
-/// What shares the row of what precedes it: the messages of a tick or request, a flush and what it flushes, a record and what it rests on.
+/// Whether `what` shares the row of the step `before` it. This holds for the messages of a tick or request, for a flush
+/// and its record, and for a record and its dependencies.
 fn leaves_with(before: &What, what: &What) -> bool {
     if let (What::Append { node, .. }, What::Flush { node: flushed, .. }) = (before, what) {
         return node == flushed;
@@ -150,7 +151,7 @@ fn above(what: &What) -> f64 {
     }
 }
 
-/// Room for a label under the row.
+/// The space needed for a label below the row.
 fn below(what: &What) -> f64 {
     match what {
         What::Deliver { .. } | What::Drop { .. } | What::Return { .. } => 12.0,
@@ -162,14 +163,14 @@ fn below(what: &What) -> f64 {
     }
 }
 
-/// Roles cut to the shortest beginnings that differ.
+/// Abbreviates role names to the shortest prefixes that are distinct.
 fn short_roles(trace: &Trace) -> Vec<(String, String)> {
     let roles: BTreeSet<&str> = trace.nodes.iter().map(|n| n.role.as_str()).collect();
     let cut = |role: &str, n: usize| role.chars().take(n).collect::<String>();
     let longest = roles.iter().map(|r| r.chars().count()).max().unwrap_or(0);
     let unique = |n: &usize| roles.iter().map(|r| cut(r, *n)).collect::<BTreeSet<_>>().len() == roles.len();
     let n = (1..=longest).find(unique).unwrap_or(longest);
-    // The longest first, so that no role's name is replaced within another's.
+    // Longest first, so that a role's name is never replaced inside another role's name.
     let mut short: Vec<(String, String)> = roles.iter().map(|r| ((*r).to_owned(), cut(r, n))).collect();
     short.sort_by_key(|(role, _)| std::cmp::Reverse(role.len()));
     short

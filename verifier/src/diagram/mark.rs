@@ -1,4 +1,4 @@
-//! What happens on a lane.
+//! Draws the lanes and the marks on them: ticks, timers, crashes, WAL writes and partitions.
 
 use super::layout::Layout;
 use super::text;
@@ -6,7 +6,7 @@ use crate::trace::{Answer, Peer, Step, TickStep, Trace, What};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Cuts of the network, behind everything.
+/// Draws network partitions, in the background.
 pub(super) fn cuts(trace: &Trace, layout: &Layout, out: &mut String) {
     let mut healed: BTreeMap<u64, f64> = BTreeMap::new();
     for (step, &y) in trace.steps.iter().zip(&layout.y) {
@@ -30,7 +30,7 @@ pub(super) fn cuts(trace: &Trace, layout: &Layout, out: &mut String) {
             end - y
         );
         let _ = write!(out, r#"<path d="M80 {y:.1}h{width:.1}M80 {end:.1}h{width:.1}"/>"#);
-        // Who stands apart.
+        // Highlight the isolated side.
         let apart = if *both_ways && to.len() < from.len() { to } else { from };
         for &peer in apart.iter().filter(|&&p| layout.peers().any(|q| q == p)) {
             let _ = write!(
@@ -44,7 +44,7 @@ pub(super) fn cuts(trace: &Trace, layout: &Layout, out: &mut String) {
     }
 }
 
-/// The lanes: lines, dead where their node is, and bars where a client waits.
+/// Draws the lanes: a line each, hatched while a node is down, and with a bar while a client waits.
 pub(super) fn lanes(trace: &Trace, layout: &Layout, out: &mut String) {
     let bottom = layout.height - 10.0;
     for peer in layout.peers() {
@@ -80,13 +80,13 @@ pub(super) fn lanes(trace: &Trace, layout: &Layout, out: &mut String) {
     }
 }
 
-/// Where a node's log got a record, the last time before a step.
+/// The y coordinate of the last append of `record` by `node` before step `before`.
 fn appended(trace: &Trace, layout: &Layout, before: usize, node: usize, record: u64) -> Option<f64> {
     let same = |step: &Step| matches!(step.what, What::Append { node: n, record: r, .. } if (n, r) == (node, record));
     trace.steps[..before].iter().rposition(same).map(|at| layout.y[at])
 }
 
-/// Which log records rest on which of other nodes, each time that this is new; behind messages.
+/// Draws each new dependency of a WAL record on another node's record, behind the messages.
 pub(super) fn dependencies(trace: &Trace, layout: &Layout, out: &mut String) {
     let mut known: BTreeMap<(usize, usize), u64> = BTreeMap::new();
     for (at, step) in trace.steps.iter().enumerate() {
@@ -113,7 +113,7 @@ pub(super) fn dependencies(trace: &Trace, layout: &Layout, out: &mut String) {
     }
 }
 
-/// The mark of one step.
+/// Draws the mark of one step.
 pub(super) fn step(trace: &Trace, layout: &Layout, at: usize, step: &Step, out: &mut String) {
     let y = layout.y[at];
     let when = text::time(step.time_us);

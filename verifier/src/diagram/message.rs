@@ -1,4 +1,4 @@
-//! Messages: lines from lane to lane, and their labels.
+//! Draws messages: arrows from lane to lane, and their labels.
 
 use super::layout::Layout;
 use super::text;
@@ -6,7 +6,7 @@ use crate::trace::{Fact, Peer, Trace, What};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// A message on its way.
+/// A message's path, from its send to its delivery or loss.
 #[derive(Clone)]
 struct Flight<'a> {
     from: Peer,
@@ -15,7 +15,7 @@ struct Flight<'a> {
     start: f64,
     sent_us: u64,
     copy: bool,
-    /// Where and when it ended, and why if it was lost.
+    /// The y coordinate and time of the delivery or loss, and the reason for a loss.
     end: Option<(f64, u64, Option<&'a str>)>,
 }
 
@@ -63,9 +63,9 @@ impl Flight<'_> {
     fn tip(&self, layout: &Layout) -> (f64, f64) {
         let (from, to) = (layout.x(self.from), layout.x(self.to));
         match self.end {
-            // A little before the lane, so that the head is seen.
+            // Stop just short of the lane, so that the arrowhead is visible.
             Some((y, _, None)) => (to - (to - from).signum() * 4.0, y),
-            // Where nothing else is: between the last two lanes on the way.
+            // A lost message ends in the free space before the receiver's lane.
             Some((y, _, Some(_))) => (to - (to - from).signum() * layout.gap * 0.3, y),
             None => (from + (to - from).signum() * layout.gap * 0.25, (self.start + 22.0).min(layout.height)),
         }
@@ -91,7 +91,7 @@ impl Flight<'_> {
     }
 }
 
-/// The lines.
+/// Draws the arrows.
 pub(super) fn arrows(trace: &Trace, layout: &Layout, out: &mut String) {
     for flight in flights(trace, layout).values() {
         let x = layout.x(flight.from);
@@ -100,7 +100,7 @@ pub(super) fn arrows(trace: &Trace, layout: &Layout, out: &mut String) {
         let _ = write!(out, r#"<g class="{class}"><title>{}</title>"#, flight.title(trace));
         let head = if matches!(flight.end, Some((_, _, None))) { r#" marker-end="url(#head)""# } else { "" };
         let path = if flight.from == flight.to {
-            // To itself: a bow at the right.
+            // A message to the sender itself is an arc on the right.
             let out_x = x + 26.0;
             format!(
                 "M{x:.1} {:.1}C{out_x:.1} {:.1} {out_x:.1} {tip_y:.1} {:.1} {tip_y:.1}",
@@ -131,7 +131,7 @@ pub(super) fn arrows(trace: &Trace, layout: &Layout, out: &mut String) {
     }
 }
 
-/// The labels, above all lines.
+/// Draws the labels, on top of all arrows.
 pub(super) fn labels(trace: &Trace, layout: &Layout, out: &mut String) {
     for flight in flights(trace, layout).values() {
         let Some((y, _, lost)) = flight.end else { continue };

@@ -1,17 +1,17 @@
-//! Space-time diagrams of runs: one SVG that needs nothing else, or a page around it.
+//! Space-time diagrams of runs, as a self-contained SVG or an HTML page.
 //!
-//! Lanes stand side by side, clients left, then nodes; time runs down. Each step has a row of its own, so time is
-//! in order but not to scale (the axis says when). That way a label has a place that no other label can claim:
-//! a message's stands under its arrowhead, on the side that the arrow comes from, where its own line, coming from
-//! above, never is. What is too long is cut, and whole in the title that hovering shows, with the facts of ticks.
+//! Each client and node has a vertical lane, with clients on the left, and time runs down. Each step has its own row,
+//! so time is ordered but not to scale; the axis shows the times. Labels therefore never overlap. A message's label is
+//! below its arrowhead, on the side that the arrow comes from, clear of its own line. Long labels are truncated.
+//! Tooltips show the full text, and the facts of ticks.
 //!
-//! Colours are Okabe and Ito's, and never the only sign: dropped messages end in a cross, copies are dotted, dead
-//! nodes hatched. Dark backgrounds are noticed (`prefers-color-scheme`).
+//! Colours are from Okabe and Ito's palette, and are never the only cue: dropped messages end in a cross, duplicates
+//! are dotted, and crashed nodes are hatched. Dark mode is supported (`prefers-color-scheme`).
 //!
-//! Under speculative durability a dashed green line leads from a log record to the first one of another node that rests on it, and what a
-//! node gave up is dotted, up to where it did.
+//! Under speculative durability, a dashed green line leads from a WAL record to the first record of another node that
+//! depends on it. The part of a lane that was rolled back is dotted.
 //!
-//! Omitted: clients that do nothing; ticks' facts outside the titles.
+//! Idle clients are omitted, and a tick's facts appear only in its tooltip.
 
 mod layout;
 mod mark;
@@ -31,7 +31,7 @@ pub fn svg(trace: &Trace) -> String {
     drawing(trace, &layout, 0.0, &format!(r#"<text class="head" x="12" y="20">{title}</text>"#))
 }
 
-/// The drawing from a height on.
+/// Renders the diagram from the y coordinate `top` down.
 fn drawing(trace: &Trace, layout: &Layout, top: f64, head: &str) -> String {
     let mut out = String::new();
     let (w, h) = (layout.width, layout.height + style::LEGEND + 30.0);
@@ -53,7 +53,7 @@ fn drawing(trace: &Trace, layout: &Layout, top: f64, head: &str) -> String {
     out
 }
 
-/// The diagram as a page, with lane names that stay in sight and what hovering shows on a click, too.
+/// The diagram as an HTML page. Lane names stay visible while scrolling, and a click shows an element's tooltip.
 pub fn html(trace: &Trace) -> String {
     let layout = Layout::of(trace);
     let w = layout.width;

@@ -1,6 +1,6 @@
-//! Looks: colours, patterns, legend.
+//! The diagram's colours, patterns and legend.
 //!
-//! The colours are those of Okabe and Ito, which the colour-blind can tell apart; each stands beside a form.
+//! Colours are from Okabe and Ito's colour-blind-safe palette, and each is paired with a shape.
 
 use std::fmt::Write;
 
@@ -51,7 +51,7 @@ pub(super) const PAGE: &str = "body{margin:16px;font-family:system-ui,sans-serif
 
 pub(super) const SCRIPT: &str = "document.addEventListener('click',e=>{const f=document.getElementById('facts');const t=e.target.closest('svg g,svg text');const title=t&&t.querySelector('title');f.hidden=!title;if(title)f.textContent=title.textContent});";
 
-/// What the signs mean.
+/// Draws the legend.
 pub(super) fn legend(y: f64, out: &mut String) {
     let items: [(f64, &str, &str); 12] = [
         (92.0, "message", r#"<g class="m"><path class="line" d="M0 0H26" marker-end="url(#head)"/></g>"#),

@@ -1,9 +1,9 @@
-//! Texts that fit.
+//! Escapes, abbreviates and truncates the text of labels.
 
 use crate::trace::Fact;
 use std::fmt::Write;
 
-/// For XML.
+/// Escapes text for XML.
 pub(super) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -12,7 +12,7 @@ pub(super) fn escape(text: &str) -> String {
             '>' => out.push_str("&gt;"),
             '&' => out.push_str("&amp;"),
             '"' => out.push_str("&quot;"),
-            // Other control characters are not allowed at all.
+            // XML does not allow other control characters.
             c if c.is_control() && c != '\n' => out.push('\u{fffd}'),
             c => out.push(c),
         }
@@ -20,7 +20,7 @@ pub(super) fn escape(text: &str) -> String {
     out
 }
 
-/// Escaped, and cut to a width in pixels, at so many per character.
+/// Escapes `text` and truncates it to `width` pixels, at `per_char` pixels per character.
 pub(super) fn fit(text: &str, width: f64, per_char: f64) -> String {
     let room = (width / per_char).max(1.0) as usize;
     if text.chars().count() <= room {
@@ -30,7 +30,7 @@ pub(super) fn fit(text: &str, width: f64, per_char: f64) -> String {
     format!("{}…", escape(cut.trim_end()))
 }
 
-/// A fact with addresses as short as the lanes' names, and long ids cut.
+/// Formats a fact with abbreviated addresses and ids.
 pub(super) fn brief(fact: &Fact, roles: &[(String, String)]) -> String {
     let row: Vec<String> = fact.row.iter().map(|v| brief_value(v, roles)).collect();
     format!("{}({})", fact.relation, row.join(", "))
@@ -41,7 +41,7 @@ fn brief_value(value: &str, roles: &[(String, String)]) -> String {
     for (role, short) in roles {
         text = text.replace(&format!("{role}."), short);
     }
-    // Hexadecimal digits of ids and sessions: the last four tell them apart, be they hashed or counted.
+    // Keep the last four hex digits of ids and sessions. They distinguish both hashed and sequential ids.
     let mut out = String::new();
     let mut run = String::new();
     let end = |run: &mut String, out: &mut String| {

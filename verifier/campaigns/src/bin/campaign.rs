@@ -1,4 +1,4 @@
-//! Runs random programs on interpreter and plan executor, and prints what did what.
+//! Runs random programs on the interpreter and the plan executor, and prints differences and coverage by construct.
 //!
 //! `cargo run --release -p anabranch-campaigns --bin campaign -- --programs 10000 --seed 1`
 
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    // Panics of an engine are findings, printed with the program.
+    // An engine's panic is a finding, and is printed later with its program.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let report = campaign(&options, if alone { None } else { Some(&executor) });
@@ -63,11 +63,11 @@ fn main() -> ExitCode {
     }
     print!("{report}");
     println!("{seconds:.1} s, {:.0} programs a second", report.programs as f64 / seconds);
-    // Refusals are the generator's affair: a check may see through a random program.
+    // A rejected program is not a failure: the checks may find an error that the program generator does not avoid.
     if report.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// How many programs the code generator refuses, and why.
+/// Prints how many programs the code generator rejects, and why.
 fn codegen(options: &Options) -> ExitCode {
     let mut refused: BTreeMap<String, (usize, u64, String)> = BTreeMap::new();
     let (mut all, mut not) = (0, 0);
@@ -90,7 +90,7 @@ fn codegen(options: &Options) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Holds what is said of keys against what programs do.
+/// Checks the inferred functional dependencies against runs of the programs.
 fn claims(options: &Options) -> ExitCode {
     let (seed, programs) = (options.seed, options.programs as u64);
     let report = anabranch_campaigns::random::claims::campaign(seed, programs, options.steps, &|_, _| vec![]);
@@ -108,7 +108,7 @@ fn claims(options: &Options) -> ExitCode {
     if report.contradictions.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Plants each fault and says how it was noticed.
+/// Injects each kind of bug, and prints how it was detected.
 fn faults(options: &Options) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = 0;

@@ -1,11 +1,15 @@
-//! Plants faults in the protocols that rewrites gave, and compares each with its base.
+//! Injects bugs into the scaled protocols, and compares each mutant with its original protocol.
 //!
 //! `cargo run --release -p anabranch-campaigns --bin planted -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
-//! Rules are drawn from all scaled protocols under `protocols`, and each gets a fault. Those that clients cannot notice are
-//! argued in `verifier/campaigns/testdata/planted.txt`. One that is neither found nor argued makes this fail, and so does one that is both.
-//! `--list` names them only, `--tell` says what each comparison covered. `--right` compares the protocols as they are: a comparison
-//! that finds faults where there are none is worth nothing. `--pair BASE SCALED` takes the protocols of two files instead.
+//! Rules are picked from all scaled protocols under `protocols`, and each gets one bug. Mutants that clients cannot
+//! observe are justified ("argued") in `verifier/campaigns/testdata/planted.txt`. The run fails if a mutant is neither
+//! detected nor justified, or is both.
+//!
+//! - `--list` only lists the mutants.
+//! - `--tell` prints what each comparison covered.
+//! - `--right` compares the unmodified protocols, to check for false positives.
+//! - `--pair BASE SCALED` takes the protocols from two files instead.
 
 use anabranch_campaigns::planted::{Scaled, argued};
 use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL};
@@ -14,13 +18,13 @@ use std::time::Instant;
 
 const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
 
-/// A reader that went away (`planted | head`) ends the program, without a word. Printing panics then.
+/// Exits silently when stdout is closed (`planted | head`), which otherwise makes printing panic.
 fn end_with_the_reader() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let said = panic.payload_as_str().unwrap_or_default();
         if said.starts_with("failed printing to stdout") && said.contains("Broken pipe") {
-            // As shells tell of that signal. 0 would say that all faults were found.
+            // The status that shells report for SIGPIPE. Status 0 would mean that all mutants were detected.
             std::process::exit(141);
         }
         usual(panic);
@@ -121,7 +125,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!open.is_empty() || !wrong.is_empty()))
 }
 
-/// Compares the protocols without any fault.
+/// Compares the unmodified protocols with their originals.
 fn as_they_are(all: &[Scaled], wanted: &Options) -> ExitCode {
     let mut wrong = 0;
     for scaled in all {

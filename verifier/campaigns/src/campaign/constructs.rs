@@ -1,4 +1,4 @@
-//! Which constructs of the language a rule uses: for reports on what a campaign really exercised.
+//! Lists the language constructs that a rule uses, for a campaign's coverage report.
 
 use anabranch_lang::ir::*;
 use std::collections::BTreeSet;
@@ -118,7 +118,7 @@ pub fn of_rule(protocol: &Protocol, rule: &Rule) -> BTreeSet<String> {
     out
 }
 
-/// What is particular to the declaration of a head.
+/// Adds the constructs that appear in the declaration of the head relation.
 fn declared(head: &Relation, add: &mut dyn FnMut(&str)) {
     if head.ghost {
         add("ghost");

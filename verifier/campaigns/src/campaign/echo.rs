@@ -1,8 +1,8 @@
-//! Inputs for protocols whose types only Rust knows: values of a shape, small ones, and often an echo of what the
-//! node has shown, so that votes are for transactions that there are and slots are near those in use.
+//! Generates inputs for compiled protocols from the schemas of their Rust types. Values are small, and often echo
+//! values that the node has produced, so that votes refer to existing transactions and slots are near those in use.
 //!
-//! Values that no other node of the protocol would ever send come up as well. Then a tick may break, and must do
-//! so in all engines.
+//! Inputs also include values that no other node of the protocol would send. A tick may then break an invariant, and
+//! must do so in all engines.
 
 use super::run::Program;
 use super::script::Step;
@@ -34,7 +34,7 @@ impl Leaves for Thunks {
     }
 }
 
-/// A compiled protocol for the interpreters: its text parsed again, its expressions as thunks.
+/// Prepares a compiled protocol for the interpreters: parses its text again, and evaluates its expressions by thunks.
 pub fn program(
     descriptor: &'static dyn node::Protocol,
     layout: Layout,
@@ -57,23 +57,23 @@ pub fn program(
     })
 }
 
-/// Draws steps.
+/// A generator of steps.
 pub struct Echo {
     dice: Dice,
     left: usize,
     now_ms: u64,
     number: u64,
-    /// Messages and requests of the role, with the columns to be drawn; requests begin with their `Req`.
+    /// The role's messages and requests: name, whether it is a request, and the schemas of its columns without `Req`.
     inputs: Vec<(String, bool, Vec<Schema>)>,
     instances: Vec<u32>,
     seen: VecDeque<Value>,
 }
 
-/// How many values are remembered.
+/// The number of recent values that are kept for echoing.
 const SEEN: usize = 400;
 
 impl Echo {
-    /// So many steps for a program's role.
+    /// Creates a generator of `steps` steps for the program's role.
     pub fn new(descriptor: &dyn node::Protocol, program: &Program, dice: Dice, steps: usize) -> Echo {
         let role = program.setup.seat.role;
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
@@ -88,7 +88,7 @@ impl Echo {
         Echo { dice, left: steps, now_ms: 1000, number: 0, inputs, instances, seen: VecDeque::new() }
     }
 
-    /// The next step for a node that stands where `last` left it; `None` at the end.
+    /// Generates the next step, given the node's `last` outcome. Returns `None` after the last step.
     pub fn step(&mut self, protocol: &Protocol, last: Option<&Outcome>) -> Option<Step> {
         self.left = self.left.checked_sub(1)?;
         self.now_ms += self.dice.below(400) as u64;
@@ -106,7 +106,7 @@ impl Echo {
                 let (name, request, shapes) = self.dice.pick(&self.inputs).clone();
                 let mut row: Vec<Value> = Vec::new();
                 if request {
-                    // A client never gives two requests one identity.
+                    // A client never reuses a request id.
                     self.number += 1;
                     let session = 1 + self.dice.below(2) as u64;
                     row.push(Value::Req(Req { session, number: self.number }));

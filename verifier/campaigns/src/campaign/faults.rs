@@ -1,8 +1,8 @@
-//! Planted faults: plans with one mistake, of the kind that lowering or an engine might make.
+//! Mutants of plans: each has one bug, of a kind that lowering or an engine might have.
 //!
-//! A campaign that cannot tell a faulty plan from a right one proves nothing, so a test plants each of these, one
-//! at a time, and demands that it be noticed. Faults are changes to a finished plan: nothing of them is in the
-//! code that lowers or runs plans.
+//! A campaign that cannot distinguish a buggy plan from a correct one proves nothing, so a test injects each bug alone
+//! and requires that it is detected. Mutations are applied to finished plans; the code that lowers or runs plans knows
+//! nothing of them.
 
 use crate::random::Dice;
 use anabranch_lang::ir::AggregateFn;
@@ -10,11 +10,11 @@ use anabranch_lang::plan::*;
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $name:ident)*) => {
-        /// A mistake in a plan.
+        /// A kind of bug in a plan.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Fault { $($(#[$doc])* $name),* }
         impl Fault {
-            /// All of them.
+            /// All kinds.
             pub const ALL: &[Fault] = &[$(Fault::$name),*];
         }
     };
@@ -28,15 +28,15 @@ faults! {
     StartNotExcluded
     /// A self-join leaves the changed row out where it should be seen.
     StartExcluded
-    /// `old r` reads *now*.
+    /// `old r` reads the current rows.
     OldReadsNow
-    /// `old` changes are not kept.
+    /// The changes that `old` needs are not tracked.
     OldNotTracked
     /// A rule driven by `new r` runs over all rows.
     NewStartsFromAll
     /// `new r` beside another event reads all rows.
     NewReadsNow
-    /// `new` rows are not kept.
+    /// `new` rows are not tracked.
     NewNotTracked
     /// A filter is missing.
     DroppedIf
@@ -44,17 +44,17 @@ faults! {
     DroppedAbsent
     /// An access joins with the wrong variable.
     WrongJoinSide
-    /// A repeated variable within an atom does not compare.
+    /// A variable that repeats within an atom is not compared.
     SameNotCompared
     /// A constant or nested pattern is not compared.
     PatternNotMatched
-    /// A probe stops at its first match although more matter.
+    /// A probe stops at its first match although all matches are needed.
     OnceTooEarly
-    /// Repeated events are not looked for.
+    /// Events are not deduplicated.
     DedupDropped
     /// A deletion does not bring a standing rule's row back.
     WatcherDropped
-    /// A standing rule is never looked at.
+    /// A standing rule is never evaluated.
     StandingDropped
     /// A recursive view is not recomputed after a change.
     DirtyDropped
@@ -64,15 +64,15 @@ faults! {
     UnitsReversed
     /// A view is not released within the tick.
     ReleaseDropped
-    /// Two steps of the tick have changed places.
+    /// Two steps of the tick are swapped.
     StepsSwapped
-    /// A recursive stratum does not follow one of its facts.
+    /// A recursive stratum does not propagate one of its deltas.
     FixpointDeltaDropped
-    /// `min` for `max`.
+    /// `min` is used instead of `max`.
     MinForMax
-    /// `count(x)` counts matches.
+    /// `count(x)` counts matches instead of distinct values.
     DistinctForgotten
-    /// A retraction from an aggregate is forgotten: one of its deltas adds.
+    /// An aggregate misses a retraction: one of its negative deltas adds instead.
     AggregateRetractionMissed
     /// A `<-` rule is missing.
     DeleteDropped
@@ -80,9 +80,9 @@ faults! {
     NextDropped
     /// A `<~` rule is missing.
     SendDropped
-    /// A view over nothing but constants of the beginning is not filled.
+    /// A view that depends only on initial constants is not initialized.
     InitDropped
-    /// Rows of a timer do not begin or cease to wait.
+    /// A timer does not track which of its rows are waiting.
     TimerNotTracked
     /// A durable table is lost in a crash.
     DurableForgotten
@@ -94,14 +94,14 @@ faults! {
     LatticeForgotten
     /// `Max` merges like `Min`.
     LatticeUpsideDown
-    /// A look-up in a view does not see that there is no row.
+    /// A look-up in a view misses the case that there is no row.
     MissingDropped
-    /// Two values for a key of a view go unnoticed.
+    /// Two values for the same key of a view are not detected.
     KeyNotChecked
 }
 
 impl Fault {
-    /// Plants the fault somewhere in a plan; false if there is no place for it.
+    /// Injects the bug at a random site in `plan`. Returns false if the plan has no suitable site.
     pub fn plant(self, plan: &mut RolePlan, dice: &mut Dice) -> bool {
         let p = plan;
         match self {
@@ -245,7 +245,7 @@ fn drop_any<X>(items: &mut Vec<X>, dice: &mut Dice, which: &dyn Fn(&X) -> bool) 
     }
 }
 
-/// Changes the first of several places that takes the change, beginning anywhere.
+/// Applies `change` to the first site that accepts it, starting at a random site.
 fn one<X>(mut places: Vec<X>, dice: &mut Dice, mut change: impl FnMut(&mut X) -> bool) -> bool {
     if places.is_empty() {
         return false;
@@ -284,7 +284,7 @@ fn ops(plan: &mut RolePlan, dice: &mut Dice, mut change: impl FnMut(&mut Vec<Op>
     pipelines(plan, dice, |p| change(&mut p.ops) || p.tails.iter_mut().any(|t| change(&mut t.ops)))
 }
 
-/// Changes one access; the change is told the relation whose changed row the pipeline starts from.
+/// Mutates one access. `change` also gets the relation whose changed row starts the pipeline, if any.
 fn accesses(
     plan: &mut RolePlan,
     dice: &mut Dice,
@@ -341,7 +341,7 @@ fn tails(plan: &mut RolePlan, dice: &mut Dice, which: impl Fn(&Emit) -> bool) ->
     pipelines(plan, dice, |p| drop_one(&mut p.tails, &|t| which(&t.emit)))
 }
 
-/// An access that is probed with a variable is probed with another one that the start binds.
+/// Makes a probe use the wrong variable: another one of the same type that the pipeline's start binds.
 fn wrong_join_side(p: &mut Pipeline) -> bool {
     let Start::Rows { cols, .. } = &p.start else { return false };
     let bound: Vec<Slot> =

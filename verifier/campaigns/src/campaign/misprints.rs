@@ -1,30 +1,30 @@
-//! Planted faults in generated code: misprints, of the kind that the code generator might make.
+//! Mutants of generated code: bugs ("misprints") of the kind that the code generator might have.
 //!
-//! What [`super::faults`] does to plans, this does to the Rust that is made of them, so as to know that comparing
-//! compiled programs with the interpreter would show such a mistake. All faults of a program are compiled at once,
-//! each behind a question ([`CALL`]) whose answer the test chooses, because compiling is what takes time.
+//! [`super::faults`] mutates plans; this module mutates the Rust generated from them, to show that comparing compiled
+//! programs with the interpreter would detect such bugs. Compiling is slow, so all mutations of a program are compiled
+//! at once, each behind a run-time switch ([`CALL`]) that the test sets.
 //!
-//! A misprint is a pattern over tokens and what is put in its place. Nothing of it is in the code generator; if
-//! that writes something else one day, a pattern is found nowhere, and the test says so.
+//! A mutation is a token pattern and its replacement. The code generator knows nothing of them. If its output changes
+//! so that a pattern never matches, the test reports that.
 
 use crate::random::Dice;
 
-/// A kind of mistake.
+/// A kind of bug in generated code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Misprint {
-    /// What goes wrong.
+    /// A description of the bug.
     pub name: &'static str,
-    /// Tokens, separated by blanks. `$` stands for any token, `$$` for any balanced sequence, the `#` at the end of
-    /// a name for digits; `^` in front says that a statement begins here.
+    /// The pattern: tokens separated by spaces. `$` matches any token, `$$` any balanced sequence, and `#` at the end
+    /// of a name matches digits. A leading `^` anchors the pattern at the start of a statement.
     pub find: &'static str,
-    /// What comes instead: `$0` is what was found, `$1` and so on what the signs stood for, `PLANTED` the question.
+    /// The replacement. `$0` is the whole match, `$1` and up are the wildcards' captures, and `PLANTED` is the switch.
     pub put: &'static str,
 }
 
-/// The question, a path to `fn(u32) -> bool`, in the generated code.
+/// The path of the switch, a `fn(u32) -> bool`, in the generated code.
 pub const CALL: &str = "crate::planted";
 
-/// A statement is left out.
+/// The replacement that skips a statement.
 const LEFT_OUT: &str = "if ! PLANTED { $0 }";
 
 /// All kinds.
@@ -154,8 +154,8 @@ const fn one(name: &'static str, find: &'static str, put: &'static str) -> Mispr
     Misprint { name, find, put }
 }
 
-/// Tokens as places in a text. Good enough for what the generator writes and random programs contain: no comments,
-/// no raw strings, no brackets in character literals.
+/// Splits `text` into tokens, as byte ranges. Sufficient for the generated code of random programs, which has no
+/// comments, no raw strings and no brackets in character literals.
 fn tokens(text: &str) -> Vec<(usize, usize)> {
     let bytes = text.as_bytes();
     let mut out = Vec::new();
@@ -187,8 +187,8 @@ fn tokens(text: &str) -> Vec<(usize, usize)> {
     out
 }
 
-/// Matches a pattern against tokens from `at`; where the match ends, and what its signs stood for (as token ranges,
-/// or the end of one name).
+/// Matches `pattern` against the tokens from index `at`. Returns the end of the match, and pushes the wildcards'
+/// captures (token sequences, or the digits at the end of a name) to `found`.
 fn matches(words: &[&str], pattern: &[&str], at: usize, found: &mut Vec<String>) -> Option<usize> {
     let Some((&first, rest)) = pattern.split_first() else { return Some(at) };
     if first == "$$" {
@@ -228,7 +228,7 @@ fn matches(words: &[&str], pattern: &[&str], at: usize, found: &mut Vec<String>)
     matches(words, rest, at + 1, found)
 }
 
-/// Where a misprint fits: tokens, and what comes instead.
+/// A mutation site: the kind of mutation, the range of matched tokens, and the captures.
 struct Place {
     kind: usize,
     begin: usize,
@@ -257,10 +257,10 @@ fn places(words: &[&str]) -> Vec<Place> {
     all
 }
 
-/// Code with faults in it, and the kind of each: the n-th is there while [`CALL`] answers yes to n.
+/// Returns the mutated code and the kind of each bug. Bug `n` is active while [`CALL`] returns true for `n`.
 ///
-/// Only the node of the first role is touched, since only that one is run. At most `most` of a kind, in places that
-/// do not overlap, drawn.
+/// Only the first role's node is mutated, since only that node is run. Sites are chosen at random, do not overlap, and
+/// are limited to `most` of each kind.
 pub fn plant(code: &str, most: usize, dice: &mut Dice) -> (String, Vec<&'static str>) {
     let begin = code.find("pub struct __Role0").unwrap_or(code.len());
     let end = code[begin..].find("pub struct __Role1").map_or(code.len(), |n| begin + n);

@@ -23,20 +23,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What to do.
+/// Options of a campaign.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The number of programs.
     pub programs: usize,
-    /// Everything follows from it; program i has the seed `seed + i`.
+    /// The first seed. Program `i` has the seed `seed + i`.
     pub seed: u64,
     /// Macro-steps per program.
     pub steps: usize,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
-    /// Stop after so many failures.
+    /// Stop after this number of failures.
     pub failures: usize,
-    /// Whether failures are shrunk, by at most so many runs each.
+    /// Maximum number of runs for shrinking each failure. 0 disables shrinking.
     pub shrink: usize,
 }
 
@@ -46,24 +46,24 @@ impl Default for Options {
     }
 }
 
-/// What a campaign showed.
+/// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// Programs that ran.
     pub programs: usize,
-    /// Programs that the front end refused (the generator then is at fault): seed and reason.
+    /// Seed and reason for each program that the front end rejected. These are bugs in the program generator.
     pub refused: Vec<(u64, String)>,
-    /// Programs that the checks refused for a reason that the generator does not look for, by diagnostic.
+    /// Number of programs, by diagnostic code, that were rejected for an error that the generator does not avoid.
     pub foreseen: BTreeMap<&'static str, usize>,
     /// Ticks.
     pub ticks: usize,
     /// Crashes.
     pub crashes: usize,
-    /// Ticks that broke an invariant in both.
+    /// Ticks that broke an invariant in both engines.
     pub broken: usize,
-    /// Runs that ended because a macro-step did not.
+    /// Runs that were stopped because a macro-step did not terminate.
     pub endless: usize,
-    /// What did what.
+    /// Coverage by language construct.
     pub stats: Stats,
     /// Differences: seed and smallest program found.
     pub failures: Vec<(u64, Failure)>,
@@ -109,7 +109,7 @@ pub fn executor(program: &Program) -> Box<dyn Engine> {
     Box::new(Exec::new(program.protocol.clone(), program.leaves.clone(), &program.setup, &program.defaults))
 }
 
-/// Runs a campaign. Without a maker the interpreter runs alone.
+/// Runs a campaign. If `maker` is `None`, the interpreter runs alone.
 pub fn campaign(options: &Options, maker: Option<&Maker<'_>>) -> Report {
     let next = AtomicUsize::new(0);
     let failures = AtomicUsize::new(0);
@@ -177,19 +177,19 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
     }
 }
 
-/// How a planted fault fared.
+/// The result of injecting one kind of bug.
 #[derive(Clone, Debug)]
 pub struct Planted {
-    /// The fault.
+    /// The kind of bug.
     pub fault: Fault,
-    /// Programs whose plans had a place for it, until it was noticed.
+    /// Number of plans into which the bug was injected before it was detected.
     pub planted: usize,
-    /// The seed of the program that gave it away, and how.
+    /// The seed of the program that exposed the bug, and the difference.
     pub noticed: Option<(u64, String)>,
 }
 
-/// Plants faults into the plans of random programs, one program after the other, until each has differed from the
-/// interpreter or `options.programs` have been tried.
+/// Injects `faults` into the plans of successive random programs, until each has caused a difference from the
+/// interpreter or `options.programs` programs have been tried.
 pub fn plant(faults: &[Fault], options: &Options) -> Vec<Planted> {
     let fresh = |fault: &Fault| Planted { fault: *fault, planted: 0, noticed: None };
     let mut all: Vec<Planted> = faults.iter().map(fresh).collect();

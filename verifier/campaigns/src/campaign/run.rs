@@ -23,27 +23,27 @@ pub struct Program {
     pub defaults: BTreeMap<String, Value>,
     /// A node of instance 0 of the first role.
     pub setup: Setup,
-    /// Ticks with more rows than this in a relation are taken for endless.
+    /// A tick with more rows than this in one relation is assumed not to terminate.
     pub bound: Option<usize>,
 }
 
-/// Why a program does not run.
+/// The reason that a program was rejected.
 #[derive(Clone, Debug)]
 pub struct Refused {
-    /// The diagnostic's code; empty if an expression lies outside the closed subset.
+    /// The diagnostic's code. Empty if an expression is outside the closed subset.
     pub code: String,
     /// Line and message.
     pub text: String,
 }
 
 impl Refused {
-    /// What the generator does not look for, and the checks see through: a reason to leave a program out, no
-    /// mistake of either. The diagnostic's code.
+    /// Returns the diagnostic's code if the generator is known not to avoid this error. Such a program is skipped, and
+    /// indicates no bug in the generator or the checks.
     pub fn foreseen(&self) -> Option<&'static str> {
         match self.code.as_str() {
             // Two random rules with one body, one key and different constants.
             "contradicting-keys" => Some("contradicting-keys"),
-            // Draws make reads of lattice columns exact, which may close a cycle.
+            // `random()` and `unique()` make reads of lattice columns exact, which may close a cycle.
             "unstratified" if self.text.contains("reads the exact value of") => Some("unstratified"),
             _ => None,
         }
@@ -59,11 +59,11 @@ impl std::fmt::Display for Refused {
 /// Makes the engine that is compared with the interpreter.
 pub type Maker<'a> = dyn Fn(&Program) -> Box<dyn Engine> + Sync + 'a;
 
-/// Ticks of a macro-step after which a run gives up: the program never comes to rest.
+/// Number of ticks after which a macro-step is assumed not to terminate.
 const ENDLESS: usize = 10;
 
 impl Program {
-    /// Takes in a program's text; what is wrong with it as one text.
+    /// Parses and checks a program. The error describes the first problem.
     pub fn new(text: &str) -> Result<Program, Refused> {
         let parsed = anabranch_lang::parse_str(text);
         if let Some(error) = parsed.diagnostics.iter().find(|d| d.severity == Severity::Error) {
@@ -90,7 +90,7 @@ impl Program {
     }
 }
 
-/// What a run showed.
+/// The results of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Ran {
     /// The inputs.
@@ -101,22 +101,22 @@ pub struct Ran {
     pub crashes: usize,
     /// Ticks that broke an invariant, in both engines.
     pub broken: usize,
-    /// It ended because a macro-step did not.
+    /// Whether the run was stopped because a macro-step did not terminate.
     pub endless: bool,
     /// Where the engines differ.
     pub difference: Option<String>,
 }
 
-/// Who looks on: is given each tick's outcome and the resting state after it.
+/// An observer, called with each tick's outcome and the state that remains after the tick.
 pub type Watch<'a> = dyn FnMut(&Interp, &Outcome, &Facts) + 'a;
 
 /// Where the inputs come from.
 pub enum Inputs<'a> {
-    /// Drawn, so many macro-steps.
+    /// Random inputs, for the given number of macro-steps.
     Drawn(Dice, usize),
-    /// Drawn by shapes: for compiled protocols.
+    /// Random inputs generated from schemas, for compiled protocols.
     Echo(&'a mut Echo),
-    /// Repeated.
+    /// A replayed script.
     Script(&'a Script),
 }
 
@@ -222,7 +222,7 @@ fn crash(reference: &mut Interp, other: Option<&mut Box<dyn Engine>>) {
     }
 }
 
-/// How the other engine's tick differs from what was expected.
+/// Runs a tick on `other`, and describes how the result differs from `expected`.
 fn differ(
     program: &Program,
     expected: &Result<Outcome, Broken>,
@@ -236,7 +236,7 @@ fn differ(
         Err(panic) => return Some(format!("the engine panicked: {panic}")),
     };
     match (expected, &found) {
-        // Where a tick has no end and keys clash, it is chance which of both shows first.
+        // If a tick both diverges and has a key conflict, either error may come first.
         (Err(_), Err(_)) => None,
         (Ok(_), Err(broken)) => Some(format!("the engine broke, the interpreter did not: {broken}")),
         (Err(broken), Ok(_)) => Some(format!("the interpreter broke, the engine did not: {broken}")),

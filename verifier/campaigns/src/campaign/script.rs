@@ -1,5 +1,5 @@
-//! What happens to a node: inputs in macro-steps, and crashes. By names, so that a script still fits a program
-//! from which parts were taken away.
+//! Scripts of a node's inputs and crashes, by macro-step. They refer to relations by name, so that a script still
+//! applies to a shrunk program.
 
 use crate::random::Dice;
 use anabranch_core::id::{Id, Req};
@@ -25,7 +25,7 @@ pub struct Step {
     pub now_ms: u64,
     /// The seed; each deferred tick takes the next number.
     pub seed: u64,
-    /// Crash when so many ticks of the macro-step are done, even if more must follow.
+    /// Crash after this number of ticks of the macro-step, even if deferred ticks remain.
     pub crash: Option<usize>,
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for Script {
 }
 
 impl Script {
-    /// Scripts with one step or one fact less.
+    /// Returns all scripts that have one step, fact or crash fewer.
     pub fn smaller(&self) -> Vec<Script> {
         let mut all = Vec::new();
         let with = |change: &dyn Fn(&mut Script)| {
@@ -72,12 +72,12 @@ impl Script {
     }
 }
 
-/// What messages with a key came with, by name and key.
+/// The first row seen for each keyed message, by name and key.
 #[derive(Clone, Default, Debug)]
 pub struct Promised(BTreeMap<(String, Row), Row>);
 
 impl Promised {
-    /// Drawn messages keep what their declaration promises: what a key came with, it always comes with.
+    /// Makes the keyed messages of `step` obey their declaration: a key always arrives with the same values.
     pub fn keep(&mut self, protocol: &Protocol, step: &mut Step) {
         for (name, row) in &mut step.arrived {
             let message = |r: &&Relation| r.kind == RelationKind::Message && r.name == *name;
@@ -90,7 +90,7 @@ impl Promised {
 }
 
 impl Step {
-    /// Nothing happens.
+    /// A step without inputs.
     pub fn idle() -> Step {
         Step { arrived: vec![], fired: vec![], now_ms: 0, seed: 0, crash: None }
     }
@@ -116,7 +116,7 @@ impl Step {
     }
 }
 
-/// Draws the next step of a script for a node that stands where `last` left it.
+/// Generates the next step of a script, given the node's `last` outcome.
 pub fn draw(
     dice: &mut Dice,
     protocol: &Protocol,
@@ -132,7 +132,7 @@ pub fn draw(
     if !inputs.is_empty() {
         for _ in 0..[0, 1, 1, 1, 2, 2, 3, 5][dice.below(8)] {
             let relation = *dice.pick(&inputs);
-            // A client never gives two requests one identity.
+            // A client never reuses a request id.
             let req = 100 * number + arrived.len();
             let row = relation.columns.iter().map(|c| value(dice, &c.ty.0.to_string(), req)).collect();
             arrived.push((relation.name.clone(), row));

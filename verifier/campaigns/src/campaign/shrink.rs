@@ -1,4 +1,4 @@
-//! Makes a failing program small: takes away rules, literals, declarations and inputs as long as it fails.
+//! Shrinks a failing program: removes rules, literals, declarations and inputs as long as it still fails.
 
 use super::run::{Inputs, Maker, Program, Ran, run};
 use super::script::Script;
@@ -21,7 +21,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// The first part of a difference: what kind it is. While shrinking, it may not turn into another kind.
+/// Classifies a difference: true for a panic. Shrinking must not change the class.
 fn kind(difference: &str) -> bool {
     difference.contains("panicked")
 }
@@ -36,7 +36,7 @@ fn fails(source: &Source, script: &Script, maker: &Maker<'_>, panics: bool) -> O
     (kind(&difference) == panics).then(|| Failure { source: source.clone(), script: ran.script, difference })
 }
 
-/// The smallest failure that taking away one part at a time leads to; at most `attempts` runs.
+/// Removes one part at a time while the program still fails, with at most `attempts` runs.
 pub fn shrink(mut failure: Failure, maker: &Maker<'_>, mut attempts: usize) -> Failure {
     let panics = kind(&failure.difference);
     loop {

@@ -1,4 +1,4 @@
-//! How often each construct did something.
+//! Coverage statistics: how often each language construct had an effect.
 
 use super::constructs;
 use anabranch_lang::ir::*;
@@ -6,18 +6,18 @@ use anabranch_verifier::engine::{Facts, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// By construct.
+/// Counts by construct name.
 #[derive(Clone, Default, Debug)]
 pub struct Stats(pub BTreeMap<String, Count>);
 
-/// What one construct did.
+/// The counts for one construct.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Count {
-    /// Programs with a rule that uses it.
+    /// Programs with a rule that uses the construct.
     pub programs: u64,
-    /// Rows that such rules gave, over all ticks. For `<-`: patterns.
+    /// Rows that such rules derived, over all ticks. For `<-`, the number of patterns.
     pub derived: u64,
-    /// Rows of relations with such a rule that went: deleted, replaced, retracted.
+    /// Rows that were deleted, replaced or retracted in relations with such a rule.
     pub gone: u64,
 }
 
@@ -47,15 +47,15 @@ impl fmt::Display for Stats {
 pub struct Watcher<'a> {
     protocol: &'a Protocol,
     constructs: Vec<BTreeSet<String>>,
-    /// By state relation: constructs of the rules that make its rows go.
+    /// For each state relation, the constructs of the rules that can remove its rows.
     takers: BTreeMap<RelId, BTreeSet<String>>,
     last: Facts,
-    /// What was seen.
+    /// The counts so far.
     pub stats: Stats,
 }
 
 impl<'a> Watcher<'a> {
-    /// Begins to watch.
+    /// Creates a watcher for `protocol`.
     pub fn new(protocol: &'a Protocol) -> Watcher<'a> {
         let constructs: Vec<BTreeSet<String>> =
             protocol.rules.iter().map(|r| constructs::of_rule(protocol, r)).collect();
@@ -76,7 +76,7 @@ impl<'a> Watcher<'a> {
         Watcher { protocol, constructs, takers, last: Facts::new(), stats }
     }
 
-    /// Takes note of a tick: rows by rule, what is true now and what remains.
+    /// Records a tick, given the row count of each rule, the tick's facts, and the state that remains after it.
     pub fn tick(&mut self, derived: &BTreeMap<RuleId, u64>, outcome: &Outcome, resting: &Facts) {
         for (rule, rows) in derived {
             for name in &self.constructs[rule.index()] {

@@ -1,5 +1,6 @@
-//! What [`anabranch_lang::keys`] says of random programs, held against the rows of their runs on the reference interpreter:
-//! no two rows of one tick, of one life, or of all that two nodes ever did may contradict a dependency.
+//! Checks the functional dependencies that [`anabranch_lang::keys`] infers for random programs against runs on the
+//! reference interpreter. No two rows may contradict a dependency within its scope: one tick, one incarnation, or the
+//! whole history of two nodes.
 
 use super::Dice;
 use crate::campaign::run::{Inputs, Program, run};
@@ -11,22 +12,22 @@ use anabranch_lang::keys::body::{Columns, Dependency};
 use anabranch_verifier::engine::{Outcome, Row};
 use std::collections::BTreeMap;
 
-/// What a campaign found.
+/// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// Programs that ran.
     pub programs: usize,
     /// Dependencies that were claimed.
     pub claims: usize,
-    /// Pairs of different rows that agreed in what a dependency starts from: what could have contradicted it.
+    /// Pairs of distinct rows that agreed on a dependency's determinant, and so could have contradicted it.
     pub tried: usize,
-    /// Of those, pairs from different ticks.
+    /// The pairs in `tried` whose rows came from different ticks.
     pub lasting: usize,
     /// Seed, program, and the two rows.
     pub contradictions: Vec<(u64, String)>,
 }
 
-/// Runs programs from a seed on, for so many macro-steps each, on two nodes. `also` may add claims.
+/// Runs `programs` programs from seed `first`, each for `steps` macro-steps on two nodes. `also` may add claims.
 pub fn campaign(
     first: u64,
     programs: u64,
@@ -38,7 +39,7 @@ pub fn campaign(
         let text = super::program(seed).to_string();
         let Ok(mut program) = Program::new(&text) else { continue };
         let protocol = program.protocol.clone();
-        // What arrives is drawn, whatever the rules would send.
+        // Incoming messages are random, regardless of what the rules would send.
         let keys = Keys::of_nodes(&protocol);
         let claims: Vec<Vec<Dependency>> = (0..protocol.relations.len() as u32)
             .map(|i| keys.dependencies(RelId(i)).iter().copied().chain(also(&protocol, RelId(i))).collect())
@@ -58,7 +59,7 @@ pub fn campaign(
     report
 }
 
-/// The same, with requests of other clients.
+/// Returns the same script with its requests assigned to other clients.
 fn elsewhere(mut script: Script) -> Script {
     for (_, row) in script.0.iter_mut().flat_map(|step| &mut step.arrived) {
         for value in row {
@@ -70,7 +71,7 @@ fn elsewhere(mut script: Script) -> Script {
     script
 }
 
-/// By relation, dependency and what is given: the first row, what it fixed, and its tick.
+/// Maps (relation, dependency, determinant values) to the first such row, its dependent values, and its tick.
 type Rows = BTreeMap<(RelId, usize, Vec<Value>), (Row, Vec<Value>, usize)>;
 
 struct Seen<'p> {

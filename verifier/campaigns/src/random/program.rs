@@ -1,12 +1,12 @@
 //! Random programs, as text.
 //!
-//! A program is well-formed by construction: variables are bound before they are used, heads have event
-//! bodies where the language asks for them, and a rule that would close a cycle through a strict read is not
-//! taken. Domains are tiny (numbers below 3), so that joins meet, keys clash and groups have members.
+//! A program is well-formed by construction: variables are bound before they are used, bodies contain an event where
+//! the language requires one, and a rule that would close a cycle through a strict read is discarded. Domains are tiny
+//! (numbers below 3), so that joins match, keys collide and groups have several members.
 //!
-//! The mix is tuned so that every construct derives something often, and so that broken invariants,
-//! though common, do not end most runs at once: values of keyed tables mostly follow from the key, from an
-//! aggregate, or are guarded by `!old t(k, _)`.
+//! The mix is tuned so that every construct often derives rows, and so that broken invariants, though common, do not
+//! end most runs at once: values of keyed tables mostly follow from the key or from an aggregate, or are guarded by
+//! `!old t(k, _)`.
 
 use super::Dice;
 use super::source::{Block, Rule, Source};
@@ -49,7 +49,7 @@ fn numbered(source: &Source) -> Option<String> {
     })
 }
 
-/// Lets some programs keep requests until their clients have gone.
+/// In some programs, keeps requests until their clients have gone.
 fn gone(source: &mut Source, dice: &mut Dice) {
     if source.outside.iter().any(|line| line.starts_with("request ask")) && dice.percent(30) {
         source.declarations.push("table askers(req: Req)".into());
@@ -61,7 +61,7 @@ fn gone(source: &mut Source, dice: &mut Dice) {
     }
 }
 
-/// Lets some programs use modules of the library.
+/// In some programs, uses library modules.
 fn modules(source: &mut Source, dice: &mut Dice) {
     let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
     source.declarations.extend([
@@ -77,7 +77,7 @@ fn modules(source: &mut Source, dice: &mut Dice) {
     add(source, rules);
 }
 
-/// Gives a message of some programs a key.
+/// In some programs, gives one message a key.
 fn keyed(source: &mut Source, dice: &mut Dice) {
     let several = |line: &&mut String| line.starts_with("message m") && line.contains(", c1:");
     if let (Some(line), true) = (source.outside.iter_mut().find(several), dice.percent(10)) {
@@ -85,7 +85,7 @@ fn keyed(source: &mut Source, dice: &mut Dice) {
     }
 }
 
-/// Lets every second program say of some messages that they arrive once.
+/// In half of the programs, declares some messages `once`.
 fn once(source: &mut Source, dice: &mut Dice) {
     if dice.percent(50) {
         source.outside.iter_mut().filter(|l| l.starts_with("message")).for_each(|line| {
@@ -96,10 +96,10 @@ fn once(source: &mut Source, dice: &mut Dice) {
     }
 }
 
-/// Lets some programs call a function outside, and take its answers.
+/// In some programs, calls an external function and reads its results.
 fn calls(source: &mut Source, dice: &mut Dice) {
     let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
-    // Two calls of one key agree in the other argument, too.
+    // Two calls with the same key also agree in the other argument.
     let after_key = dice.pick(&[" =>", ","]);
     let key = if *after_key == "," { "k, _" } else { "k" };
     source.outside.push(format!("call far(k: u64{after_key} v: u64) -> (result: u64) at node"));
@@ -112,8 +112,8 @@ fn calls(source: &mut Source, dice: &mut Dice) {
     add(source, rules);
 }
 
-/// Makes some programs scaled ones: partitioned roles, routed messages, a part. By dice of its own, so that what is
-/// drawn besides does not depend on it.
+/// In some programs, adds features of scaled protocols: partitioned roles, routed messages, a part. Uses its own RNG
+/// stream, so that the rest of the program does not depend on these choices.
 fn scale(source: &mut Source, dice: &mut Dice) {
     let (node, peer, part) = (dice.percent(30), dice.percent(40), dice.percent(30));
     for line in &mut source.outside {
@@ -152,7 +152,7 @@ fn scale(source: &mut Source, dice: &mut Dice) {
 pub(super) struct Gen {
     pub dice: Dice,
     pub rels: Vec<Rel>,
-    /// Who reads whom: (read, head, strictly).
+    /// Dependency edges: (relation read, head relation, whether the read is strict).
     pub edges: Vec<(usize, usize, bool)>,
     pub source: Source,
     /// The rule under construction may read ghost state.
@@ -329,7 +329,7 @@ impl Gen {
         for question in [save, ask] {
             self.edges.extend([saved, answer].map(|output| (question, output, true)));
         }
-        // Rules that make the machine run; random ones come on top.
+        // These rules drive the state machine. Random rules are added later.
         let source = self.inputs()[0];
         let atom = self.atom_of(source, &[("c", T::Num)]);
         let slot = self.dice.pick(&["n", "n", "n + 1", "c"]).to_string();
@@ -350,7 +350,7 @@ impl Gen {
                 body: vec!["kv.saved(tag, n, b)".into(), "if tag > 0".into()],
             });
             self.push_rule(Rule { head: "kv.load(n, b) <=".into(), body: vec!["image(n, b)".into()] });
-            // Halves of an image, in the order in which they happen to come.
+            // The two halves of a snapshot, which may arrive in either order.
             for (at, bytes, when) in [(0, r"\x01\0\0\0", "n % 2 == 1"), (4, r"\0\0\0\0", "n % 4 > 1")] {
                 self.push_rule(Rule {
                     head: format!("kv.part(n / 4 * 4 + 5, 8, {at}, Bytes::from(\"{bytes}\")) <="),
@@ -361,8 +361,8 @@ impl Gen {
         }
     }
 
-    /// An atom of a relation that binds the given variables where types allow, else ignores columns; variables that
-    /// do not fit anywhere are bound by `let`.
+    /// Returns an atom of `rel` that binds `vars` where the types match, and ignores the other columns. Variables that
+    /// match no column are bound by `let`.
     fn atom_of(&mut self, rel: usize, vars: &[(&str, T)]) -> String {
         let rel = self.rels[rel].clone();
         let mut left: Vec<&(&str, T)> = vars.iter().collect();
@@ -384,7 +384,7 @@ impl Gen {
         self.source.rules.push(Block { prefix: vec![], rules: vec![rule] });
     }
 
-    /// An event or view: plain, keyed, or aggregated (then its only rule is made here, later).
+    /// Declares an event or view: plain, keyed, or aggregated. An aggregated one is declared later, by its only rule.
     fn declared(&mut self, word: &str, mut rel: Rel) {
         let aggregated = self.dice.percent(40);
         if aggregated {
@@ -468,7 +468,7 @@ impl Gen {
         self.add(rel);
     }
 
-    /// Relations of some kinds.
+    /// The relations of the given kinds that the current rule may read.
     pub fn of(&self, kinds: &[Kind]) -> Vec<usize> {
         let seen = |r: &Rel| r.ready && (self.sees_ghosts || !r.ghost) && kinds.contains(&r.kind);
         (0..self.rels.len()).filter(|i| seen(&self.rels[*i])).collect()
@@ -479,7 +479,7 @@ impl Gen {
     }
 
     fn rules(&mut self) {
-        // Every relation gets rules, so that most of them hold something.
+        // Every relation gets rules, so that most relations have rows.
         for head in (0..self.rels.len()).filter(|i| self.rels[*i].aggregate).collect::<Vec<_>>() {
             if !self.attempt(|g| g.aggregated(head)) {
                 self.fallback(head);
@@ -531,7 +531,7 @@ impl Gen {
         }
     }
 
-    /// Tries to add a rule some times; what did not work out leaves nothing.
+    /// Tries up to eight times to add a rule. A failed attempt is rolled back.
     fn attempt(&mut self, make: impl Fn(&mut Gen) -> bool) -> bool {
         for _ in 0..8 {
             let (edges, rules) = (self.edges.len(), self.source.rules.len());
@@ -544,7 +544,7 @@ impl Gen {
         false
     }
 
-    /// An invariant: nodes take no notice of it.
+    /// Sometimes adds an invariant, which nodes must ignore.
     fn invariant(&mut self) {
         self.sees_ghosts = true;
         let tables = self.of(&[Kind::Table, Kind::View]);
@@ -560,7 +560,7 @@ impl Gen {
         }
     }
 
-    /// An aggregated relation that no aggregate suited becomes a plain one.
+    /// Turns an aggregated relation into a plain one, if no aggregate rule could be generated for it.
     fn fallback(&mut self, head: usize) {
         self.rels[head].aggregate = false;
         self.rels[head].ready = true;
@@ -569,7 +569,7 @@ impl Gen {
         self.source.declarations.push(format!("{word} {}({})", rel.name, rel.list()));
     }
 
-    /// Whether no relation reads itself strictly.
+    /// Whether no relation depends on itself through a strict read.
     fn stratified(&self) -> bool {
         let mut number: BTreeMap<usize, usize> = BTreeMap::new();
         loop {

@@ -1,12 +1,12 @@
-//! Random programs for speculation: requests pass from role to role, change and read state on their way, and are answered with a number
-//! that depends on all that they have read.
+//! Random programs for testing speculative durability. A request passes from role to role, and reads and writes state
+//! at each hop. Its response is a number that depends on everything it has read.
 
 use super::Dice;
 use std::fmt::Write;
 
 const ROLES: [&str; 3] = ["a", "b", "c"];
 
-/// The text of the program of a seed. Each role has one instance.
+/// Generates the program text for `seed`. Each role has one instance.
 pub fn program(seed: u64) -> String {
     let dice = &mut Dice::part(seed, 30);
     let mut text = String::from("protocol relay;\n");
@@ -22,7 +22,7 @@ pub fn program(seed: u64) -> String {
     });
     for request in 0..dice.within(2, 3) {
         let way: Vec<usize> = (0..dice.within(2, 4)).map(|_| dice.below(ROLES.len())).collect();
-        // The rest of the way is gone after the answer.
+        // The hop that responds. The request takes any remaining hops after the response.
         let answers = if dice.percent(70) { way.len() - 1 } else { dice.below(way.len()) };
         let _ = writeln!(text, "request q{request}() -> (n: u64) at {};", ROLES[way[0]]);
         for (hop, &role) in way.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Random rules.
+//! Generates random rules.
 
 use super::program::Gen;
 use super::source::{Block, Rule};
@@ -11,7 +11,7 @@ pub(super) struct Scope {
     pub body: Vec<String>,
     /// Relations read, and whether strictly.
     pub reads: Vec<(usize, bool)>,
-    /// Has an event: may draw and look up.
+    /// Whether the body has an event, which allows generated values and look-ups in events.
     pub event: bool,
     /// May use `unique()`, `random()`, `now_ms()`.
     pub draws: bool,
@@ -48,7 +48,7 @@ impl Gen {
         })
     }
 
-    /// A constant as a pattern.
+    /// A constant for use in a pattern.
     fn compared(&mut self, ty: &T) -> Option<String> {
         match ty {
             T::Str => Some(self.dice.pick(&["\"a\"", "\"bc\"", "\"\""]).to_string()),
@@ -56,7 +56,7 @@ impl Gen {
         }
     }
 
-    /// A pattern for a column, binding or comparing.
+    /// A pattern for a column, which binds a variable or compares.
     fn pattern(&mut self, ty: &T, scope: &mut Scope, bind: bool) -> String {
         let known = scope.of(ty);
         match self.dice.below(100) {
@@ -81,7 +81,7 @@ impl Gen {
         }
     }
 
-    /// A number within a nested pattern: a new variable, a known one, or a constant.
+    /// A number within a nested pattern: a new variable, a bound variable, or a constant.
     fn inner(&mut self, scope: &mut Scope) -> String {
         let known = scope.of(&T::Num);
         match self.dice.below(10) {
@@ -101,7 +101,7 @@ impl Gen {
         args.join(", ")
     }
 
-    /// A positive atom of *now* or `new`. Lattice columns are read exactly, ignored, or compared upwards.
+    /// Adds a positive atom, plain or `new`. A lattice column is read exactly, ignored, or compared monotonically.
     fn atom(&mut self, rel: usize, version: &str, scope: &mut Scope) {
         let decl = self.rels[rel].clone();
         let Some(max) = decl.lattice else {
@@ -156,7 +156,7 @@ impl Gen {
         *self.dice.pick(&all)
     }
 
-    /// The event that drives a rule.
+    /// Adds the event that drives a rule.
     fn drive(&mut self, scope: &mut Scope) {
         scope.event = true;
         scope.draws = true;
@@ -193,7 +193,7 @@ impl Gen {
         }
     }
 
-    /// One more literal.
+    /// Adds one random literal.
     fn literal(&mut self, scope: &mut Scope) {
         let state = self.state();
         match self.dice.below(100) {
@@ -277,7 +277,7 @@ impl Gen {
         }
     }
 
-    /// A body: driven by an event, or over state alone.
+    /// Generates a body that is driven by an event if `event` is set, and otherwise reads only state.
     pub fn body(&mut self, event: bool) -> Scope {
         let mut scope = Scope::default();
         if event {
@@ -293,12 +293,12 @@ impl Gen {
         scope
     }
 
-    /// A look-up, if there is a keyed relation with one value column of a type.
+    /// A look-up, if some keyed relation has a single value column of type `ty`.
     fn look_up(&mut self, ty: &T, scope: &mut Scope, depth: usize) -> Option<String> {
         self.look_up_of(std::slice::from_ref(ty), scope, depth)
     }
 
-    /// The same with two columns of numbers: a tuple.
+    /// A look-up in a relation with two numeric value columns, which yields a tuple.
     fn look_up_pair(&mut self, scope: &mut Scope) -> Option<String> {
         self.look_up_of(&[T::Num, T::Num], scope, 1)
     }
@@ -319,7 +319,7 @@ impl Gen {
         }
         let rel = *self.dice.pick(&all);
         let decl = self.rels[rel].clone();
-        // Lattice tables are keyed by their other columns only if they say so.
+        // A lattice table supports look-ups only if it declares a key.
         if decl.lattice.is_some() && decl.kind != Kind::Var && decl.key.is_none() {
             return None;
         }
@@ -332,10 +332,10 @@ impl Gen {
         Some(format!("{}[{}]", decl.name, key.join(", ")))
     }
 
-    /// An expression of a type over a scope's variables.
+    /// An expression of type `ty` over the variables of `scope`.
     pub fn expr(&mut self, ty: &T, scope: &mut Scope, depth: usize) -> String {
         let known = scope.of(ty);
-        // An id drawn for a binding with an id in it could be drawn again and again, within one tick.
+        // Generating a new id from a binding that contains an id could repeat forever within one tick.
         let given = matches!(ty, T::Req | T::Told | T::Bytes | T::List | T::Id);
         if !known.is_empty() && (given || depth == 0 || self.dice.percent(55)) {
             return self.dice.pick(&known).clone();
@@ -365,7 +365,7 @@ impl Gen {
                     self.expr(&T::Num, scope, depth)
                 ),
                 2 => format!("{}.max({})", self.operand(scope), self.expr(&T::Num, scope, depth)),
-                // Without a value where the operand is 0.
+                // Underflows if the operand is 0.
                 3 if !scope.of(&T::Num).is_empty() && self.dice.percent(30) => {
                     let numbers = scope.of(&T::Num);
                     format!("({} - 1)", self.dice.pick(&numbers))
@@ -480,7 +480,7 @@ impl Gen {
         }
     }
 
-    /// A number to call a method on: literals need their type.
+    /// A number to call a method on. A literal needs a type suffix for that.
     fn operand(&mut self, scope: &Scope) -> String {
         let known = scope.of(&T::Num);
         if known.is_empty() || self.dice.percent(10) {
@@ -490,7 +490,7 @@ impl Gen {
         }
     }
 
-    /// Whether a column can be filled: some types come only from bodies.
+    /// Whether a head column of type `ty` can be filled. Values of some types can only come from the body.
     fn fills(&self, ty: &T, scope: &Scope) -> bool {
         match ty {
             T::Id => scope.draws || !scope.of(ty).is_empty(),
@@ -499,9 +499,9 @@ impl Gen {
         }
     }
 
-    /// Notes what a rule for a head reads. What a rule draws depends on all variables, so that it reads lattices
-    /// exactly, whatever it does with them. New ids that lead to new ids would have no end: they are taken for strict
-    /// reads, too.
+    /// Records the dependency edges of a rule for `head`. `random()` and `unique()` depend on all variables, so a rule
+    /// that uses them reads lattice columns exactly. All reads of a rule with `unique()` count as strict, because new
+    /// ids that derive new ids would never reach a fixpoint.
     fn reads(&mut self, head: usize, scope: &Scope, text: &str, prefix: &[String]) {
         let draws = |s: &str| s.contains("unique()") || s.contains("random()");
         let texts = || [text].into_iter().chain(scope.body.iter().chain(prefix).map(String::as_str));
@@ -544,7 +544,8 @@ impl Gen {
         for ty in &rel.cols[key..] {
             if careful && *ty == T::Num && op == "<+" && self.dice.percent(60) {
                 let e = self.expr(ty, &mut Scope { draws: false, ..scope.clone() }, 0);
-                // In an aggregated head, look-ups and draws do not go together: a draw belongs to the group.
+                // In an aggregated head, look-ups and generated values cannot be mixed: a generated value belongs to
+                // the group.
                 if args.iter().any(|a| a.contains('[')) && args.iter().any(|a| a.contains("()")) {
                     args.push(self.constant(ty).expect("numbers have constants"));
                     continue;
@@ -671,7 +672,7 @@ impl Gen {
         self.delete_rule_of(head)
     }
 
-    /// The same for a given table.
+    /// Like `delete_rule`, for the table `head`.
     pub fn delete_rule_of(&mut self, head: usize) -> bool {
         let rel = self.rels[head].clone();
         let scope = self.body(true);
@@ -705,14 +706,14 @@ impl Gen {
         self.next_rule_of(head)
     }
 
-    /// The same for a given relation.
+    /// Like `next_rule`, for the relation `head`.
     pub fn next_rule_of(&mut self, head: usize) -> bool {
         let rel = self.rels[head].clone();
         if rel.aggregate {
             return false;
         }
         let mut scope = self.body(true);
-        // An event that schedules itself for ever would never let the macro-step end: let it count up to an end.
+        // An event that always schedules itself would never let the macro-step end, so bound the count.
         if rel.kind == Kind::Event || rel.kind == Kind::Var || rel.lattice.is_some() || self.dice.percent(30)
         {
             let Some(x) = scope.of(&T::Num).first().cloned() else { return false };
@@ -766,7 +767,7 @@ impl Gen {
         Some(form.replace('X', &x).replace('Y', &y))
     }
 
-    /// A message with an aggregate in one column; the others are variables or constants, which group.
+    /// A message with an aggregate in one column. The other columns are variables or constants, and form the group.
     fn folded_send(&mut self, rel: &Rel, scope: &Scope) -> Option<String> {
         let place = rel.cols.iter().position(|t| *t == T::Num).expect("a number");
         let mut args = Vec::new();
@@ -813,7 +814,7 @@ impl Gen {
         true
     }
 
-    /// `kv(slot, c) <= body` and the like, if there is a machine.
+    /// `kv(slot, c) <= body` or another input of the state machine, if the program has one.
     pub fn feed_rule(&mut self) -> bool {
         let inputs = self.of(&[Kind::Feed, Kind::Save]);
         if inputs.is_empty() {
@@ -878,9 +879,9 @@ impl Gen {
     }
 }
 
-/// The expression with types on its bare numbers, for a `let`: Rust finds no method on a number of no type yet.
+/// Adds type suffixes to the bare numbers of a `let` expression. Rust cannot call a method on an untyped number.
 fn suffixed(e: &str) -> String {
-    // A cast from or to a signed number has types enough.
+    // An expression with a cast already has its types.
     if e.contains(" as ") {
         return e.into();
     }

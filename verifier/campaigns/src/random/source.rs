@@ -1,13 +1,13 @@
-//! A program as parts of text: what shrinking can take away.
+//! A program as a list of text fragments, which shrinking can remove one at a time.
 
 use std::fmt::{self, Write};
 
 /// A program.
 #[derive(Clone, Default, Debug)]
 pub struct Source {
-    /// What follows the name `node` in its declaration, and the name `peer` in its.
+    /// The text that follows the names `node` and `peer` in their role declarations.
     pub roles: [String; 2],
-    /// Outside of roles: messages, requests, parameters.
+    /// Top-level declarations: messages, requests, parameters.
     pub outside: Vec<String>,
     /// In role `node`: declarations, without semicolon.
     pub declarations: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Source {
 /// A rule, or an `on` block.
 #[derive(Clone, Debug)]
 pub struct Block {
-    /// Literals of the prefix; empty for a rule by itself.
+    /// Literals of the `on` prefix. Empty for a standalone rule.
     pub prefix: Vec<String>,
     /// The rules; exactly one if there is no prefix.
     pub rules: Vec<Rule>,
@@ -27,7 +27,7 @@ pub struct Block {
 /// A rule.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// Head and operator, with `event` or `view` before it if it declares its head.
+    /// Head and operator, preceded by `event` or `view` if the rule declares its head.
     pub head: String,
     /// Literals of the body (after the prefix).
     pub body: Vec<String>,
@@ -73,7 +73,7 @@ impl fmt::Display for Rule {
 }
 
 impl Source {
-    /// All programs with one part less, those that take away most first.
+    /// Returns all programs that have one fragment fewer, with the largest removals first.
     pub fn smaller(&self) -> Vec<Source> {
         let mut all = Vec::new();
         let with = |change: &dyn Fn(&mut Source)| {
@@ -97,7 +97,7 @@ impl Source {
                         all.push(with(&|s| drop(s.rules[i].rules.remove(k))));
                     }
                 }
-                // Rules of their own instead of a block.
+                // Replace the block by standalone rules.
                 all.push(with(&|s| {
                     let block = s.rules.remove(i);
                     for rule in block.rules {

@@ -1,4 +1,4 @@
-//! What the generator knows of relations and types.
+//! The program generator's model of relations and types.
 
 /// A type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ pub enum T {
 }
 
 impl T {
-    /// As it is written.
+    /// The type's source text.
     pub fn text(&self) -> &'static str {
         match self {
             T::Num => "u64",
@@ -54,7 +54,7 @@ impl T {
     }
 }
 
-/// What a relation is.
+/// The kind of a relation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -75,16 +75,16 @@ pub enum Kind {
     Done,
     Next,
     Saved,
-    /// Made for one purpose, not used by random rules.
+    /// A special-purpose relation, which random rules do not use.
     Hidden,
 }
 
 /// A relation.
 #[derive(Clone, Debug)]
 pub struct Rel {
-    /// Its name.
+    /// The relation's name.
     pub name: String,
-    /// What it is.
+    /// The relation's kind.
     pub kind: Kind,
     /// Types of columns.
     pub cols: Vec<T>,
@@ -94,13 +94,13 @@ pub struct Rel {
     pub key: Option<usize>,
     /// The last column is a lattice: `Max` if true, else `Min`.
     pub lattice: Option<bool>,
-    /// Only invariants and other ghost state may read it.
+    /// Whether only invariants and other ghost state may read the relation.
     pub ghost: bool,
-    /// It has one rule, with an aggregate.
+    /// Whether the relation has a single rule, with an aggregate.
     pub aggregate: bool,
-    /// Its columns are known, so that rules may use it.
+    /// Whether the columns are known, so that rules may use the relation.
     pub ready: bool,
-    /// `event` or `view`, if its rule declares it.
+    /// `event` or `view`, if the relation is declared by its rule.
     pub word: Option<&'static str>,
 }
 
@@ -127,7 +127,7 @@ impl Rel {
         matches!(self.kind, Start | Message | Request | Event | Timer | Done | Saved)
     }
 
-    /// Whether its rows stay.
+    /// Whether its rows persist across ticks.
     pub fn is_state(&self) -> bool {
         matches!(self.kind, Kind::Table | Kind::Var | Kind::View | Kind::Next | Kind::Instances)
     }

@@ -1,4 +1,4 @@
-//! The search for an order.
+//! The backtracking search for a linearization.
 
 use super::Planted;
 use crate::check::Model;
@@ -7,23 +7,23 @@ use std::collections::HashSet;
 
 /// How a search ended.
 pub(super) enum Found<S> {
-    /// There is an order.
+    /// A linearization exists.
     Order,
-    /// There is none.
+    /// No linearization exists.
     Nothing(Stuck<S>),
-    /// Neither was found out.
+    /// The budget ran out first.
     OutOfBudget,
 }
 
-/// Where every order ends.
+/// The furthest point that any candidate order reached.
 pub(super) struct Stuck<S> {
-    /// The event (an answer) that no order got past. All answers before it can be explained.
+    /// The response event that no order got past. All earlier responses can be explained.
     pub event: usize,
-    /// States in which orders got stuck there, each with one order that leads to it (positions of operations).
+    /// States in which the search got stuck at `event`, each with an order (of operation indices) that leads to it.
     pub states: Vec<(S, Vec<usize>)>,
 }
 
-/// An event in the list: begin or end of an operation.
+/// A list entry: the invocation or the response of an operation.
 #[derive(Clone, Copy)]
 struct Entry {
     op: usize,
@@ -32,10 +32,10 @@ struct Entry {
     prev: usize,
 }
 
-/// The list of events that are not yet placed; 0 is its head.
+/// The linked list of events whose operations are not yet linearized. Entry 0 is the head.
 struct Events {
     entries: Vec<Entry>,
-    /// By operation: its begin, and its end if it has one.
+    /// For each operation, the entry of its invocation, and of its response if it has one.
     of: Vec<(usize, Option<usize>)>,
 }
 
@@ -103,7 +103,7 @@ impl Set {
     }
 }
 
-/// Looks for an order of all operations that are known to have happened and any of the others.
+/// Searches for a linearization of all successful operations and any subset of those with an unknown outcome.
 pub(super) fn search<M: Model>(
     model: &M,
     ops: &[Operation],
@@ -112,7 +112,7 @@ pub(super) fn search<M: Model>(
 ) -> Found<M::State> {
     let mut events = Events::new(ops, planted);
     let mut missing = ops.iter().filter(|op| op.outcome.is_ok()).count();
-    // By operation of unknown outcome: the one before it with equal arguments.
+    // For each operation with an unknown outcome, the previous such operation with equal arguments.
     let twins: Vec<Option<usize>> = (0..ops.len())
         .map(|i| {
             let same = |j: &usize| {
@@ -158,7 +158,7 @@ pub(super) fn search<M: Model>(
             at = next;
             continue;
         }
-        // An answer whose operation is not placed (or, with nothing but unknown ones left, the end): back.
+        // Backtrack: this is the response of an operation that is not linearized, or the end of the list.
         if at != 0 {
             let event = ops[op].completed.unwrap_or(0);
             if event > stuck.event {

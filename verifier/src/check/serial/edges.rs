@@ -1,19 +1,19 @@
-//! Which transaction must precede which, and why.
+//! Builds the dependency graph: which transaction must precede which, and why.
 
 use crate::check::cycle::Graph;
 use crate::check::txn::{Facts, Shape};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Wrote the version before.
+/// Write-write: the source wrote the version before the target's.
 pub(super) const WW: u8 = 0;
-/// Wrote what was read.
+/// Write-read: the source wrote the version that the target read.
 pub(super) const WR: u8 = 1;
-/// Read the version before.
+/// Read-write: the source read the version before the target's.
 pub(super) const RW: u8 = 2;
-/// Was over before the other began.
+/// Real time: the source completed before the target began.
 pub(super) const RT: u8 = 3;
 
-/// A reason to precede.
+/// The reason that one transaction precedes another.
 #[derive(Clone, Debug)]
 pub(super) struct Edge {
     pub kind: u8,
@@ -32,7 +32,7 @@ fn edge(kind: u8, why: String) -> Edge {
     Edge { kind, why, witness: None }
 }
 
-/// Edges that the reads (and the clock) show at once.
+/// Adds the edges that follow directly from the reads and, if `strict`, from real time.
 pub(super) fn known(facts: &Facts, strict: bool, graph: &mut Graph<Edge>) {
     for read in &facts.reads {
         if let Some(from) = read.from {
@@ -52,7 +52,7 @@ pub(super) fn known(facts: &Facts, strict: bool, graph: &mut Graph<Edge>) {
 }
 
 fn lists(facts: &Facts, graph: &mut Graph<Edge>) {
-    // By key: what may come next after each position of the order. Several, where nobody saw which.
+    // The writers that may be at position `at` of a key's order. Past the observed order, that is every unread writer.
     let next = |key, at: usize| -> Vec<usize> {
         let order = &facts.orders[key];
         match order.get(at) {
@@ -84,8 +84,8 @@ fn lists(facts: &Facts, graph: &mut Graph<Edge>) {
     }
 }
 
-/// Edges from what is over to what begins, without those that follow from others: only transactions that none
-/// that began after them have outlasted.
+/// Adds edges from completed transactions to those that begin later, omitting edges that follow by transitivity. A
+/// transaction stops being a source once another has begun after it and completed.
 fn real_time(facts: &Facts, graph: &mut Graph<Edge>) {
     let mut events: Vec<(usize, usize, bool)> = Vec::new();
     for (t, txn) in facts.txns.iter().enumerate() {
@@ -125,7 +125,7 @@ pub(super) fn infer(facts: &Facts, graph: &mut Graph<Edge>) {
         }
     }
     loop {
-        // A cycle is the caller's to tell.
+        // The caller reports a cycle.
         let Some(reach) = closure(facts.txns.len(), graph) else { return };
         let has = |from: usize, to: usize| reach[from][to / 64] >> (to % 64) & 1 == 1;
         let mut changed = false;
@@ -161,7 +161,7 @@ pub(super) fn infer(facts: &Facts, graph: &mut Graph<Edge>) {
     }
 }
 
-/// By node: the set of nodes that can be reached, as bits; `None` if the graph has a cycle.
+/// For each node, the bit set of reachable nodes. `None` if the graph has a cycle.
 fn closure(nodes: usize, graph: &Graph<Edge>) -> Option<Vec<Vec<u64>>> {
     let mut reach: Vec<Option<Vec<u64>>> = vec![None; nodes];
     let mut open = vec![false; nodes];
@@ -197,7 +197,7 @@ fn closure(nodes: usize, graph: &Graph<Edge>) -> Option<Vec<Vec<u64>>> {
     reach.into_iter().collect()
 }
 
-/// ` (as T[0] < T[4] in real time)`: why one precedes the other, unless that is plain.
+/// Explains why `from` precedes `to`, as a path in parentheses. Empty if there is no path.
 fn way(facts: &Facts, graph: &Graph<Edge>, from: usize, to: usize) -> String {
     let way = graph.way(from, to).unwrap_or_default();
     let how = |kind| match kind {

@@ -1,8 +1,8 @@
-//! Finds a serial order of transactions over registers, or that there is none.
+//! Searches for a serial order of transactions over registers.
 //!
-//! Transactions are placed one by one, each as soon as everything that must precede it is placed and it reads what
-//! is there. A version must not be overwritten while a reader of it is still to come. What was seen to lead nowhere
-//! (placed transactions, last writers) is remembered.
+//! The search appends ("places") one transaction at a time. A transaction fits if all its predecessors are placed, it
+//! reads the current versions, and it overwrites no version that an unplaced transaction reads. Dead ends are memoized
+//! as (placed transactions, last writers).
 
 use super::edges::Edge;
 use crate::check::Budget;
@@ -11,7 +11,7 @@ use crate::check::txn::Facts;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, HashSet};
 
-/// `None` if the budget is spent.
+/// Returns whether a serial order exists, or `None` if the budget runs out.
 pub(super) fn place(facts: &Facts, graph: &Graph<Edge>, budget: Budget) -> Option<bool> {
     let n = facts.txns.len();
     let mut keys: BTreeMap<&Value, usize> = BTreeMap::new();
@@ -38,7 +38,7 @@ pub(super) fn place(facts: &Facts, graph: &Graph<Edge>, budget: Budget) -> Optio
         }
     }
     for read in &facts.reads {
-        // Versions by writer, from 1; 0 is the initial one.
+        // A version's number is its writer's index plus 1. The initial version is 0.
         let (key, version) = (keys[&read.key], read.from.map_or(0, |t| t + 1));
         search.reads[read.by].push((key, version));
         search.awaited[key * (n + 1) + version] += 1;
@@ -47,14 +47,14 @@ pub(super) fn place(facts: &Facts, graph: &Graph<Edge>, budget: Budget) -> Optio
 }
 
 struct Search {
-    /// By transaction: how many edges lead to it from those that are not placed.
+    /// For each transaction, the number of incoming edges from unplaced transactions.
     before: Vec<usize>,
     after: Vec<Vec<usize>>,
     reads: Vec<Vec<(usize, usize)>>,
     writes: Vec<Vec<usize>>,
-    /// By key and version: how many of its readers are not placed.
+    /// For each key and version, the number of unplaced readers.
     awaited: Vec<usize>,
-    /// By key: the version that is there.
+    /// The current version of each key.
     last: Vec<usize>,
     placed: Vec<u64>,
     seen: HashSet<(Vec<u64>, Vec<usize>)>,
@@ -62,7 +62,7 @@ struct Search {
     n: usize,
 }
 
-/// A placed transaction with what it overwrote.
+/// A placed transaction, and the versions that it overwrote.
 struct Step {
     txn: usize,
     was: Vec<usize>,

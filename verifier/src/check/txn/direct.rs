@@ -1,4 +1,4 @@
-//! Resolves reads to writers, and finds what is wrong already in that.
+//! Resolves reads to their writers, and reports the anomalies that need no dependency graph.
 
 use super::{Facts, Micro, Read, Shape, Txn};
 use crate::check::{Verdict, Violation};
@@ -6,7 +6,7 @@ use crate::history::Outcome;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A write: who, and whether the same transaction wrote the key again later.
+/// A write: its transaction, and whether it is that transaction's last write to the key.
 #[derive(Clone, Copy)]
 struct Written {
     txn: usize,
@@ -55,7 +55,8 @@ pub(super) fn facts(shape: Shape, all: Vec<Txn>) -> Result<Facts, Verdict> {
     Ok(settle(shape, all, &written, &reads, &longest))
 }
 
-/// The first thing that a transaction sees of each key; later reads must follow from it and its own writes.
+/// Collects the first external read of each key by transaction `t`. Checks that later reads follow from that read and
+/// the transaction's own writes.
 fn outside(
     shape: Shape,
     all: &[Txn],
@@ -97,7 +98,7 @@ fn outside(
     Ok(())
 }
 
-/// Checks that everything seen was there to be seen.
+/// Checks that every value in `seen` was written by another transaction, and was allowed to be visible.
 fn resolve(
     all: &[Txn],
     written: &BTreeMap<(Value, Value), Written>,
@@ -132,7 +133,7 @@ fn resolve(
     Ok(())
 }
 
-/// Checks that a list has all that its writers have appended, in their order.
+/// Checks that a list contains all appends of each of its writers, in order.
 fn whole(
     all: &[Txn],
     written: &BTreeMap<(Value, Value), Written>,
@@ -157,7 +158,7 @@ fn whole(
     Ok(())
 }
 
-/// Leaves out what did not happen, and renumbers.
+/// Drops the transactions that are not known to have committed, and renumbers the rest.
 fn settle(
     shape: Shape,
     all: Vec<Txn>,

@@ -1,4 +1,4 @@
-//! From operations to steps.
+//! Parses a history's operations into transaction steps.
 
 use super::{Micro, Shape, Txn};
 use crate::check::Verdict;
@@ -17,7 +17,7 @@ pub(super) fn parse(ops: Vec<Operation>) -> Result<(Shape, Vec<Txn>), Verdict> {
             Outcome::Ok(reply) => steps(&op.f, &op.args, Some(reply)).ok_or_else(|| strange(&op))?,
             _ => args.clone(),
         };
-        // The answer repeats the steps, or it answers something else.
+        // The response must repeat the steps of the request.
         let same = args.len() == steps.len() && args.iter().zip(&steps).all(|(a, b)| asked(a) == asked(b));
         if !same {
             return Err(strange(&op));
@@ -40,7 +40,7 @@ pub(super) fn parse(ops: Vec<Operation>) -> Result<(Shape, Vec<Txn>), Verdict> {
     if lists && registers {
         return Err(Verdict::undecided("appends and writes in one history: a key is a list or a register"));
     }
-    // Nothing but reads: what they saw tells.
+    // If the history has only reads, their results show whether keys are lists.
     let saw_list =
         |s: &Micro| matches!(s, Micro::Read(_, Some(seen)) if matches!(seen[..], [Value::List(_)]));
     lists |= !registers && txns.iter().flat_map(|t| &t.steps).any(saw_list);
@@ -61,7 +61,7 @@ fn asked(step: &Micro) -> (&Value, Option<(&Value, bool)>) {
     }
 }
 
-/// Before it is known whether keys are lists, what was seen is the one raw value.
+/// Converts a read's raw result into a list of elements, once the shape of the keys is known.
 fn normal(shape: Shape, seen: Vec<Value>) -> Vec<Value> {
     match (shape, seen.into_iter().next()) {
         (_, None | Some(Value::Option(None) | Value::Unit)) => Vec::new(),
