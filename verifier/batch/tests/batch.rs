@@ -1,4 +1,4 @@
-//! Every program of the batch, random or once compiled wrongly, compiled and interpreted side by side on random inputs.
+//! Runs every program of the batch (random or regression) compiled and interpreted, side by side, on random inputs.
 
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::compiled::Compiled;

@@ -1,8 +1,8 @@
-//! Faults planted in generated code, one at a time: comparing with the interpreter must show each kind.
+//! Injects bugs into generated code, one at a time. The comparison with the interpreter must detect each kind.
 //!
-//! A fault at some place may change nothing that can be seen (an index that no rule reads, a program that never
-//! comes by). So each kind is planted in several places, and one of them must show. Without environment
-//! variables a few programs have a part of all kinds.
+//! A bug at one site may have no visible effect (an index that no rule reads, or code that never runs). Each kind is
+//! therefore injected at several sites, and at least one must be detected. Without environment variables, the test has
+//! a few programs and only some of the kinds.
 
 use anabranch_campaigns::campaign::misprints;
 use anabranch_campaigns::campaign::run::{Inputs, Program, Ran, run};
@@ -11,10 +11,10 @@ use anabranch_verifier::engine::caught;
 use anabranch_verifier::random::Dice;
 use std::collections::BTreeMap;
 
-/// Runs of a program with a fault, each with other inputs.
+/// Runs per mutant, each with different inputs.
 const ROUNDS: u64 = 20;
 
-/// Kinds that a run in CI must notice, at least.
+/// The minimum number of kinds that a run in CI must detect.
 const KINDS: usize = 20;
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ fn faults_in_generated_code_are_noticed() {
                 ran.unwrap_or_else(|panic| Ran { difference: Some(panic), ..Ran::default() }).difference
             })
         };
-        // Without a fault there is no difference, or the others mean nothing.
+        // Without a bug there must be no difference, or the other results mean nothing.
         assert_eq!(differs(None), None, "{name}");
         std::panic::set_hook(Box::new(|_| {}));
         for (number, kind) in (0..).zip(*kinds) {

@@ -1,4 +1,4 @@
-//! Random programs under speculative durability: clients are told nothing that they could not be told under group commit.
+//! Random programs under speculative durability: clients see only histories that group commit could also produce.
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::Layout;
@@ -9,7 +9,7 @@ fn compared(runtime: Runtime, seeds: u64) -> impl Iterator<Item = (&'static str,
     anabranch_batch::RELAYS.iter().map(move |(text, protocol)| {
         let mut tester =
             Tester::new(protocol(), Layout::of(&[1, 1, 1]), Default::default()).expect("it fits");
-        // A crash loses requests on their way.
+        // A crash loses requests in flight.
         tester.answers = false;
         (*text, against_group_commit(&tester, runtime, seeds).expect("the abstract world runs it"))
     })

@@ -1,14 +1,14 @@
-//! Histories as EDN: one map per line, as Jepsen's `history.edn`, for Elle, Knossos and what else reads those.
+//! Writes histories as EDN, one map per line as in Jepsen's `history.edn`, for Elle, Knossos and similar tools.
 //!
 //! ```text
 //! {:index 0, :time 1500000, :type :invoke, :process 0, :f :put, :value ["k" 1]}
 //! ```
 //!
-//! The form is natural rather than exact (there is no reader): tuples and lists are vectors, `()` and `None` are
-//! `nil`, `Some(x)` is `x`, an enum's variant is a keyword or, with fields, a vector that begins with one. So a
-//! transaction, a list of `append(k, v)` and `r(k, None)`, comes out as Elle reads it: `[[:append 1 2] [:r 1 nil]]`.
-//! An `ok` whose answer is `()` repeats what was asked, as Jepsen's do (`:write 3` is answered `:write 3`).
-//! Bytes are hexadecimal strings, addresses, ids and requests strings.
+//! The encoding is idiomatic but lossy, and there is no reader. Tuples and lists are vectors, `()` and `None` are
+//! `nil`, and `Some(x)` is `x`. An enum variant is a keyword or, if it has fields, a vector that starts with the
+//! keyword. A transaction of `append(k, v)` and `r(k, None)` thus has the form that Elle reads:
+//! `[[:append 1 2] [:r 1 nil]]`. As in Jepsen, an `ok` whose response is `()` repeats the arguments (`:write 3`
+//! completes as `:write 3`). Bytes are hexadecimal strings. Addresses, ids and request ids are strings.
 
 use super::value::hex;
 use super::{History, Kind, Process};
@@ -26,7 +26,7 @@ pub fn write(history: &History) -> String {
                 asked.insert(event.process, &event.value);
                 &event.value
             }
-            // Who is told nothing but that it happened, is told what happened.
+            // An empty response is written as the request's arguments.
             Kind::Ok if event.value == Value::Unit => {
                 asked.get(&event.process).copied().unwrap_or(&event.value)
             }
@@ -51,7 +51,7 @@ pub fn write(history: &History) -> String {
     out
 }
 
-/// A keyword; Rust's `a::b` would not be one, so it is a string then.
+/// Formats a name as a keyword, or as a string if it is not a valid keyword (such as `a::b`).
 fn keyword(name: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.?!*+<>=".contains(c);
     if !name.is_empty() && name.chars().all(fits) {
@@ -93,7 +93,7 @@ pub fn value(v: &Value, out: &mut String) {
         Value::Bool(b) => {
             let _ = write!(out, "{b}");
         }
-        // Beyond 64 bits EDN wants the suffix of arbitrary precision.
+        // EDN requires the suffix `N` for integers beyond 64 bits.
         Value::Int(n) => {
             let _ = write!(out, "{n}{}", if i64::try_from(*n).is_ok() { "" } else { "N" });
         }

@@ -6,19 +6,19 @@
 //! {"index":2,"time":3000000,"type":"info","process":1,"f":"get","value":"k","error":"timeout"}
 //! ```
 //!
-//! `time` is in nanoseconds, as Jepsen has it; values are as [`super::value`] says; `error` only where there is one.
+//! `time` is in nanoseconds, as in Jepsen. [`super::value`] defines the encoding of values. `error` is optional.
 
 use super::value::{from_json, to_json};
 use super::{Event, History, Kind, Process};
 use serde_json::{Value as Json, json};
 use std::fmt;
 
-/// A line that is no event.
+/// A line that is not a valid event.
 #[derive(Debug)]
 pub struct LineError {
-    /// The line, from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// A description of the error.
     pub problem: String,
 }
 
@@ -50,7 +50,7 @@ pub fn write(history: &History) -> String {
     out
 }
 
-/// Reads a history. Empty lines are skipped; without `index`, events are numbered as they come.
+/// Reads a history. Empty lines are skipped. Events without an `index` are numbered in order.
 pub fn read(text: &str) -> Result<History, LineError> {
     let mut events = Vec::new();
     for (at, line) in anabranch_core::saved::normalize(text).lines().enumerate() {

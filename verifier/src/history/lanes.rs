@@ -1,29 +1,30 @@
-//! Histories drawn as lanes, to be read and written by people.
+//! A text notation for histories, with one lane per client, that is easy to read and write by hand.
 //!
 //! ```text
 //! 0: [write 1]    [write 2 ?   [read -> 2]
 //! 1:          [read -> 1       ]
 //! ```
 //!
-//! A line is a client. `[` stands where an operation begins, and where it ends stands `]` (ok), `!` (fail) or `?`
-//! (info); an operation without an end stays open. Columns are time; in one column, beginnings come before ends and
-//! then upper lanes before lower ones. Within: name, arguments, `->`, answer. Values are integers, `true`, `nil`
-//! (`None`), `some(x)`, `()`, tuples `(a b)`, lists `{a b}`, and words, which are strings. No argument is `()`, several
-//! are a tuple.
+//! Each line is a client. An operation starts at `[`, and ends at `]` (ok), `!` (fail) or `?` (info). An operation
+//! without an end stays open. Columns are time. Within a column, starts come before ends, and upper lanes before lower.
 //!
-//! Of a transaction only the steps are written: `x+1` appends 1 to x, `x=1` writes it, `x:1`, `x:{1 2}` and `x:nil`
-//! read.
+//! An operation has a name, arguments, and optionally `->` and a response. Values are integers, `true`, `nil` (`None`),
+//! `some(x)`, `()`, tuples `(a b)`, lists `{a b}`, and words, which are strings. No arguments means `()`, and several
+//! form a tuple.
+//!
+//! A transaction lists only its steps: `x+1` appends 1 to x, `x=1` writes 1, and `x:1`, `x:{1 2}` and `x:nil` are
+//! reads.
 
 use super::{History, Recorder};
 use anabranch_core::value::Value;
 use std::fmt;
 
-/// What is wrong with a drawing.
+/// A syntax error in the lane notation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LaneError {
     /// The lane, from 0.
     pub lane: usize,
-    /// What is wrong.
+    /// A description of the error.
     pub problem: String,
 }
 
@@ -41,7 +42,7 @@ enum What {
     Info,
 }
 
-/// Reads a drawing.
+/// Parses a history in the lane notation.
 pub fn read(text: &str) -> Result<History, LaneError> {
     let mut events: Vec<(usize, bool, usize, What)> = Vec::new();
     let lanes: Vec<&str> = text.lines().filter(|l| !l.trim().is_empty()).collect();
@@ -127,7 +128,7 @@ fn step(word: &str, told: bool) -> Result<Value, String> {
     Ok(Value::Variant(index, name.into(), [key, second].into()))
 }
 
-/// Words, where what stands in brackets is one.
+/// Splits `text` at whitespace, except inside brackets.
 fn split(text: &str) -> Result<Vec<String>, String> {
     let (mut words, mut word, mut depth) = (Vec::new(), String::new(), 0usize);
     for c in text.chars() {

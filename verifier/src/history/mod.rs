@@ -1,18 +1,16 @@
-//! Histories: what clients asked and what they were told, in Jepsen's form.
+//! Histories of clients' requests and responses, in Jepsen's format.
 //!
-//! A history is a list of [`Event`]s in real-time order. A *process* is a logical thread: it has at most one
-//! operation open, opened by an [`Kind::Invoke`] and closed by
-//! - [`Kind::Ok`]: it happened, and this is the answer;
-//! - [`Kind::Fail`]: it did not happen and never will;
-//! - [`Kind::Info`]: nobody knows. It may have happened, may happen at any later time, or never. The process
-//!   is spent; its client goes on under a new number (its old one plus the number of clients, as Jepsen does).
+//! A history is a list of [`Event`]s in real-time order. A *process* is a logical thread with at most one open
+//! operation, which starts with [`Kind::Invoke`] and ends with one of:
+//! - [`Kind::Ok`]: the operation happened, and the event holds the response;
+//! - [`Kind::Fail`]: the operation did not happen and never will;
+//! - [`Kind::Info`]: the outcome is unknown. The operation may take effect at any time after its invocation, or never.
+//!   As in Jepsen, the client continues as a new process: its old number plus the number of clients.
 //!
-//! An operation that is never closed is as unknown as one closed by `info`.
+//! An operation that never ends counts as `info`.
 //!
-//! [`Recorder`] writes histories, [`History::operations`] pairs invocations with completions, [`json`] and
-//! [`edn`] are the forms on disk.
-//!
-//! Omitted: Jepsen's nemesis events (faults are told by a [`Trace`](crate::trace::Trace)).
+//! [`Recorder`] writes histories, and [`History::operations`] pairs invocations with completions. [`json`] and [`edn`]
+//! are the file formats. Jepsen's nemesis events are omitted: a [`Trace`](crate::trace::Trace) records the faults.
 
 pub mod edn;
 pub mod json;
@@ -30,21 +28,21 @@ use anabranch_core::value::Value;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Process(pub u64);
 
-/// What an event says of its operation.
+/// The type of an event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
-    /// It begins.
+    /// The operation starts.
     Invoke,
-    /// It happened.
+    /// The operation happened.
     Ok,
-    /// It did not happen, and never will.
+    /// The operation did not happen, and never will.
     Fail,
-    /// It may have happened, or may still.
+    /// The outcome is unknown: the operation may have happened, or may still happen.
     Info,
 }
 
 impl Kind {
-    /// Jepsen's word.
+    /// The name in Jepsen's format.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Invoke => "invoke",
@@ -53,7 +51,7 @@ impl Kind {
             Kind::Info => "info",
         }
     }
-    /// The kind with a name.
+    /// Parses a name in Jepsen's format.
     pub fn named(name: &str) -> Option<Kind> {
         [Kind::Invoke, Kind::Ok, Kind::Fail, Kind::Info].into_iter().find(|k| k.name() == name)
     }
@@ -64,18 +62,18 @@ impl Kind {
 pub struct Event {
     /// Position in the history.
     pub index: usize,
-    /// Virtual time in microseconds. (On disk: nanoseconds, as Jepsen has it.)
+    /// Virtual time in microseconds. Files use nanoseconds, as Jepsen does.
     pub time_us: u64,
-    /// Who.
+    /// The process that runs the operation.
     pub process: Process,
-    /// What.
+    /// The event's type.
     pub kind: Kind,
     /// The request's name; the same in an invocation and its completion.
     pub f: String,
-    /// Of an invocation: the arguments. Of `ok`: the answer. Of `fail` and `info`: the arguments again.
-    /// Several columns are a tuple, one is itself, none is [`Value::Unit`].
+    /// The response for `ok`, and the arguments for all other kinds. Several columns form a tuple, a single column is
+    /// the value itself, and no column is [`Value::Unit`].
     pub value: Value,
-    /// Why it failed, or why nothing is known.
+    /// Why the operation failed, or why its outcome is unknown.
     pub error: Option<String>,
 }
 
@@ -92,11 +90,11 @@ impl History {
         operation::pair(self)
     }
 
-    /// The history in another vocabulary: `rename` says for each operation what it is called, what it was asked
-    /// and what became of it, in the words of a checker's model; `None` leaves it out. (To Knossos a compare-and-swap
-    /// that was told `false` is a failure.)
+    /// Translates the history into the operations of a checker's model. `rename` returns each operation's new name,
+    /// arguments and outcome, or `None` to drop it. For example, Knossos treats a compare-and-swap that returned
+    /// `false` as failed.
     ///
-    /// An operation that had no end keeps none, so that its outcome stays unknown whatever `rename` says.
+    /// An operation without a completion gets none, so its outcome stays unknown whatever `rename` returns.
     pub fn project(
         &self,
         mut rename: impl FnMut(&Operation) -> Option<(String, Value, Outcome)>,

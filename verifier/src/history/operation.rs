@@ -1,4 +1,4 @@
-//! Operations: an invocation with what became of it.
+//! Operations: invocations paired with their outcomes.
 
 use super::{Event, History, Kind, Process};
 use anabranch_core::value::Value;
@@ -8,45 +8,45 @@ use std::fmt;
 /// An invocation with its completion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Who.
+    /// The process that ran the operation.
     pub process: Process,
     /// The request's name.
     pub f: String,
-    /// What was asked.
+    /// The request's arguments.
     pub args: Value,
-    /// What became of it.
+    /// How the operation ended.
     pub outcome: Outcome,
     /// Index of the invocation's event.
     pub invoked: usize,
-    /// Index of the completion's event, if there is one. Of an unknown outcome it bounds nothing: the operation
-    /// may take effect later.
+    /// Index of the completion's event, if there is one. If the outcome is unknown, the operation may still take effect
+    /// after that event.
     pub completed: Option<usize>,
 }
 
-/// What became of an operation.
+/// How an operation ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It happened, with this answer.
+    /// The operation happened, with this response.
     Ok(Value),
-    /// It did not happen and never will.
+    /// The operation did not happen and never will.
     Failed,
-    /// Nobody knows.
+    /// The operation may or may not take effect.
     Unknown,
 }
 
 impl Outcome {
-    /// Whether it is known to have happened.
+    /// Whether the operation is known to have happened.
     pub fn is_ok(&self) -> bool {
         matches!(self, Outcome::Ok(_))
     }
 }
 
 impl Operation {
-    /// Index of the event by which it must have taken effect; `None` if it may do so at any time.
+    /// Index of the event by which the operation must have taken effect. `None` if it is not known to have happened.
     pub fn returned(&self) -> Option<usize> {
         self.completed.filter(|_| self.outcome.is_ok())
     }
-    /// The answer, if there is one.
+    /// The response, if there is one.
     pub fn reply(&self) -> Option<&Value> {
         match &self.outcome {
             Outcome::Ok(value) => Some(value),
@@ -71,10 +71,10 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A list of events that is no history.
+/// The reason that a list of events is not a valid history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryError {
-    /// A process invoked although its last operation is open, or ended in `info`.
+    /// A process invoked an operation although its previous one is open, or ended in `info`.
     Busy {
         /// The event.
         index: usize,

@@ -1,10 +1,10 @@
-//! Writes a history as it happens.
+//! Records a history while a run proceeds.
 
 use super::{Event, History, Kind, Process};
 use anabranch_core::value::Value;
 
-/// Writes the history of some clients, numbered from 0, and gives them process numbers: a client begins as the
-/// process of its own number; after an unknown outcome it continues as that plus the number of clients.
+/// Records the history of clients numbered from 0, and assigns process numbers. A client's first process has the
+/// client's number. After each unknown outcome, the process number grows by the number of clients.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     processes: Vec<Process>,
@@ -13,7 +13,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// For so many clients.
+    /// Creates a recorder for `clients` clients.
     pub fn new(clients: usize) -> Recorder {
         Recorder {
             processes: (0..clients as u64).map(Process).collect(),
@@ -22,46 +22,46 @@ impl Recorder {
         }
     }
 
-    /// A client asks.
+    /// Records that a client sends a request.
     ///
     /// # Panics
-    /// If the client has not had its last answer: a client is one thread.
+    /// If the client's previous operation is still open.
     pub fn invoke(&mut self, client: usize, time_us: u64, f: &str, args: Value) {
         assert!(self.open[client].is_none(), "client {client} asks before its last operation is closed");
         self.open[client] = Some((f.to_owned(), args.clone()));
         self.push(client, time_us, Kind::Invoke, f.to_owned(), args, None);
     }
 
-    /// A client is answered.
+    /// Records that a client gets a response.
     pub fn ok(&mut self, client: usize, time_us: u64, reply: Value) {
         let (f, _) = self.close(client);
         self.push(client, time_us, Kind::Ok, f, reply, None);
     }
 
-    /// A client is told that it did not happen and will not.
+    /// Records that a client's operation did not happen and never will.
     pub fn fail(&mut self, client: usize, time_us: u64, error: &str) {
         let (f, args) = self.close(client);
         self.push(client, time_us, Kind::Fail, f, args, Some(error.to_owned()));
     }
 
-    /// A client gives up; its process number is spent.
+    /// Records an unknown outcome, such as a timeout. The client continues as a new process.
     pub fn info(&mut self, client: usize, time_us: u64, error: &str) {
         let (f, args) = self.close(client);
         self.push(client, time_us, Kind::Info, f, args, Some(error.to_owned()));
         self.processes[client].0 += self.processes.len() as u64;
     }
 
-    /// Whether the client waits for an answer.
+    /// Whether the client has an open operation.
     pub fn is_open(&self, client: usize) -> bool {
         self.open[client].is_some()
     }
 
-    /// What was written so far.
+    /// The history recorded so far.
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// The history. Operations that are open stay so, which means unknown.
+    /// Returns the history. Open operations stay open, which means that their outcome is unknown.
     pub fn finish(self) -> History {
         self.history
     }

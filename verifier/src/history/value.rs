@@ -51,7 +51,7 @@ pub fn to_json(value: &Value) -> Json {
     }
 }
 
-/// The value that a JSON text stands for; `None` if it is none of the forms above.
+/// Decodes a value. Returns `None` if `json` has none of the forms in the module's table.
 pub fn from_json(json: &Json) -> Option<Value> {
     let all = |items: &[Json]| items.iter().map(from_json).collect::<Option<Vec<_>>>();
     Some(match json {

@@ -1,7 +1,7 @@
 //! Campaigns: many seeds, on several threads, until one fails or all have run.
 //!
-//! What a campaign finds does not depend on the number of threads: seeds are taken in order, and of those that fail
-//! the first counts.
+//! The result does not depend on the number of threads: seeds are started in order, and the lowest failing seed is
+//! reported.
 
 use super::check::Check;
 use super::faults::{Faults, Kind, Tally};
@@ -20,26 +20,26 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// What to do.
+/// Options of a campaign.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many seeds.
+    /// The number of seeds.
     pub seeds: u64,
-    /// The first of them.
+    /// The first seed.
     pub first: u64,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
-    /// Every so many runs one is compared with the interpreter, tick by tick; 0: none.
+    /// Compare every `compare`-th run with the interpreter, tick by tick. 0 disables the comparison.
     pub compare: u64,
-    /// While some rule has given nothing in those runs, others are compared, too, for at most so many ticks.
+    /// Maximum number of extra ticks to compare, in other runs, while some rule has not fired in any compared run.
     pub watch: u64,
-    /// At most so many events to make a counterexample small; 0: it stays as it is.
+    /// Maximum number of events spent on shrinking a counterexample. 0 disables shrinking.
     pub shrink: u64,
-    /// What runs are like.
+    /// The size, length and faults of runs.
     pub shape: Shape,
-    /// So many faults must happen in each run: one in which fewer did is run again with more of them planned.
+    /// Minimum number of faults per run. A run with fewer is repeated with more faults planned.
     pub least_faults: u64,
-    /// So many requests must be answered in each run.
+    /// Minimum number of requests that must get a response in each run.
     pub least_answered: u64,
 }
 
@@ -59,13 +59,13 @@ impl Default for Options {
     }
 }
 
-/// Events that shrinking may cost, unless said otherwise.
+/// The default budget for shrinking, in events.
 pub const SHRINK: u64 = 10_000_000;
 
-/// How often a run is tried with more faults, until enough of them happen.
+/// Maximum number of times that a run is repeated with more faults to reach `least_faults`.
 const MORE_FAULTS: u64 = 20;
 
-/// How a number is spread over runs.
+/// The distribution of a number over runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Spread(BTreeMap<u64, u64>);
 
@@ -76,7 +76,7 @@ impl Spread {
     fn merge(&mut self, other: Spread) {
         other.0.into_iter().for_each(|(n, runs)| *self.0.entry(n).or_default() += runs);
     }
-    /// The least, the median and the greatest; `None` of no runs.
+    /// The minimum, median and maximum. `None` if there were no runs.
     pub fn range(&self) -> Option<[u64; 3]> {
         let runs: u64 = self.0.values().sum();
         let mut before = 0;
@@ -86,7 +86,7 @@ impl Spread {
         })?;
         Some([*self.0.first_key_value()?.0, *median.0, *self.0.last_key_value()?.0])
     }
-    /// In how many runs it was at least this.
+    /// The number of runs in which the value was at least `n`.
     pub fn at_least(&self, n: u64) -> u64 {
         self.0.range(n..).map(|(_, runs)| runs).sum()
     }
@@ -99,23 +99,23 @@ impl fmt::Display for Spread {
     }
 }
 
-/// How far a campaign is.
+/// A progress report from a campaign.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
-    /// Seeds have run.
+    /// Another seed has finished.
     Ran {
-        /// How many.
+        /// The number of finished seeds.
         done: u64,
-        /// Of so many.
+        /// The total number of seeds.
         seeds: u64,
         /// Messages so far.
         messages: u64,
-        /// Since it began.
+        /// Time since the campaign started.
         elapsed: Duration,
     },
-    /// One failed. It is made small now.
+    /// A run failed, and shrinking starts.
     Found(&'a Failure),
-    /// It was made smaller.
+    /// Shrinking found a smaller failing run.
     Smaller(&'a Shrunk),
 }
 
@@ -124,11 +124,11 @@ pub enum Progress<'a> {
 pub struct Failure {
     /// Its seed.
     pub seed: u64,
-    /// The run as it was drawn.
+    /// The run as generated, before shrinking.
     pub plan: Plan,
-    /// What went wrong in it.
+    /// The violation in that run.
     pub violation: Violation,
-    /// Events until then.
+    /// The number of events until the violation.
     pub events: u64,
     /// The smallest run found that fails in the same way.
     pub shrunk: Option<Shrunk>,
@@ -138,7 +138,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The smallest run there is, and what goes wrong in it.
+    /// The smallest known failing run, and its violation.
     pub fn smallest(&self) -> (&Plan, &Violation) {
         self.shrunk.as_ref().map_or((&self.plan, &self.violation), |s| (&s.plan, &s.violation))
     }
@@ -178,62 +178,62 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What a campaign showed.
+/// The results of a campaign.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Runs without a finding.
+    /// Runs without a violation.
     pub passed: u64,
-    /// Messages that nodes took, requests and replies included.
+    /// Messages received, including requests and replies.
     pub messages: u64,
-    /// Events of the worlds.
+    /// Simulation events of all runs.
     pub events: u64,
     /// Ticks.
     pub ticks: u64,
-    /// Ticks that the interpreter did as well.
+    /// Ticks that were compared with the interpreter.
     pub compared: u64,
-    /// Where nodes speculate: how often one went back, and how often one was cut off.
+    /// Under speculative durability, the number of rollbacks.
     pub undone: u64,
-    /// See [`Report::undone`].
+    /// Under speculative durability, the number of times that a node was fenced.
     pub cut_off: u64,
     /// Virtual time of all runs, in microseconds.
     pub span_us: u64,
-    /// Requests by how they ended: answered, failed, unknown.
+    /// Requests by outcome: answered, failed, unknown.
     pub requests: [u64; 3],
-    /// Those that failed because the protocol refused them.
+    /// Requests that failed because the protocol refused them.
     pub refused: u64,
     /// Requests answered in each run.
     pub answered: Spread,
     /// Faults that happened in each run.
     pub fault_counts: Spread,
-    /// The first seed in whose run fewer faults happened, or fewer requests were answered, than was asked for.
+    /// The first seed whose run fell short of [`Options::least_faults`] or [`Options::least_answered`].
     pub meagre: Option<u64>,
-    /// Faults that really happened.
+    /// Faults that actually happened.
     pub faults: Tally,
-    /// `sometimes` properties that held in some run, and all that there are.
+    /// `sometimes` and `eventually` properties that held in some run.
     pub held: BTreeSet<String>,
     /// All `sometimes` properties.
     pub sometimes: BTreeSet<String>,
-    /// What was reached of the protocol.
+    /// The campaign's coverage of the protocol.
     pub reach: Reach,
-    /// What was never tried: requests, nodes, rules. It is told, and no more.
+    /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
     pub untried: Vec<String>,
-    /// Faults that were asked for and cannot happen in this deployment.
+    /// Requested faults that cannot happen in this deployment.
     pub left_out: Vec<String>,
-    /// What was configured and never happened: the campaign did not test what it says.
+    /// Reasons that the campaign is vacuous: something that it should have exercised never happened.
     pub vacuous: Vec<String>,
     /// The first seed that failed.
     pub failure: Option<Failure>,
-    /// How long it took.
+    /// The campaign's wall-clock time.
     pub elapsed: Duration,
 }
 
 impl Report {
-    /// Nothing was found, and what was configured has happened.
+    /// Whether the campaign found no violation and is not vacuous.
     pub fn pass(&self) -> bool {
         self.failure.is_none() && self.vacuous.is_empty()
     }
 
-    /// Simulated messages a second, all threads together.
+    /// Simulated messages per second, over all threads.
     pub fn rate(&self) -> f64 {
         self.messages as f64 / self.elapsed.as_secs_f64().max(1e-9)
     }
@@ -320,7 +320,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// For a kind of faults that never happened, at most so many seeds are run again, with [`DENSE`] times as many of it planned.
+/// If a kind of fault never happened, up to this number of seeds is rerun with [`DENSE`] times its rate.
 const DENSE_RUNS: u64 = 50;
 const DENSE: f64 = 25.0;
 
@@ -338,7 +338,7 @@ pub fn campaign(
     let options = &options;
     let next = AtomicU64::new(0);
     let (done, messages) = (AtomicU64::new(0), AtomicU64::new(0));
-    // Seeds from here on need not run.
+    // Runs with this number or a higher one are skipped.
     let stop = AtomicU64::new(options.seeds);
     let found: Mutex<Option<(u64, Plan, Outcome)>> = Mutex::new(None);
     let work = |tester: &Tester| {
@@ -351,7 +351,7 @@ pub fn campaign(
             let seed = options.first + number;
             let mut plan = tester.plan(&options.shape, workload, seed);
             let compare = options.compare > 0 && number.is_multiple_of(options.compare);
-            // The interpreter follows no speculation, so it then has a run of its own.
+            // The interpreter does not support speculation, so the comparison then gets a separate run.
             let (compare, besides) = (compare && !plan.vary.speculates, compare && plan.vary.speculates);
             let run = |plan: &Plan| if compare { tester.run_compared(plan) } else { tester.run(plan) };
             let mut outcome = run(&plan);
@@ -398,7 +398,7 @@ pub fn campaign(
         }
     });
     let mut found = found.into_inner().expect("as before");
-    // Some kinds strike only where something is under way, which in a quiet protocol it seldom is.
+    // Some kinds of faults take effect only while something is in flight, which is rare in a quiet protocol.
     for number in 0..options.seeds.min(DENSE_RUNS) {
         let faults = options.shape.faults.missing(&report.faults, DENSE);
         if found.is_some() || faults == Faults::none() {
@@ -449,18 +449,19 @@ pub fn campaign(
     Ok(report)
 }
 
-/// A campaign in a test: panics if it does not pass, and says how to look at the run that failed, which it
-/// saves in the folder that `ANABRANCH_COUNTEREXAMPLES` names, or else in `counterexamples`. Prints what [`Report::untried`] says of properties, requests and timers.
+/// Runs a campaign in a test, and prints the entries of [`Report::untried`] about properties, requests and timers.
+///
+/// A failing run is saved in the directory that `ANABRANCH_COUNTEREXAMPLES` names, by default `counterexamples`.
 ///
 /// # Panics
-/// If something is wrong, or the campaign is vacuous.
+/// If the campaign is vacuous or finds a violation. For a violation, the message says how to replay the run.
 pub fn must_pass(
     make: &(dyn Fn() -> Result<Tester, Vec<String>> + Sync),
     workload: &Workload,
     options: &Options,
 ) -> Report {
     let mut options = options.clone();
-    // Tests are not optimised, and what their checks cost is not counted.
+    // Use a smaller budget: test builds are not optimized, and the budget does not count the cost of their checks.
     options.shrink = options.shrink.min(SHRINK / 20);
     let report = campaign(make, workload, &options, &found_at_once);
     let report = report.unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
@@ -475,17 +476,18 @@ pub fn must_pass(
         }
     }
     assert!(report.vacuous.is_empty(), "vacuous: {}\n{report}", report.vacuous.join("; "));
-    // Past the test's capture, which shows nothing of one that passes. Rules are watched in too few runs to be worth that.
+    // Bypass the test's output capture, which hides a passing test's output. Skip rules: too few runs track their
+    // coverage.
     for what in report.untried.iter().filter(|what| what.starts_with('`')) {
         let _ = writeln!(std::io::stderr(), "not tried: {what}");
     }
     report
 }
 
-/// Says what was found before it is made small, which may take minutes.
+/// A progress callback that prints a violation immediately, because shrinking may take minutes.
 pub fn found_at_once(progress: &Progress<'_>) {
     if let Progress::Found(failure) = progress {
-        // Not by `eprintln!`, which a test keeps to itself until it ends.
+        // The test harness would capture `eprintln!` until the test ends.
         let _ = writeln!(
             std::io::stderr(),
             "seed {}: {}\nShrinking the counterexample.",
@@ -495,7 +497,7 @@ pub fn found_at_once(progress: &Progress<'_>) {
     }
 }
 
-/// What was configured and never happened.
+/// Fills in what the campaign did not exercise, and whether that makes it vacuous.
 fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     let properties = tester.properties();
     let sometimes = (0..properties.len()).map(|i| properties.of(i));
@@ -585,13 +587,13 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     }
 }
 
-/// A check that is a closure over the end of a run.
+/// A check that calls a closure at the end of a run.
 pub struct AtEnd<F> {
-    /// Its name.
+    /// The name under which a violation is reported.
     pub name: &'static str,
-    /// For how long the world must go on before it is fair.
+    /// See [`Check::rest_us`].
     pub rest_us: u64,
-    /// What is wrong, if anything.
+    /// The closure, which returns an error for a violation.
     pub check: F,
 }
 

@@ -1,4 +1,4 @@
-//! What is asked of a run: the protocol's own properties, that requests end, and checks of the user's.
+//! The checks of a run: the protocol's properties, that requests get responses, and the user's own checks.
 
 use super::Violation;
 use super::client::{Call, End as CallEnd};
@@ -13,39 +13,39 @@ use anabranch_core::wire::Reader;
 use anabranch_lang::ir::{PropertyKind, RelId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A check besides the protocol's properties. One is made for every run.
+/// A check in addition to the protocol's properties. Each run gets a new instance.
 pub trait Check {
-    /// What a violation is reported as.
+    /// The name under which a violation is reported.
     fn name(&self) -> &'static str;
-    /// For how long after faults have stopped and clients are done the world must go on before [`Check::end`] is
-    /// fair. (It ends earlier if nothing is left to happen.)
+    /// How long the run must continue before [`Check::end`] is called, once faults have stopped and clients are done.
+    /// The run ends earlier if nothing is left to happen.
     fn rest_us(&self) -> u64 {
         0
     }
-    /// The requests that it is about. A campaign in which one of them was never answered is vacuous.
+    /// The requests that the check covers. A campaign is vacuous if one of them never got a response.
     fn requests(&self) -> &[&'static str] {
         &[]
     }
-    /// Whether that holds of all others, too, if they were asked.
+    /// Whether the check also covers every other request that was sent.
     fn is_about_all(&self) -> bool {
         false
     }
-    /// A node has told the application a durable event.
+    /// Called when a node delivers a durable event to the application.
     fn told(&mut self, _node: u32, _event: &str, _row: &[Value]) {}
-    /// The run is over: what is wrong, if anything.
+    /// Called at the end of the run. Returns an error for a violation.
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String>;
 }
 
-/// A node that is cut off so soon after a request was made may have had it.
+/// A node that is fenced within this time after a request was sent may have lost that request.
 const UNDER_WAY_US: u64 = 1_000_000;
 
-/// A run's end, for checks.
+/// The finished run, as passed to checks.
 pub struct RunEnd<'a> {
-    /// The run.
+    /// The run's plan.
     pub plan: &'a Plan,
-    /// What clients asked and were told, by time of asking.
+    /// The clients' requests and their outcomes, in order of invocation.
     pub calls: &'a [Call],
-    /// For reading arguments and answers.
+    /// Schemas for decoding arguments and responses.
     pub shapes: &'a Shapes,
 }
 
@@ -54,14 +54,14 @@ impl RunEnd<'_> {
     pub fn args(&self, call: &Call) -> Vec<Value> {
         self.shapes.args(call.tag, &call.args)
     }
-    /// The columns of a call's answer, if it was answered.
+    /// The columns of a call's response, if it got one.
     pub fn reply(&self, call: &Call) -> Option<Vec<Value>> {
         match &call.end {
             CallEnd::Ok(bytes) => Some(self.shapes.reply(call.tag, bytes)),
             _ => None,
         }
     }
-    /// An error unless the protocol has these requests: a check of one that is misspelt would always pass.
+    /// Fails unless the protocol has these requests. A check of a misspelt request would always pass.
     fn has_requests(&self, names: &[&str]) -> Result<(), String> {
         let is_unknown = |name: &&&str| self.shapes.requests.iter().flatten().all(|r| r.name != **name);
         names
@@ -75,7 +75,7 @@ impl RunEnd<'_> {
     }
 }
 
-/// Calls as a history in Jepsen's form.
+/// Converts calls into a history in Jepsen's format.
 pub fn history(plan: &Plan, calls: &[Call], shapes: &Shapes) -> History {
     let mut moments: Vec<(u64, u8, usize)> = Vec::new();
     for (i, call) in calls.iter().enumerate() {
@@ -84,7 +84,7 @@ pub fn history(plan: &Plan, calls: &[Call], shapes: &Shapes) -> History {
             moments.push((call.ended_us, 0, i));
         }
     }
-    // At one time answers come first: then a client's next request is after its last one's end.
+    // At equal times, responses sort first, so that a client's next request follows the end of its previous one.
     moments.sort_unstable();
     let mut recorder = Recorder::new(plan.clients.len());
     for (at, kind, i) in moments {
@@ -118,31 +118,31 @@ pub(super) struct Checks<'p> {
     /// By role: relations that properties read, with their names.
     reads: Vec<Vec<(RelId, String)>>,
     ghosts: bool,
-    /// Look when a node has had so many macro-steps.
+    /// Properties are evaluated when a node has run this number of macro-steps.
     every: u32,
-    /// By node: macro-steps since the last look.
+    /// For each node, the macro-steps since the last evaluation.
     passed: Vec<u32>,
-    /// By node, its rows at the last look: a list for each of `reads`.
+    /// For each node, its rows at the last evaluation: one list for each entry of `reads`.
     seen: Vec<Vec<Vec<Value>>>,
     own: Vec<Box<dyn Check>>,
     /// The requests that must be answered.
     answers: Vec<&'static str>,
-    /// When nodes ended that were cut off: crashes that no plan has.
+    /// Times at which fenced nodes exited. These crashes are not in the plan.
     pub cut_off_us: Vec<u64>,
-    /// When the last node came back that a fault had stopped. A crash that waits for a point lasts longer than was planned.
+    /// When the last node stopped by a fault restarted. A crash that waits for a crash point ends later than planned.
     pub back_us: u64,
     patience_us: u64,
-    /// The part of it that is needed even if every `eventually` holds.
+    /// The part of `patience_us` that must pass even if every `eventually` holds.
     least_us: u64,
-    /// Rows that properties were shown: what looking costs.
+    /// Rows passed to properties, as a measure of the cost of checking.
     pub looked: u64,
-    /// Since when each `eventually` holds.
+    /// The time since which each `eventually` has held.
     since_us: BTreeMap<usize, u64>,
-    /// Those without `always` that need not hold any longer.
+    /// The `eventually` properties without `always` that are satisfied, and need not hold any longer.
     met: BTreeSet<usize>,
-    /// Whether faults have stopped, and properties were looked at since.
+    /// Whether faults have stopped, and properties have been evaluated since.
     pub is_calm: bool,
-    /// When faults had stopped and clients were done; the end of time before that.
+    /// The time at which faults had stopped and clients were done. `u64::MAX` until then.
     pub rest_us: u64,
 }
 
@@ -169,7 +169,7 @@ impl<'p> Checks<'p> {
             }
             for i in 0..properties.len() {
                 if let PropertyKind::Eventually { within_ms, always } = properties.of(i).1 {
-                    // What is to stay must have time to go.
+                    // With `always`, the property must also have time to stop holding.
                     patience_us = patience_us.max(within_ms * 1000 * (1 + u64::from(always)));
                     least_us = least_us.max(within_ms * 2000 * u64::from(always));
                 }
@@ -201,12 +201,12 @@ impl<'p> Checks<'p> {
         }
     }
 
-    /// Shows properties the nodes as they are before their first start.
+    /// Passes the nodes' initial states to the properties.
     pub fn begin(&mut self, fresh: impl Fn(Seat) -> Box<dyn Node>) {
         let Some(monitor) = &mut self.monitor else { return };
         monitor.begins_with(|seat| {
             let mut node = fresh(seat);
-            // Views have no rows before.
+            // Views are empty until `begin`.
             node.trace(true);
             node.begin();
             let rows = |name: &str| node.rows(name).into_iter().flatten().map(items).collect();
@@ -218,22 +218,23 @@ impl<'p> Checks<'p> {
         self.ghosts
     }
 
-    /// How long to go on once clients are done and faults have stopped.
+    /// How long the run continues once clients are done and faults have stopped.
     pub fn patience_us(&self) -> u64 {
         self.patience_us
     }
 
-    /// Whether a node keeps all that properties read; else it has to be traced (views that no rule probes).
+    /// Whether a node stores all relations that properties read. If not (views that no rule probes), it must be traced.
     pub fn sees(&self, role: u16, node: &dyn Node) -> bool {
         self.reads[usize::from(role)].iter().all(|(_, name)| node.some_rows(name, 0, 0).is_some())
     }
 
-    /// A node had a macro-step, or what it was is about to be lost (`now`): whether it is time to look.
+    /// Counts a macro-step of a node, and returns whether to evaluate properties. `now` instead requests an immediate
+    /// evaluation, for example because the node's state is about to be lost.
     pub fn due(&mut self, number: u32, now: bool) -> bool {
         if self.monitor.is_none() {
             return false;
         }
-        // What is to hold once may do so for one macro-step.
+        // An `eventually` without `always` may hold for only one macro-step.
         let now_or_never = self.is_calm && self.awaits();
         let passed = &mut self.passed[number as usize];
         *passed += u32::from(!now);
@@ -246,7 +247,8 @@ impl<'p> Checks<'p> {
         (0..properties.len()).any(|i| !self.since_us.contains_key(&i) && self.met_from_us(i) < u64::MAX)
     }
 
-    /// From when on one state is enough for an `eventually`. What holds of nothing may do so while the work is still on its way to a node.
+    /// The time from which a single state satisfies an `eventually`. A property that holds in the initial state counts
+    /// only later, because it may hold while the work is still in flight.
     fn met_from_us(&self, property: usize) -> u64 {
         let (Some(properties), Some(monitor)) = (self.properties, &self.monitor) else { return u64::MAX };
         let PropertyKind::Eventually { within_ms, always: false } = properties.of(property).1 else {
@@ -255,16 +257,16 @@ impl<'p> Checks<'p> {
         if monitor.holds_of_nothing(property) { self.rest_us.saturating_add(within_ms * 1000 / 2) } else { 0 }
     }
 
-    /// Whether the world has to go on at this time, after clients were done and faults had stopped.
+    /// Whether the run must continue at `now_us`, after clients are done and faults have stopped.
     pub fn needs(&self, now_us: u64) -> bool {
         let is_open = |i: usize| !self.met.contains(&i) && self.met_from_us(i) < u64::MAX;
         now_us - self.rest_us <= self.least_us || (0..self.properties.map_or(0, Properties::len)).any(is_open)
     }
 
-    /// Looks at all nodes that have run since the last look, as they are now, between two macro-steps.
+    /// Evaluates properties on the current state of all nodes that have run since the last evaluation.
     ///
-    /// Not at one of them alone: beside what another was some macro-steps ago it may show what never was. A node
-    /// that is down is as it was before: a slow one, whose crash comes when it is back.
+    /// Updating only one node would combine its state with stale states of others, into a global state that never
+    /// existed. A node that is down keeps its last state, as if it were slow and crashed only when it restarts.
     pub fn look<'n>(
         &mut self,
         view: &View<'_>,
@@ -300,14 +302,14 @@ impl<'p> Checks<'p> {
         })
     }
 
-    /// Faults have stopped, and all nodes are up. Properties have just been looked at.
+    /// Records that faults have stopped and all nodes are up. Call this right after evaluating properties.
     pub fn calm(&mut self, now_us: u64) {
         self.is_calm = true;
         self.monitor.iter_mut().for_each(Monitor::calm);
         self.hold(now_us);
     }
 
-    /// The state that was looked at last is that of this time.
+    /// Records that the last evaluated state is still the state at `now_us`.
     pub fn hold(&mut self, now_us: u64) {
         let Some(monitor) = &self.monitor else { return };
         let met = Vec::from_iter(monitor.holding().iter().filter(|i| now_us >= self.met_from_us(**i)));
@@ -354,7 +356,7 @@ impl<'p> Checks<'p> {
             }
         }
         if !self.answers.is_empty() {
-            // Nothing was in the way for as long as a client waits at all.
+            // Find a request that got no response although no fault obstructed it for the client's whole timeout.
             let late = calls.iter().find(|call| {
                 let waited =
                     call.ended_us - call.invoked_us.max(plan.calm_us).max(self.back_us).min(call.ended_us);
@@ -380,7 +382,7 @@ impl<'p> Checks<'p> {
                 );
             }
         }
-        // A run whose state was never certain again makes the campaign vacuous.
+        // If a run's state stayed speculative after the faults, the campaign is reported as vacuous instead.
         let properties = self.properties.filter(|_| self.is_calm || !plan.vary.speculates)?;
         for i in 0..properties.len() {
             let (name, PropertyKind::Eventually { within_ms, always }) = properties.of(i) else { continue };
@@ -402,7 +404,8 @@ impl<'p> Checks<'p> {
         None
     }
 
-    /// Whether an `eventually` needs a look before a time in which nothing happens: it is long, or the property's own time ends in it.
+    /// Whether an `eventually` must be evaluated before the idle interval `still_us`: the interval is long, or contains
+    /// one of the property's deadlines.
     pub fn is_timed(&self, still_us: std::ops::Range<u64>) -> bool {
         let Some(properties) = self.properties else { return false };
         (0..properties.len()).any(|i| {
@@ -413,7 +416,7 @@ impl<'p> Checks<'p> {
         })
     }
 
-    /// Rows that a property counts, or else some that it reads, as they are in the end.
+    /// Describes the final rows that a property counts, or else some of the rows that it reads.
     fn left(&self, properties: &Properties, property: usize, layout: &Layout) -> String {
         if let Some(counted) = self.monitor.as_ref().and_then(|monitor| monitor.counted(property)) {
             return format!("; at the end it counts {counted}");
@@ -435,8 +438,8 @@ impl<'p> Checks<'p> {
     }
 }
 
-/// What came and what went between two lists of a relation's rows, whose order means nothing. Nearly all rows stay where they
-/// were, so most of the work is to see that both lists begin and end alike.
+/// Returns the rows added and removed between two unordered lists of a relation's rows. Nearly all rows keep their
+/// position, so the common prefix and suffix are skipped first.
 fn difference(before: &[Value], after: &[Value]) -> [Vec<Row>; 2] {
     let both = before.iter().zip(after);
     let head = both.take_while(|(a, b)| a == b).count();
@@ -444,7 +447,7 @@ fn difference(before: &[Value], after: &[Value]) -> [Vec<Row>; 2] {
     let tail = both.take_while(|(a, b)| a == b).count();
     let [old, new] =
         [before, after].map(|rows| rows[head..rows.len() - tail].iter().collect::<BTreeSet<_>>());
-    // A list may name a row twice.
+    // A list may contain a row twice.
     let only = |these: &BTreeSet<&Value>, those: &BTreeSet<&Value>, all: &[Value]| {
         let rows = these.difference(those).filter(|row| !all.contains(row));
         rows.map(|row| items((*row).clone())).collect()

@@ -1,4 +1,4 @@
-//! Checks that come with the simulator, beside a protocol's own properties.
+//! Ready-made checks for the simulator, in addition to a protocol's own properties.
 
 use super::check::{Check, RunEnd};
 use super::client::End;
@@ -8,11 +8,12 @@ use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Atomic commitment, seen from outside: what was answered "committed" every node applies, what was answered
-/// "aborted" none does, and of what nobody knows either all do or none.
+/// Checks atomic commitment from the clients' point of view. Every node applies a transaction reported as committed,
+/// and no node applies one reported as aborted. If the outcome is unknown, all nodes apply it or none does.
 ///
-/// Requests and applications are matched by a column (the payload). Those with equal ones are counted, for which another column must tell
-/// them apart. Applications are durable events: they count once stable, and survive crashes.
+/// A node applies a transaction by emitting a durable event, which counts once it is fsynced and so survives crashes.
+/// Requests and events are matched by one column, the payload. Events with equal payloads are counted, so another
+/// column must distinguish them.
 pub struct AtomicCommit {
     request: &'static str,
     event: &'static str,
@@ -23,8 +24,8 @@ pub struct AtomicCommit {
 }
 
 impl AtomicCommit {
-    /// For a request whose first argument is the payload and whose first answer column says whether it was
-    /// committed; `event` has the payload in `column`, and is told by each instance of `role`.
+    /// Creates the check. The first argument of `request` is the payload, and the first column of its response says
+    /// whether it committed. Each instance of `role` emits `event`, with the payload in `column`.
     pub fn maker(
         request: &'static str,
         event: &'static str,
@@ -45,7 +46,7 @@ impl Check for AtomicCommit {
     }
 
     fn rest_us(&self) -> u64 {
-        30_000_000 // whoever is in doubt asks again within ten seconds, and may be unlucky
+        30_000_000 // a node in doubt retries within ten seconds, and may need several attempts
     }
 
     fn told(&mut self, node: u32, event: &str, row: &[Value]) {
@@ -63,7 +64,7 @@ impl Check for AtomicCommit {
         let role = end.shapes.roles().iter().position(|r| *r == self.role);
         let role = role.ok_or_else(|| format!("there is no role `{}` to check", self.role))?;
         let nodes = end.plan.layout.roles[role].instances;
-        // By payload: who asked first, and how often it was committed, aborted, and unknown.
+        // For each payload: the first client that sent it, and the counts of committed, aborted and unknown outcomes.
         let mut outcomes: BTreeMap<Value, (_, [u32; 3])> = BTreeMap::new();
         for call in end.calls.iter().filter(|call| end.shapes.request(call.tag).name == self.request) {
             let outcome = match (&call.end, end.reply(call)) {

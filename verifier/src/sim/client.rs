@@ -1,5 +1,5 @@
-//! Clients as programs have them ([`Client`](anabranch_core::host::client::Client)), each with a script: it asks for one thing after
-//! the other, and thinks in between.
+//! Simulated clients. Each uses the production [`Client`](anabranch_core::host::client::Client), and follows a script
+//! of sequential requests with think times in between.
 
 use super::host::{PACE, answer};
 use super::net::Sock;
@@ -20,36 +20,36 @@ use std::time::Duration;
 /// How a request ended for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
-    /// It was answered.
+    /// The request got this response.
     Ok(Bytes),
-    /// It was refused, or never sent: it was not done, and will not be.
+    /// The request was refused or never sent. It was not executed, and never will be.
     Fail(String),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown(String),
-    /// The run ended before.
+    /// The run ended first.
     Open,
 }
 
 /// A request as its client saw it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// Who.
+    /// The client's number.
     pub client: u32,
     /// Position in the client's session, from 1.
     pub number: u64,
     /// The request's tag.
     pub tag: u16,
-    /// Its arguments, encoded, with what they took from earlier answers.
+    /// The encoded arguments, including values taken from earlier responses.
     pub args: Bytes,
     /// When it was sent.
     pub invoked_us: u64,
     /// When it ended.
     pub ended_us: u64,
-    /// How.
+    /// The outcome.
     pub end: End,
 }
 
-/// Far from the incarnations of nodes; small enough to be read.
+/// A client's session id: distinct from nodes' incarnation numbers, and short enough to read in traces.
 fn session(client: u32) -> u64 {
     0xc0 + u64::from(client)
 }
@@ -60,7 +60,7 @@ pub(super) struct Client {
     /// The next request of its script.
     next: usize,
     pub calls: Vec<Call>,
-    /// By session and by number of a request, from 1, the call that it was sent for: one that is redirected gets another number.
+    /// Maps a session and request number (from 1) to its call. A redirected request gets a new number.
     asked: BTreeMap<u64, Vec<u64>>,
     /// Nodes that it has dialled.
     dialled: Vec<usize>,
@@ -119,8 +119,9 @@ impl World<'_> {
         }
     }
 
-    /// Where clients ask together, most ask so that it arrives in the tick of a timer which is due soon. A request's own `think_us`
-    /// decides, so that it does the same in a run that is made smaller.
+    /// Returns a send time that makes a request arrive in the same tick as a timer that is due soon. Applies to most
+    /// requests of runs with synchronized clients. The RNG is seeded by `think_us`, so that the choice survives
+    /// shrinking.
     fn at_a_timer(&mut self, think_us: u64) -> Option<u64> {
         let (vary, mut dice) = (self.plan.vary, Dice::new(think_us));
         if vary.beat_us == 0 || !dice.percent(75) {
@@ -133,7 +134,7 @@ impl World<'_> {
         (!times.is_empty()).then(|| *dice.pick(&times))
     }
 
-    /// The next request of its script.
+    /// Sends the next request of the client's script.
     pub(super) fn client_asks(&mut self, client: u32) {
         let now = self.now_us;
         let plan = self.plan;
@@ -146,7 +147,7 @@ impl World<'_> {
             Call { client, number, tag, args: args.clone(), invoked_us: now, ended_us: now, end: End::Open };
         self.tell_invoke(client, number, tag, &args);
         let route = self.shapes.route(tag, &args).map(u64::from);
-        // Where rules ask whether a client has gone, some go: at once, or after up to a second.
+        // If rules react to a client that has gone, some clients leave early: at once, or after up to a second.
         let mut dice = Dice::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
         let leaves = self.shapes.request(tag).gone.is_some() && dice.percent(20);
         let patience = if leaves {
@@ -161,7 +162,7 @@ impl World<'_> {
         self.client_moves(client);
     }
 
-    /// A request's arguments, now that it is known what was answered.
+    /// Returns a request's arguments, with values from earlier responses filled in.
     fn filled(&self, ask: &Ask) -> Bytes {
         let Some(after) = &ask.after else { return Bytes::copy_from_slice(&ask.args) };
         let shapes = self.shapes;
@@ -184,7 +185,7 @@ impl World<'_> {
         Bytes::from(encoded(shapes.request(ask.tag), &args))
     }
 
-    /// Lets a client do what there is to do: dial, write, hand over what has ended.
+    /// Drives a client: opens connections, writes, and handles completed requests.
     fn client_moves(&mut self, client: u32) {
         let (place, now) = (self.nodes() + client, Duration::from_micros(self.now_us));
         let state = &mut self.clients[client as usize];
@@ -199,7 +200,7 @@ impl World<'_> {
         }
         let state = &mut self.clients[client as usize];
         if state.next == self.plan.clients[client as usize].len() && state.core.open() == 0 {
-            return; // it is done
+            return; // the script is finished
         }
         let at = (state.core.next_alarm().as_micros() as u64).max(self.now_us + 1);
         if state.alarm_us != Some(at) {
@@ -217,13 +218,13 @@ impl World<'_> {
         }
     }
 
-    /// Nodes that it has dialled since the last call.
+    /// The nodes that the client has dialled since the last call.
     pub(super) fn client_dials(&mut self, place: u32) -> Vec<usize> {
         let nodes = self.nodes();
         std::mem::take(&mut self.clients[(place - nodes) as usize].dialled)
     }
 
-    /// Something has happened to its connection with a node.
+    /// Handles an event on the client's connection to `node`.
     pub(super) fn client_looks(&mut self, place: u32, node: usize) {
         let (client, now) = (place - self.nodes(), Duration::from_micros(self.now_us));
         let core = &mut self.clients[client as usize].core;
@@ -234,11 +235,11 @@ impl World<'_> {
         self.client_moves(client);
     }
 
-    /// A client writes to a node.
+    /// Records the requests that a client writes to a node.
     pub(super) fn client_said(&mut self, place: u32, node: u32, bytes: &[u8]) {
         let client = place - self.nodes();
         each(bytes, FrameKind::Requests, |payload| {
-            // The lowest number that the client waits for; then number, tag, length and arguments of each.
+            // Skip the lowest pending number. Each request then has a number, a tag, a length and its arguments.
             let mut input = Reader::new(&payload[8..]);
             while let Ok(head) = input.take(14) {
                 let number = u64::from_le_bytes(head[..8].try_into().expect("eight bytes"));
@@ -257,7 +258,7 @@ impl World<'_> {
         });
     }
 
-    /// What a node has written arrives at a client.
+    /// Records the responses that arrive at a client from a node.
     pub(super) fn client_hears(&mut self, place: u32, node: u32, bytes: &[u8]) {
         let client = place - self.nodes();
         each(bytes, FrameKind::Replies, |payload| {
@@ -267,7 +268,7 @@ impl World<'_> {
                 self.outcome.messages += 1;
                 self.tell_answered(client, node, number);
                 if kind == 2 {
-                    // Whoever redirects has not done it.
+                    // A node that redirects a request has not executed it.
                     self.taken[client as usize].1.retain(|taken| *taken != number);
                 }
             }
@@ -299,7 +300,7 @@ impl World<'_> {
     }
 }
 
-/// The payloads of one kind among whole frames.
+/// Calls `with` on the payload of each complete frame of `kind` in `bytes`.
 fn each(bytes: &[u8], kind: FrameKind, mut with: impl FnMut(&[u8])) {
     let mut rest = bytes;
     while let Ok(Some((header, payload, used))) = frame::parse(rest, usize::MAX) {

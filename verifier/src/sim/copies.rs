@@ -1,9 +1,9 @@
-//! Messages that arrive as often as a tick had ways to give them.
+//! Duplicates messages that a tick derives more than once.
 //!
-//! A compiled node sends few copies, and those leave and arrive together, where they are one fact. In runs that ask for it
-//! ([`super::Vary::repeats`]) the interpreter's rules say in how many ways a tick gave its messages, the node sends up to as
-//! many, and whoever takes them takes them apart: what the language permits, and nothing more. Looked at are only ticks
-//! that send what may repeat at all.
+//! If a tick derives a message n times, the language permits between 1 and n copies. A compiled node sends few copies,
+//! and they arrive together, where they merge into one fact. In runs with [`super::Vary::repeats`], the interpreter
+//! counts each message's derivations, the node sends up to that number of copies, and the receiver gets them
+//! separately. Only ticks that send a message which may repeat are examined.
 
 use super::check::items;
 use super::faults::Kind;
@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Looking at a tick takes about as long as showing so many rows to properties.
+/// The cost of examining one tick, in rows passed to properties.
 const TICK: u64 = 400;
 
-/// Messages that a tick may give in several ways.
+/// The messages that a tick may derive more than once.
 pub(super) fn kinds(ir: &ir::Protocol) -> BTreeSet<RelId> {
     let mut kinds = Keys::of(ir).repeated();
     kinds.retain(|rel| {
@@ -35,14 +35,14 @@ pub(super) fn kinds(ir: &ir::Protocol) -> BTreeSet<RelId> {
     kinds
 }
 
-/// Who counts the ways.
+/// Counts the derivations of the messages that nodes send.
 pub(super) struct Copies {
     protocol: &'static dyn Protocol,
     ir: Arc<ir::Protocol>,
     layout: Arc<Layout>,
     kinds: BTreeSet<RelId>,
     roles: Vec<RoleShapes>,
-    /// By node; `None` for those that never send what may repeat.
+    /// By node. `None` for a node that sends no message which may repeat.
     nodes: Vec<Option<Looked>>,
 }
 
@@ -76,12 +76,12 @@ impl Copies {
         Copies { protocol, ir: ir.clone(), layout, kinds: kinds.clone(), roles, nodes }
     }
 
-    /// Whether a node ever sends what may repeat.
+    /// Whether a node can send a message that may repeat.
     pub fn counts(&self, node: u32) -> bool {
         self.nodes[node as usize].is_some()
     }
 
-    /// A node is about to run a tick.
+    /// Saves the rows that counting needs, before a node runs a tick.
     pub fn before(&mut self, node: u32, incarnation: u64, compiled: &dyn Node) {
         let Some(looked) = &mut self.nodes[node as usize] else { return };
         looked.tick = if looked.incarnation == incarnation { looked.tick + 1 } else { 0 };
@@ -93,7 +93,7 @@ impl Copies {
         looked.before = looked.onlooker.reads().iter().map(rows).collect();
     }
 
-    /// Of the messages that a tick sends, those that have more ways than copies, with the number of ways.
+    /// Returns the tick's messages that have more derivations than copies, with their number of derivations.
     fn ways(&mut self, node: u32, args: &TickArgs, compiled: &dyn Node, out: &Outbox) -> BTreeMap<Sent, u32> {
         let Some(looked) = &mut self.nodes[node as usize] else { return BTreeMap::new() };
         let sends = out.dirty.iter().any(|to| {
@@ -119,7 +119,7 @@ impl Copies {
 }
 
 impl World<'_> {
-    /// Adds copies to what a tick sends.
+    /// Adds duplicates to a tick's outgoing messages.
     pub(super) fn copy(&mut self, node: u32, args: &TickArgs, compiled: &dyn Node, out: &mut Outbox) {
         let Some(copies) = &mut self.copies else { return };
         self.outcome.looked += TICK;
@@ -148,7 +148,7 @@ impl World<'_> {
         }
     }
 
-    /// Of messages that come to a node, those that it takes now: equal ones are taken apart, where a run asks for it.
+    /// Returns the incoming messages that a node receives now. If the run duplicates messages, most copies are delayed.
     pub(super) fn apart<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         let (Some(_), Ok(all)) = (&self.copies, self.shapes.split(messages)) else {
             return Cow::Borrowed(messages);
@@ -161,7 +161,7 @@ impl World<'_> {
                 first.extend_from_slice(message);
                 continue;
             }
-            // At once, or when much has happened in between.
+            // Deliver the copy almost at once, or much later.
             let longest = [100, 5_000, 100_000, 1_000_000][home.dice.below(4)];
             let (at, life) = (self.now_us + home.dice.word() % longest, home.lives);
             self.outcome.faults.count(Kind::Repeat);

@@ -46,7 +46,8 @@ pub(super) fn disturb_barriers(
 }
 
 impl World<'_> {
-    /// A node is about to tick. No running member may have ticked beside another incarnation of it.
+    /// Checks, before `node` ticks, that no running member of its group has ticked beside another incarnation of
+    /// `node`.
     pub(super) fn check_fate(&mut self, node: u32) {
         if self.homes[node as usize].ticked_beside.is_some() {
             return;
@@ -75,7 +76,8 @@ impl World<'_> {
         self.fates.iter().flatten().map(|node| node.0).find(waits)
     }
 
-    /// At the end of a run in which some node was waiting or down ever since the faults stopped.
+    /// Reports a group that is stuck at its barrier. Called at the end of a run in which some node has been waiting or
+    /// down ever since the faults stopped.
     pub(super) fn check_convergence(&mut self) {
         if self.now_us > self.plan.calm_us + CONVERGES_US
             && let Some(node) = self.waiting_node()

@@ -1,7 +1,7 @@
-//! What may go wrong in a simulated world: kinds of faults, how often, and single faults with their times.
+//! The simulator's faults: their kinds, their rates, and individual faults with their times.
 //!
-//! A campaign says with [`Faults`] which kinds it wants; each run draws a list of [`Fault`]s from its seed. The
-//! list is data: a counterexample is shrunk by leaving entries out, and saved with those that remain.
+//! A campaign selects kinds with [`Faults`], and each run generates a list of [`Fault`]s from its seed. The list is
+//! plain data, so shrinking can remove entries and a counterexample can store the rest.
 
 use super::pace::Span;
 use super::tester::Tester;
@@ -15,40 +15,41 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// A node stops between two rounds; what was written survives, as after `kill -9`.
+    /// A node's process stops, as after `kill -9`. Its writes survive.
     Crash,
-    /// The machine loses power: unsynced writes are dropped, torn, reordered. Also in the middle of a flush.
+    /// A host loses power, possibly during an fsync. Unsynced writes are dropped, torn or reordered.
     Power,
-    /// Nothing passes between two groups of nodes and clients, either way, for a while.
+    /// Two groups of nodes and clients are partitioned in both directions, for a while.
     Partition,
-    /// Nothing passes from one group to another; the way back is open.
+    /// Two groups are partitioned in one direction only.
     Oneway,
-    /// A connection breaks; what was under way on it is lost or not, a session resends.
+    /// A connection breaks. Data in flight may be lost, and the session retransmits it.
     Break,
-    /// A node needs long for its rounds, for a while.
+    /// A node's rounds are slow for a while.
     Slow,
-    /// What travels from one place to another takes long, for a while.
+    /// One link is slow for a while.
     #[serde(rename = "lag")]
     Delay,
-    /// Messages of one connection are taken in another order than they were sent.
+    /// Messages on one connection are reordered.
     Reorder,
     /// A node's clock is wrong, and runs fast or slow.
     Skew,
-    /// A flush takes long.
+    /// A node's fsyncs are slow.
     Disk,
-    /// A node's disk is lost, and somebody lets it begin without: only some protocols survive that, so it has to be asked for.
+    /// A node loses its disk and restarts with empty state. Not in [`Faults::all`]: only some protocols survive this.
     Replace,
-    /// Messages of one name wait while all others pass. Runs with it are [storms](Faults::storm), so it has to be asked for.
+    /// Messages of one name are delayed while all others pass. Not in [`Faults::all`]; makes runs
+    /// [storms](Faults::storm).
     Hold,
-    /// A message that a tick gives in several ways is taken as often. No fault: it is counted with them, and varies like
-    /// delays do ([`super::Vary::repeats`]).
+    /// A message with several derivations is delivered several times. This is normal variation
+    /// ([`super::Vary::repeats`]) rather than a fault, but is counted with the faults.
     Repeat,
-    /// A call outside fails. Some do while any other fault lasts.
+    /// An external call fails. Some calls fail while any other fault is active.
     Call,
 }
 
 impl Kind {
-    /// All kinds that can be asked for.
+    /// All kinds that a campaign can request.
     pub const ALL: [Kind; 12] = [
         Kind::Crash,
         Kind::Power,
@@ -84,7 +85,7 @@ impl Kind {
         }
     }
 
-    /// What it does, in a line.
+    /// A one-line description.
     pub fn about(self) -> &'static str {
         match self {
             Kind::Crash => "processes crash and restart; their writes survive",
@@ -113,14 +114,14 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Which kinds, and how many of each in a run on average.
+/// A fault profile: the enabled kinds, each with its average count per run.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Faults {
     rates: BTreeMap<Kind, f64>,
 }
 
 impl Faults {
-    /// None at all. (Delays, tick boundaries and timers still vary: that is no fault.)
+    /// No faults. Delays, tick boundaries and timers still vary.
     pub fn none() -> Faults {
         Faults::default()
     }
@@ -129,7 +130,7 @@ impl Faults {
         let kinds = Kind::ALL.into_iter().filter(|kind| !matches!(kind, Kind::Replace | Kind::Hold));
         kinds.fold(Faults::none(), |f, kind| f.with(kind, Faults::usual(kind)))
     }
-    /// The same, and messages are held. All runs then last as long as the protocol's timers ask for.
+    /// [`Faults::all`] plus held messages. Every run then lasts as long as the protocol's timers need.
     pub fn storm() -> Faults {
         Faults::all().with(Kind::Hold, 1.0)
     }
@@ -137,12 +138,12 @@ impl Faults {
     pub(super) fn holds(&self) -> Option<f64> {
         self.rates.get(&Kind::Hold).copied()
     }
-    /// Those that may be drawn again for a run that has these faults.
+    /// The profile for adding faults to a run that already has `drawn`: no further disk loss if the run has one.
     pub(super) fn beside(&self, drawn: &[Fault]) -> Faults {
         let is_lost = drawn.iter().any(|fault| fault.kind() == Kind::Replace);
         if is_lost { self.clone().with(Kind::Replace, 0.0) } else { self.clone() }
     }
-    /// What a healthy network and machine may do: nothing is lost.
+    /// Only the faults of a healthy network and host, which delay but lose nothing.
     pub fn delay() -> Faults {
         [Kind::Slow, Kind::Delay, Kind::Reorder, Kind::Disk]
             .into_iter()
@@ -155,7 +156,7 @@ impl Faults {
             _ => 1.0,
         }
     }
-    /// The same with a kind at so many a run; 0 takes it away.
+    /// Sets the average count per run of `kind`. A rate of 0 disables the kind.
     pub fn with(mut self, kind: Kind, rate: f64) -> Faults {
         if rate > 0.0 {
             self.rates.insert(kind, rate);
@@ -164,15 +165,15 @@ impl Faults {
         }
         self
     }
-    /// The kinds that are wanted.
+    /// The enabled kinds.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> + '_ {
         self.rates.keys().copied()
     }
 
-    /// The kinds of which none has happened, so many times as often.
+    /// A profile of the kinds that never happened, with their rates multiplied by `times`.
     pub(super) fn missing(&self, happened: &Tally, times: f64) -> Faults {
         let missing = self.rates.iter().filter(|(kind, _)| !happened.0.contains_key(kind));
-        // No more disks are lost in a run than was asked for, and holds are dense as they are.
+        // Do not lose more disks per run than requested. Holds are already frequent.
         let dense = |(&kind, &rate): (&Kind, &f64)| match kind {
             Kind::Replace | Kind::Hold => (kind, rate.max(1.0)),
             _ => (kind, (rate * times).min(1000.0)),
@@ -180,7 +181,7 @@ impl Faults {
         Faults { rates: missing.map(dense).collect() }
     }
 
-    /// Takes away what cannot happen to a protocol in its deployment; with reasons.
+    /// Removes the kinds that cannot affect the protocol in its deployment, and returns the reasons.
     pub fn leave_out(&mut self, tester: &Tester, speculates: bool) -> Vec<String> {
         let ir = tester.ir();
         let sends = ir.rules.iter().any(|rule| matches!(rule.head, Head::Send { .. }));
@@ -207,8 +208,8 @@ impl Faults {
         out
     }
 
-    /// Reads `none`, `delay`, `all`, `storm`, or a list of kinds, each with its rate if it should not be the usual one:
-    /// `crash,partition=0.5`. A kind beside a preset changes it: `all,skew=0`.
+    /// Parses `none`, `delay`, `all`, `storm`, or a list of kinds with optional rates: `crash,partition=0.5`. A kind
+    /// listed with a preset overrides it: `all,skew=0`.
     pub fn parse(text: &str) -> Result<Faults, String> {
         let (mut faults, mut kinds) = (Faults::none(), Vec::new());
         for word in text.split(',').map(str::trim).filter(|w| !w.is_empty()) {
@@ -264,21 +265,21 @@ impl fmt::Display for Faults {
     }
 }
 
-/// Where a crash strikes.
+/// A crash point: the moment in a node's work at which a crash happens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Point {
-    /// At its time, wherever the node then is.
+    /// At the fault's time, whatever the node is doing.
     Now,
-    /// Right after a round, before its log record is written.
+    /// Right after a round, before its WAL record is written.
     Unwritten,
-    /// Right after it has sent something: what it sent may arrive, and what it did not log is forgotten.
+    /// Right after a send. The sent data may arrive, while state that is not in the WAL is lost.
     Sent,
-    /// While its next flush is under way.
+    /// During the node's next fsync.
     Flushing,
-    /// When its next flush is done, before anything that waited for it leaves.
+    /// After the next fsync, before the outputs that waited for it are sent.
     Flushed,
-    /// Right after what waited for its next flush has left.
+    /// Right after the outputs that waited for the next fsync are sent.
     Released,
 }
 
@@ -295,115 +296,115 @@ impl Point {
     }
 }
 
-/// A fault of a run. Nodes are numbered as in the layout; clients follow.
+/// One fault in a run. Nodes are numbered as in the layout, and clients follow the nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fault {
-    /// When, in virtual microseconds.
+    /// The start time, in virtual microseconds.
     pub at_us: u64,
-    /// What.
+    /// The kind of fault and its parameters.
     #[serde(flatten)]
     pub what: FaultKind,
 }
 
-/// What goes wrong.
+/// A kind of fault with its parameters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "lowercase")]
 pub enum FaultKind {
-    /// A node stops.
+    /// A node crashes and restarts.
     Crash {
-        /// Which.
+        /// The node.
         node: u32,
-        /// At which point.
+        /// The crash point.
         point: Point,
-        /// Whether the machine does, and with it what was not synced.
+        /// Whether the host loses power, and with it unsynced writes.
         power: bool,
-        /// For how long it is away.
+        /// The downtime.
         down_us: u64,
     },
-    /// A part of the network is cut.
+    /// The network is partitioned.
     Partition {
-        /// Nothing passes from these …
+        /// The senders that cannot reach `to`.
         from: Vec<u32>,
-        /// … to these.
+        /// The receivers that `from` cannot reach.
         to: Vec<u32>,
-        /// And nothing back.
+        /// Whether the opposite direction is blocked too.
         both: bool,
-        /// Whether connections break at once; else what is sent waits until the cut heals.
+        /// Whether connections break at once. Otherwise sent data waits until the partition heals.
         broken: bool,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
     /// A connection breaks.
     Break {
         /// One end.
         a: u32,
-        /// The other.
+        /// The other end.
         b: u32,
     },
-    /// A node's rounds take this much longer.
+    /// A node's rounds are slow.
     Slow {
-        /// Which.
+        /// The node.
         node: u32,
-        /// By how much.
+        /// The extra delay of a round.
         by_us: u64,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
-    /// What is sent from one place to another takes up to this much longer.
+    /// One direction of a link is slow.
     #[serde(rename = "lag")]
     Delay {
-        /// From where.
+        /// The sender.
         from: u32,
-        /// Where to.
+        /// The receiver.
         to: u32,
-        /// By how much at most.
+        /// The maximum extra delay.
         by_us: u64,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
-    /// Messages that arrive are taken in any order, up to this much later.
+    /// Messages that arrive at a node are delayed individually, and so reordered.
     Reorder {
-        /// Where.
+        /// The receiving node.
         node: u32,
-        /// How much later at most.
+        /// The maximum delay.
         by_us: u64,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
-    /// Messages of one name are taken when the fault ends, also by a later life of their receiver.
+    /// Messages of one name are delayed until the fault ends. They may reach a later incarnation of the receiver.
     Hold {
-        /// The name.
+        /// The message's name.
         message: String,
-        /// From these nodes …
+        /// The affected senders.
         from: Vec<u32>,
-        /// … to these.
+        /// The affected receivers.
         to: Vec<u32>,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
-    /// A clock jumps, and goes on at another rate.
+    /// A node's clock jumps, and then drifts.
     Skew {
-        /// Whose.
+        /// The node.
         node: u32,
-        /// By how much, forwards. A restart may set it back.
+        /// The forward jump. A restart may set the clock back.
         by_ms: u64,
-        /// Parts in a thousand that it is too fast (or slow).
+        /// The drift in parts per thousand: positive for fast, negative for slow.
         rate: i32,
     },
-    /// A node loses its disk and begins without, and so do those that share its fate.
+    /// A node and all nodes that share its fate lose their disks, and restart with empty state.
     Replace {
-        /// Which.
+        /// The node.
         node: u32,
-        /// For how long it is away.
+        /// The downtime.
         down_us: u64,
     },
-    /// Flushes take this much longer.
+    /// A node's fsyncs are slow.
     Disk {
-        /// Where.
+        /// The node.
         node: u32,
-        /// By how much.
+        /// The extra delay of an fsync.
         by_us: u64,
-        /// How long.
+        /// The fault's duration.
         for_us: u64,
     },
 }
@@ -427,7 +428,7 @@ impl Fault {
         }
     }
 
-    /// Where it happens; with each place, whether it may be a client.
+    /// The endpoints that the fault affects, each with whether it may be a client.
     pub fn places(&self) -> Vec<(u32, bool)> {
         match &self.what {
             FaultKind::Crash { node, .. }
@@ -444,7 +445,7 @@ impl Fault {
         }
     }
 
-    /// In a line, with the names of its places.
+    /// Describes the fault in one line. `name` gives the names of nodes and clients.
     pub fn tell(&self, name: &dyn Fn(&u32) -> String) -> String {
         let ms = |us: &u64| format!("{} ms", *us as f64 / 1e3);
         let all = |places: &[u32]| places.iter().map(name).collect::<Vec<_>>().join(", ");
@@ -471,7 +472,7 @@ impl Fault {
         format!("from {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
     }
 
-    /// When it is over.
+    /// The time at which the fault ends.
     pub fn ends_us(&self) -> u64 {
         let lasts = match self.what {
             FaultKind::Crash { down_us, .. } | FaultKind::Replace { down_us, .. } => down_us,
@@ -488,15 +489,16 @@ impl Fault {
 }
 
 impl Faults {
-    /// Draws the faults of a run, in order of time; but for holds, which depend on the protocol.
+    /// Generates a run's faults, sorted by time. Holds depend on the protocol, and are generated separately.
     pub fn draw(&self, dice: &mut Dice, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (&kind, &rate) in &self.rates {
             let mut count = rate.floor() as usize;
             count += usize::from((dice.below(1000) as f64) < rate.fract() * 1000.0);
-            // Runs differ: some have none of a kind, some twice as many.
+            // Vary the count between runs, from none to twice the average.
             let count = if count > 0 && dice.percent(70) { dice.within(0, 2 * count) } else { count };
-            // Most protocols bear a second loss only when the first is repaired, and nothing here knows when that is.
+            // Most protocols survive a second disk loss only after repairing the first, and the time of that is
+            // unknown.
             let count = if kind == Kind::Replace && rate <= 1.0 { count.min(1) } else { count };
             for _ in 0..count {
                 let at_us = dice.word() % span.us.max(1);
@@ -520,7 +522,7 @@ fn draw(
 ) -> Option<FaultKind> {
     let all = (nodes + clients) as usize;
     let node = dice.below(nodes as usize) as u32;
-    // Short and long ones, mostly none beyond the end of all faults.
+    // A mix of short and long durations, which mostly end within the run's span.
     let mut lasting = |shortest: u64, thousandths: u64| {
         let longest = span.longest_us / 1000 * thousandths;
         if span.slow && dice.percent(60) {
@@ -568,9 +570,9 @@ fn draw(
         }
         Kind::Slow => FaultKind::Slow { node, by_us: lasting(500, 67), for_us: lasting(5000, 270) },
         Kind::Reorder => {
-            // Long enough for a retry, and what comes of it, to overtake the first message.
+            // Long enough for a retry and its effects to overtake the original message.
             let by_us = lasting(500, if span.slow { 600 } else { 200 });
-            // It strikes only what arrives meanwhile, which in a quiet protocol is little.
+            // Only messages that arrive during the fault are affected, and a quiet protocol sends few.
             let brief = lasting(5000, 400);
             FaultKind::Reorder {
                 node,
@@ -587,22 +589,22 @@ fn draw(
     })
 }
 
-/// How many faults of each kind really happened, and what they did.
+/// The number of faults of each kind that actually happened.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Tally(pub BTreeMap<Kind, u64>);
 
 impl Tally {
-    /// One more.
+    /// Counts one fault.
     pub fn count(&mut self, kind: Kind) {
         *self.0.entry(kind).or_default() += 1;
     }
-    /// Adds another run's.
+    /// Adds another run's counts.
     pub fn merge(&mut self, other: &Tally) {
         for (kind, n) in &other.0 {
             *self.0.entry(*kind).or_default() += n;
         }
     }
-    /// All of them, repeats aside.
+    /// The total count, without repeated messages and failed calls.
     pub fn total(&self) -> u64 {
         self.0.iter().filter(|(kind, _)| Kind::ALL.contains(kind)).map(|(_, n)| n).sum()
     }

@@ -1,7 +1,7 @@
-//! Counterexamples as files: one JSON document with all that decides a run, to be replayed, sent to a colleague, or
-//! kept as a test.
+//! Counterexample files: one JSON document with everything that determines a run, for replaying it, sharing it, or
+//! keeping it as a test.
 //!
-//! Values are written as in Rust, by the protocol's own schemas, so that a file can be read and changed by hand.
+//! Values are written in Rust syntax, using the protocol's schemas, so that a file can be read and edited by hand.
 
 use super::campaign::Failure;
 use super::faults::{Fault, FaultKind};
@@ -24,29 +24,29 @@ use std::sync::Arc;
 pub struct Counterexample {
     /// The protocol's name.
     pub protocol: String,
-    /// Its fingerprint when the run was found: of another program the run may be another.
+    /// The protocol's fingerprint when the run was found. A different program may replay differently.
     pub fingerprint: String,
     /// The property that fails.
     pub property: String,
-    /// What is wrong, in words.
+    /// A description of the violation.
     pub says: String,
     /// By role: instances and partitions.
     pub layout: BTreeMap<String, [u32; 2]>,
     /// Parameters that differ from their defaults.
     #[serde(default)]
     pub params: BTreeMap<String, String>,
-    /// The seed of all that is not written below.
+    /// The seed for all choices that the other fields do not fix.
     pub seed: u64,
     /// What varies by the seed.
     pub vary: Vary,
-    /// Deliberate faults of the runtime.
+    /// Bugs injected into the runtime.
     #[serde(default)]
     pub runtime: Runtime,
-    /// By client, what it asks for.
+    /// Each client's requests.
     pub clients: Vec<Vec<Request>>,
-    /// What goes wrong.
+    /// The run's faults.
     pub faults: Vec<Fault>,
-    /// Clients' patience, in virtual microseconds.
+    /// The clients' timeout, in virtual microseconds.
     pub patience_us: u64,
     /// How long a run may last after its faults.
     pub settle_us: u64,
@@ -58,29 +58,29 @@ pub struct Counterexample {
 /// A request in a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// How long the client thinks before.
+    /// The client's think time before the request.
     pub think_us: u64,
     /// The request's name.
     pub request: String,
     /// Its arguments.
     pub args: Vec<String>,
-    /// What it takes from an earlier answer, if there is one when it is sent.
+    /// Arguments to take from an earlier response, if one exists when the request is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Answer>,
 }
 
-/// An earlier answer from which a request takes arguments.
+/// A reference to an earlier response from which a request takes arguments.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Answer {
-    /// The request that was answered.
+    /// The name of the earlier request.
     pub to: String,
-    /// Which of its answers: the latest is 0.
+    /// Which of that request's responses: 0 is the latest.
     pub back: u32,
-    /// Which item, where the answer has a list.
+    /// Which item, if the response contains a list.
     pub item: u32,
-    /// By argument, the part of the answer (`jobs[].token`) or of what was asked (`lease(queue)`).
+    /// For each argument, its source in the earlier response (`jobs[].token`) or request (`lease(queue)`).
     pub takes: BTreeMap<String, String>,
-    /// Other answers, for other arguments.
+    /// Other responses, for other arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also: Vec<Answer>,
 }
@@ -116,7 +116,7 @@ impl Answer {
     }
 }
 
-/// A file that does not fit.
+/// A counterexample file is malformed, or does not match the protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileError(pub String);
 
@@ -132,7 +132,7 @@ fn wrong<T>(message: impl Into<String>) -> Result<T, FileError> {
 }
 
 impl Counterexample {
-    /// Writes a run down.
+    /// Creates the counterexample for a failing run.
     pub fn new(tester: &Tester, plan: &Plan, violation: &Violation) -> Counterexample {
         let protocol = tester.protocol;
         let roles = protocol.roles();
@@ -171,7 +171,7 @@ impl Counterexample {
         }
     }
 
-    /// Reads a file's text.
+    /// Parses a file's text.
     pub fn parse(text: &str) -> Result<Counterexample, FileError> {
         serde_json::from_str(&anabranch_core::saved::normalize(text))
             .map_err(|error| FileError(format!("not a counterexample file: {error}")))
@@ -182,7 +182,7 @@ impl Counterexample {
         serde_json::to_string_pretty(self).expect("a counterexample is plain data") + "\n"
     }
 
-    /// The deployment that the run is of.
+    /// The run's layout and parameters.
     pub fn deployment(
         &self,
         protocol: &dyn Protocol,
@@ -211,7 +211,7 @@ impl Counterexample {
         Ok((Layout { roles }, params))
     }
 
-    /// A tester like the one that found the run. Files hold no checks in Rust.
+    /// Builds a tester like the one that found the run. Checks written in Rust are not stored, and come from `checks`.
     pub fn tester(
         &self,
         protocol: &'static dyn Protocol,
@@ -223,7 +223,7 @@ impl Counterexample {
         Ok(checks.iter().cloned().fold(tester, Tester::with_check))
     }
 
-    /// The run, of a protocol that has all that it mentions.
+    /// Builds the run's plan. Fails if the file mentions anything that `protocol` does not have.
     pub fn plan(&self, protocol: &dyn Protocol) -> Result<Plan, FileError> {
         let (layout, params) = self.deployment(protocol)?;
         let requests = protocol.requests();
@@ -282,7 +282,7 @@ impl Counterexample {
         })
     }
 
-    /// Writes the smallest run of a failure into a folder, which is made if it is missing; the file's path.
+    /// Saves a failure's smallest run in `dir`, which is created if needed. Returns the file's path.
     pub fn save(dir: &Path, tester: &Tester, failure: &Failure) -> std::io::Result<PathBuf> {
         let (plan, violation) = failure.smallest();
         let file = Counterexample::new(tester, plan, violation);
@@ -292,7 +292,7 @@ impl Counterexample {
         Ok(path)
     }
 
-    /// An error unless a tester looks for what went wrong here.
+    /// Fails unless `tester` checks the property that this run violated.
     pub fn is_checked_by(&self, tester: &Tester) -> Result<(), FileError> {
         match tester.looks_for(&self.property) {
             true => Ok(()),
@@ -304,8 +304,8 @@ impl Counterexample {
         }
     }
 
-    /// A test that fails as long as the run goes wrong; `protocol` is a Rust path to the descriptor, `path` where
-    /// the file is, seen from the crate.
+    /// Generates a regression test, which fails as long as the run does. `protocol` is the Rust path of the descriptor,
+    /// and `path` is the file's path relative to the crate.
     pub fn as_test(&self, tester: &Tester, protocol: &str, path: &str) -> String {
         let call = match tester.is_built_in(&self.property) {
             true => format!("stays_fixed({protocol}"),
@@ -321,15 +321,15 @@ impl Counterexample {
     }
 }
 
-/// Runs the counterexample in a file and panics if anything goes wrong in it, saying how to look at it.
+/// Runs the counterexample in a file as a regression test.
 ///
 /// # Panics
-/// If the run goes wrong, or the file cannot be read.
+/// If the file cannot be read, or the run has a violation. For a violation, the message says how to replay the run.
 pub fn stays_fixed(protocol: &'static dyn Protocol, path: impl AsRef<Path>) {
     stays_fixed_with(protocol, &[], path);
 }
 
-/// The same for a run that a check in Rust has found wrong. Files hold no checks.
+/// Like [`stays_fixed`], for a violation found by a check written in Rust. Files do not store such checks.
 ///
 /// # Panics
 /// As [`stays_fixed`].
@@ -346,7 +346,7 @@ pub fn stays_fixed_with(protocol: &'static dyn Protocol, checks: &[CheckMaker], 
     }
 }
 
-/// Runs a counterexample once more.
+/// Runs the counterexample whose file contents are `text`.
 pub fn rerun(
     protocol: &'static dyn Protocol,
     checks: &[CheckMaker],

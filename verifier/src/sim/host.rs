@@ -1,4 +1,4 @@
-//! Nodes: [hosts](anabranch_core::host) as they serve, with a simulated disk and application around them, and their crashes.
+//! Simulated nodes: the production [host](anabranch_core::host) with a simulated disk and application, and its crashes.
 
 use super::faults::{Kind, Point};
 use super::net::{Sock, Written};
@@ -18,27 +18,27 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-/// Ticks of a macro-step after which it is taken to be endless.
+/// Number of ticks after which a macro-step is assumed not to terminate.
 const ENDLESS: u32 = 10_000;
 
-/// Signs of life cost events, and nothing here depends on many of them.
+/// Heartbeats are infrequent: they cost events, and nothing here needs many.
 pub(super) const PACE: Pace = Pace { look: Duration::from_millis(500), beat: Duration::from_millis(2000) };
 
-/// The same where nodes are cut off that are silent for so long.
+/// The faster heartbeats for runs that fence nodes after `CUT_OFF` of silence.
 const CLOSE_PACE: Pace = Pace { look: Duration::from_millis(50), beat: Duration::from_millis(50) };
 const CUT_OFF: Duration = Duration::from_millis(150);
 
-/// When nodes that speculate see to what nobody waits for.
+/// Interval at which speculating nodes flush records that no output waits for.
 const SETTLE: Duration = Duration::from_millis(10);
 
-/// What the disk is asked for at once.
+/// One write to the disk: a group commit.
 struct Group {
     records: Records,
-    /// An image of the node, the last record that it holds, and the round of that.
+    /// A snapshot to write: the last record that it covers, that record's round, and its bytes.
     image: Option<(u64, u64, Vec<u8>)>,
 }
 
-/// What a running host has around it.
+/// The simulated environment of a running host.
 pub(super) struct Shell {
     log: Log<SimDisk>,
     records: Records,
@@ -48,11 +48,11 @@ pub(super) struct Shell {
     stable: u64,
     rounds: u64,
     snapshot_bytes: u64,
-    /// A deliberate fault: everything passes for stable.
+    /// An injected bug: every record is reported as durable at once.
     early: bool,
-    /// Nodes that it dials, with the connection's number.
+    /// Nodes that the host is dialling, with the connection's number.
     pub dialled: Vec<(u32, usize)>,
-    /// Connections that it has closed.
+    /// Connections that the host has closed.
     pub closed: Vec<Sock>,
     told: Vec<Batch>,
     called: Vec<Batch>,
@@ -83,7 +83,7 @@ impl Outside for Shell {
         let groups = self.waiting.iter().chain(&self.flushing);
         self.records.bytes().len() + groups.map(|group| group.records.bytes().len()).sum::<usize>()
     }
-    /// Also in the middle of an image, which is rare on real disks.
+    /// Thresholds are small, so that crashes also happen during a snapshot, which is rare on real disks.
     fn wants_snapshot(&self, _coming: u64) -> bool {
         let image = |group: &Group| group.image.is_some();
         self.log.since_snapshot() > self.snapshot_bytes
@@ -107,13 +107,13 @@ impl Outside for Shell {
     }
 }
 
-/// A node's place in the world, whether or not it runs.
+/// The simulator's state for one node, which outlives the node's incarnations.
 pub(super) struct Home {
-    /// What runs; gone when it crashes, and lent to itself during its rounds.
+    /// The running incarnation. `None` while the node is down, and taken out temporarily during its rounds.
     pub life: Option<Box<Host<Shell>>>,
     pub boot: u64,
     pub incarnation: u64,
-    /// Grows with each crash, so that events of a former life are told.
+    /// Counts crashes, so that events for an earlier incarnation can be recognized.
     pub lives: u32,
     /// Once this incarnation has ticked: the members of its group that have ticked while it ran.
     pub ticked_beside: Option<Vec<u32>>,
@@ -122,22 +122,22 @@ pub(super) struct Home {
     pub ready: Vec<u32>,
     pub written: Written,
     pub round_at: Option<u64>,
-    /// The last tick asked for another at once.
+    /// Whether the last tick deferred another one.
     deferred: bool,
     /// Some due timers did not fire.
     left_over: bool,
-    /// Calls outside that have begun in this life.
+    /// External calls started in this incarnation.
     calls: u64,
-    /// A crash that waits for its point.
+    /// A pending crash: its crash point, whether it is a power loss, and the downtime.
     pub doomed: Option<(Point, bool, u64)>,
-    /// While a fault lasts: until when, by how much.
+    /// Active faults, each as (end time, extra delay).
     pub slow: Option<(u64, u64)>,
     pub disk_slow: Option<(u64, u64)>,
     pub reorder: Option<(u64, u64)>,
-    /// The clock: at this virtual time it said so much, and goes at this rate.
+    /// The node's clock: a virtual time, the clock's reading at that time, and its drift in parts per thousand.
     pub clock: (u64, u64, i64),
     pub dice: Dice,
-    /// Of this incarnation.
+    /// The RNG of this incarnation.
     seeds: Dice,
     snapshot_bytes: u64,
 }
@@ -176,7 +176,7 @@ impl Home {
         said + passed.saturating_add_signed(passed as i64 * rate / 1000)
     }
 
-    /// The virtual time at which the clock says so much.
+    /// The virtual time at which the node's clock reads `clock_us`.
     fn when(&self, clock_us: u64) -> u64 {
         let (since, said, rate) = self.clock;
         since + (clock_us.saturating_sub(said) as u128 * 1000 / (1000 + rate) as u128) as u64 + 1
@@ -186,7 +186,7 @@ impl Home {
 /// A [`Home::clock`] that no fault has touched.
 const TRUE_CLOCK: (u64, u64, i64) = (0, BEGIN_MS * 1000, 0);
 
-/// The world as it looks on while one of its nodes works.
+/// The simulator's hooks into a node's round.
 struct Eye<'w, 'a> {
     world: &'w mut World<'a>,
     node: u32,
@@ -273,7 +273,7 @@ impl Onlooker for Eye<'_, '_> {
 }
 
 impl World<'_> {
-    /// Sees to it that a node has a round soon.
+    /// Schedules a round of `node` soon.
     pub(super) fn wake(&mut self, node: u32) {
         let (now, vary) = (self.now_us, self.plan.vary.delays);
         let home = &mut self.homes[node as usize];
@@ -302,7 +302,8 @@ impl World<'_> {
         }
     }
 
-    /// A node takes the time of its machine when it starts. In half of the cases that has been corrected, so `now_ms()` goes back.
+    /// A starting node reads its host's clock. Half of the time a skewed clock has been corrected, so `now_ms()` goes
+    /// back.
     fn correct_clock(&mut self, node: u32, incarnation: u64) {
         let (now, home) = (self.now_us, &mut self.homes[node as usize]);
         let ahead_ms = home.clock_us(now).saturating_sub(TRUE_CLOCK.1 + now) / 1000;
@@ -322,7 +323,7 @@ impl World<'_> {
         let identity = self.identity(node);
         let options = LogOptions { segment_bytes: 20_000, reserve_bytes: 500 };
         let disk = self.homes[node as usize].disk.clone();
-        // Starts that came to nothing count, so nodes that share fate need not agree on their number.
+        // Failed starts use up incarnation numbers, so nodes that share fate may have different numbers.
         let last = self.homes[node as usize].incarnation;
         let skips = last > 0
             && self.fates.iter().any(|group| group.contains(&NodeIndex(node)))
@@ -385,7 +386,7 @@ impl World<'_> {
         config.stateless = Catalog::of(self.protocol, seat.role).is_empty();
         let is_arbiter = self.plan.vary.cuts_off
             && (0..self.nodes()).find(|&n| self.plan.vary.role_speculates(self.role(n))) == Some(node);
-        // A fault that is planted in the runtime is to show in what clients see.
+        // Leave the extent unset if a bug is injected into the runtime, so that the bug becomes visible to clients.
         if (!config.stateless || is_arbiter)
             && !self.plan.runtime.releases_early
             && self.plan.runtime.breach.is_none()
@@ -433,7 +434,7 @@ impl World<'_> {
         home.ready.clear();
         let seed = home.dice.word();
         if let Some(group) = life.outside.flushing.take() {
-            // The write was under way: any part of it may have been done.
+            // The write was in flight, so any part of it may have reached the disk.
             home.disk.crash_after(home.dice.below(4) as u64);
             let _ = life.outside.log.commit(&group.records);
         }
@@ -456,7 +457,8 @@ impl World<'_> {
         self.schedule(self.now_us + down_us.max(100), Event::Restart { node });
     }
 
-    /// Takes a node's disk away, and those of the nodes that share its fate; they begin without, as after `anabranch replace`.
+    /// Wipes the disks of a node and of the nodes that share its fate. They restart empty, as after
+    /// `anabranch replace`.
     pub(super) fn replace(&mut self, node: u32, down_us: u64) {
         let fellows = fate_of(&self.protocol.role_infos(), &self.plan.layout, NodeIndex(node));
         for NodeIndex(member) in fellows {
@@ -464,7 +466,8 @@ impl World<'_> {
             let (identity, told) = (self.identity(member), !self.plan.runtime.hides_losses);
             let home = &mut self.homes[member as usize];
             home.disk = SimDisk::new();
-            // The command skips many. A cut speaks of the next one.
+            // The real command skips many incarnation numbers. Skip one here, since fencing refers to the next
+            // incarnation.
             let last = home.incarnation + u64::from(self.plan.vary.cuts_off);
             claim(&mut home.disk, &identity, last, told).expect("an empty disk takes a file");
         }
@@ -475,7 +478,7 @@ impl World<'_> {
         ));
     }
 
-    /// Strikes if a crash waits for this point; then there is nothing left to do.
+    /// Crashes the node if a pending crash waits for `point`. Returns whether it did.
     fn strikes(&mut self, node: u32, point: Point) -> bool {
         match self.homes[node as usize].doomed {
             Some((doom, power, down_us)) if doom == point => {
@@ -486,7 +489,7 @@ impl World<'_> {
         }
     }
 
-    /// A round of a node: it takes what has arrived, or a part of it.
+    /// Runs a round of a node, which processes all or part of its input.
     pub(super) fn round(&mut self, node: u32) {
         let now = self.now_us;
         let home = &mut self.homes[node as usize];
@@ -548,7 +551,7 @@ impl World<'_> {
             }
             Err(exit @ Exit::Outlived { .. }) => {
                 self.tell_note(format!("{} resets: {exit}", self.place(node)));
-                // If fencing has caused it, this crash is in no plan either.
+                // A reset that fencing may have caused is also an unplanned crash.
                 if !self.checks.cut_off_us.is_empty() {
                     self.checks.cut_off_us.push(self.now_us);
                 }
@@ -578,7 +581,7 @@ impl World<'_> {
         self.next_round(node);
     }
 
-    /// Lets a node read what has arrived, or a part of it.
+    /// Decides how much of its pending input a node may read in this round.
     fn may_read(&mut self, node: u32, life: &mut Host<Shell>) {
         let home = &mut self.homes[node as usize];
         let mut ready = std::mem::take(&mut home.ready);
@@ -595,7 +598,7 @@ impl World<'_> {
             let home = &mut self.homes[node as usize];
             let some = if all { waiting } else { home.dice.below(waiting + 1).max(usize::from(i == 0)) };
             sock.may_read = some;
-            // The end of a connection is found after all that came by it.
+            // A node sees the end of a connection only after all data on it.
             if some < waiting || sock.ends() && waiting > 0 {
                 home.ready.push(connection);
             }
@@ -613,13 +616,13 @@ impl World<'_> {
             return self.wake(node);
         }
         let at = match idle {
-            0 => now + 500 + home.dice.word() % 20_000, // left over: it fires later
+            0 => now + 500 + home.dice.word() % 20_000, // a due timer was skipped, and fires later
             _ => home.when(clock_us + idle).max(now + 1).next_multiple_of(self.plan.vary.gather_us()),
         };
         self.round_by(node, at);
     }
 
-    /// Of messages that come to a node, those that it takes now.
+    /// Returns the incoming messages that a node receives now. The others are held or delayed.
     fn taken_now<'b>(&mut self, node: u32, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         if self.plan.vary.speculates {
             self.heard(node, from, messages);
@@ -638,7 +641,7 @@ impl World<'_> {
         let later =
             |by: u64, bytes: &[u8]| (now + by, Event::Late { node, life, from, bytes: bytes.to_vec() });
         if from == node {
-            // What it sends to itself: at once, or when something else has come between.
+            // A node's messages to itself arrive at once, or sometimes after other events.
             if vary && home.seeds.percent(20) {
                 let (at, event) = later(1 + home.dice.word() % 200, messages);
                 self.schedule(at, event);
@@ -670,7 +673,7 @@ impl World<'_> {
         taken
     }
 
-    /// Tells whoever looks on what a node takes.
+    /// Reports received messages to the trace and the interpreter, and checks their keys.
     fn heard(&mut self, node: u32, from: u32, messages: &[u8]) {
         self.tell_taken(node, from, messages);
         if let Some(shadow) = &mut self.shadow {
@@ -697,7 +700,7 @@ impl World<'_> {
         self.outcome.messages += u64::from(messages);
     }
 
-    /// Messages that took a way of their own arrive.
+    /// Delivers messages that were delayed outside their connection.
     pub(super) fn late(&mut self, node: u32, from: u32, messages: &[u8]) {
         self.heard(node, from, messages);
         let Some(life) = &mut self.homes[node as usize].life else { return };
@@ -711,7 +714,7 @@ impl World<'_> {
         self.wake(node);
     }
 
-    /// The answer to a call outside arrives.
+    /// Delivers the result of an external call.
     pub(super) fn answer(&mut self, node: u32, call: u64, bytes: &[u8]) {
         let Some(mut life) = self.homes[node as usize].life.take() else { return };
         let taken = life.answered(call, bytes);
@@ -730,8 +733,8 @@ impl World<'_> {
         self.wake(node);
     }
 
-    /// A node calls functions outside, of which there are none here. While there are faults, some calls fail, at once or when
-    /// their time is up; the others give what a model says, or any value of the type.
+    /// Simulates a node's external calls. While faults are active, some calls fail, at once or by timeout. The others
+    /// return the result of the function's model, or else a random value of the result type.
     fn called(&mut self, node: u32, calls: &Batch) {
         let (now, calm, shapes, protocol) = (self.now_us, self.plan.calm_us, self.shapes, self.protocol);
         let functions = protocol.functions();
@@ -781,7 +784,7 @@ impl World<'_> {
         }
     }
 
-    /// A request arrives a second time: a deliberate fault.
+    /// Delivers a request a second time, as an injected bug.
     pub(super) fn again(&mut self, node: u32, tag: u16, req: Req, args: &[u8]) {
         self.requested(node, tag, req, args);
         if let Some(life) = &mut self.homes[node as usize].life {
@@ -847,7 +850,7 @@ impl World<'_> {
         self.schedule(now + took, Event::Flushed { node, life });
     }
 
-    /// The disk has done what it was asked.
+    /// Completes the node's current disk write.
     pub(super) fn flushed(&mut self, node: u32) {
         let home = &mut self.homes[node as usize];
         let Some(life) = &mut home.life else { return };
@@ -857,7 +860,7 @@ impl World<'_> {
         if let (Ok(_), Some((record, round, image))) = (&done, group.image) {
             let dies = home.doomed.is_some_and(|(point, ..)| point == Point::Released);
             if dies {
-                // In the middle of it.
+                // Crash in the middle of the snapshot.
                 home.disk.crash_after(home.dice.below(12) as u64);
             }
             let kept = shell.log.snapshot_at(record, round, &image);
@@ -880,7 +883,7 @@ impl World<'_> {
     }
 }
 
-/// One answer of a frame: number, kind, content.
+/// Reads one response from a frame: request number, kind and content.
 pub(super) fn answer<'a>(input: &mut Reader<'a>) -> (u64, u8, &'a [u8]) {
     let mut take = |n: usize| input.take(n).expect("nodes write whole answers");
     let number = u64::from_le_bytes(take(8).try_into().expect("eight bytes"));

@@ -1,8 +1,8 @@
-//! A key-value store behind one request `submit(command) -> outcome`, as replicated state machines offer it: what to
-//! ask of it, and whether what it says is linearizable.
+//! Workloads and a linearizability check for a key-value store behind one request, `submit(command) -> outcome`, as
+//! replicated state machines offer it.
 //!
-//! Commands and outcomes are those of `anabranch_protocols::kv`, as erased values: any protocol with variants of these
-//! names and fields will do.
+//! Commands and outcomes are those of `anabranch_protocols::kv`, as erased values. Any protocol whose variants have the
+//! same names and fields works.
 
 use super::check::{Check, RunEnd};
 use super::tester::CheckMaker;
@@ -13,7 +13,7 @@ use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use std::sync::Arc;
 
-/// A store in which every command is answered as if they came one at a time. Splits by key.
+/// The sequential model of the store. Splits by key.
 #[derive(Clone, Copy, Debug)]
 pub struct Store;
 
@@ -50,8 +50,8 @@ impl Model for Store {
     }
 }
 
-/// Commands on four keys. Values written are all different but for one in eight, so that a read says whose
-/// value it saw; half of the expectations of a compare-and-set are of a value that was written shortly before.
+/// Generates commands on four keys. Seven in eight written values are unique, so that a read identifies its writer. A
+/// compare-and-set often expects a recently written value.
 pub fn commands() -> Arc<Generator> {
     Arc::new(|dice: &mut Dice, number: u32| {
         let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
@@ -71,7 +71,7 @@ pub fn commands() -> Arc<Generator> {
     })
 }
 
-/// The same, but half of what only reads is asked by a request of its own, `read(command) -> outcome`.
+/// Like [`commands`], but sends half of the reads as a separate request, `read(command) -> outcome`.
 pub fn commands_and_reads() -> Arc<Generator> {
     let commands = commands();
     Arc::new(move |dice: &mut Dice, number: u32| {
@@ -82,7 +82,8 @@ pub fn commands_and_reads() -> Arc<Generator> {
     })
 }
 
-/// `put(key, value)` and `get(key)` on four keys, as [`Builtin::Map`](crate::check::models::Builtin) has them. All values differ.
+/// Generates `put(key, value)` and `get(key)` on four keys, for [`Builtin::Map`](crate::check::models::Builtin). All
+/// values are unique.
 pub fn puts_and_gets() -> Arc<Generator> {
     Arc::new(|dice: &mut Dice, number: u32| {
         let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
@@ -93,16 +94,17 @@ pub fn puts_and_gets() -> Arc<Generator> {
     })
 }
 
-/// Linearizability of a run's history by a model; unknown outcomes may have taken effect or not.
+/// Checks a run's history for linearizability against a model. An operation with an unknown outcome may or may not have
+/// taken effect.
 pub struct Linearizable<M>(pub M);
 
 impl<M: Model + Clone + Send + Sync + 'static> Linearizable<M> {
-    /// For the runs of a campaign.
+    /// Creates the check for each run of a campaign.
     pub fn maker(model: M) -> CheckMaker {
         Arc::new(move || Box::new(Linearizable(model.clone())))
     }
 
-    /// The same where the model knows only these requests: the others are left out of the history.
+    /// Like [`Linearizable::maker`], for a model of only `requests`. Other requests are dropped from the history.
     pub fn of(model: M, requests: &'static [&'static str]) -> CheckMaker {
         Arc::new(move || Box::new(Among(Linearizable(model.clone()), requests)))
     }
@@ -138,7 +140,7 @@ impl<M: Model> Check for Linearizable<M> {
     fn end(&mut self, end: &RunEnd<'_>) -> Result<(), String> {
         match linear::check(&self.0, &end.history()) {
             Verdict::Ok => Ok(()),
-            // A check that cannot tell has not passed.
+            // An undecided verdict is a failure.
             verdict => Err(verdict.to_string()),
         }
     }

@@ -1,33 +1,35 @@
-//! The simulator: compiled nodes in a simulated world, decided by one seed.
+//! Deterministic simulation of compiled nodes. One seed determines a whole run.
 //!
-//! [`Tester`] holds a protocol with its properties, [`Plan`] says all that decides a run, [`Tester::run`] runs it.
-//! [`campaign`](mod@campaign) runs many; [`shrink`](mod@shrink) makes a failing plan small, [`file`](mod@file) keeps it, [`Tester::replay`] tells it.
+//! A [`Tester`] holds a protocol and its properties, a [`Plan`] holds everything that determines a run, and
+//! [`Tester::run`] runs a plan. [`campaign`](mod@campaign) runs many plans, [`shrink`](mod@shrink) minimizes a failing
+//! one, [`file`](mod@file) saves it, and [`Tester::replay`] traces it.
 //!
-//! # What is real
-//! Nodes and clients with all that keeps them safe among others ([`anabranch_core::host`]: what serves over TCP), the log with its
-//! recovery ([`anabranch_core::log`]), and the disk's way of failing ([`anabranch_core::disk::SimDisk`]): unsynced writes are kept,
-//! dropped, torn and reordered.
+//! # Production code that runs unchanged
+//! Nodes and clients use the same [`anabranch_core::host`] as over TCP, and the same write-ahead log (WAL) and recovery
+//! ([`anabranch_core::log`]). The disk is an [`anabranch_core::disk::SimDisk`], which keeps, drops, tears or reorders
+//! unsynced writes in a crash.
 //!
 //! # What is modelled
-//! - When a node has a round, and how much of what has arrived it reads; group commit.
-//! - Connections: whole writes travel in order after a delay; a break loses a tail of what is under way.
-//! - Time. Clocks of nodes start together, jump forwards and run fast or slow; they never go back.
+//! - Scheduling: when a node runs a round, how much of its input it reads, and group commit.
+//! - Connections: whole writes arrive in order after a delay. A break loses a suffix of the writes in flight.
+//! - Time: the nodes' clocks start equal, and may jump forwards and drift. A running node's clock never goes back.
 //!
-//! # What is left out
-//! Full disks and rotting bits, which the log's own tests have.
-//! `forget` rules see their events at once or never, not late.
+//! # What is not modelled
+//! - Full disks and bit rot, which the WAL's own tests cover.
+//! - Late events for `forget` rules: these rules see an event immediately or never.
 //!
 //! # Speculation
-//! Where nodes speculate ([`plan::Vary::speculates`]) a state may turn out void. So properties look at nodes only at moments when all are up
-//! and nothing can undo their states: that they hold then over all nodes says that what survived is a consistent cut. What
-//! clients and applications were told counts always. In some runs some roles stay under group commit.
+//! Under speculative durability ([`plan::Vary::speculates`]) a state may be rolled back. Properties are therefore
+//! evaluated only when all nodes are up and no state can be rolled back. If they hold then, the surviving states form a
+//! consistent cut. Outputs to clients and applications are always checked. In some runs, some roles use group commit.
 //!
 //! # How runs differ
-//! What is no fault varies as well ([`plan::Vary`]), some places are much farther apart than others, and requests and faults
-//! are spread over seconds, over milliseconds, or over as long as the protocol's timers take ([`pace`], [`Plan::draw`]).
+//! Timing varies even without faults ([`plan::Vary`]), and some links are much slower than others. Requests and faults
+//! are spread over milliseconds, over seconds, or over the duration of the protocol's timers ([`pace`],
+//! [`Plan::draw`]).
 //!
-//! Messages of one connection keep their order, as TCP has it, unless [`faults::Kind::Reorder`] takes it away, as the
-//! language allows.
+//! Messages on one connection stay in order, as in TCP, except under [`faults::Kind::Reorder`], which the language
+//! permits.
 
 pub mod campaign;
 mod check;
@@ -64,53 +66,53 @@ pub use shapes::Shapes;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;
 
-/// What a run showed.
+/// The results of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// A hash of everything that happened: equal plans give equal ones.
+    /// A hash of everything that happened. Equal plans give equal hashes.
     pub hash: u64,
-    /// Events of the world.
+    /// Simulation events processed.
     pub events: u64,
-    /// Rows that properties were shown, and what else looked on, in rows.
+    /// The cost of checking, in rows: the rows passed to properties, plus an equivalent for counting derivations.
     pub looked: u64,
-    /// Messages that nodes took, requests and replies included.
+    /// Messages received, including requests and replies.
     pub messages: u64,
     /// Ticks of all nodes.
     pub ticks: u64,
-    /// Requests that the protocol refused. Others that failed were never taken.
+    /// Requests that the protocol refused. Other failed requests never reached a node.
     pub refused: u64,
-    /// Times that a node went back, since its state rested on what another had lost.
+    /// Rollbacks of a node whose state depended on records that another node had lost.
     pub undone: u64,
-    /// Times that a node was cut off, and gave up what it had done since.
+    /// Times that a node was fenced, and discarded its later records.
     pub cut_off: u64,
-    /// Durable events that applications were told.
+    /// Durable events delivered to applications.
     pub told: u64,
     /// Ticks that were compared with the interpreter.
     pub compared: u64,
-    /// Faults that really happened.
+    /// Faults that actually happened.
     pub faults: Tally,
-    /// Virtual time.
+    /// The run's length in virtual time.
     pub span_us: u64,
-    /// What clients asked and were told.
+    /// The clients' requests and their outcomes.
     pub calls: Vec<Call>,
-    /// What it reached of the protocol.
+    /// The run's coverage of the protocol.
     pub reach: Reach,
-    /// `sometimes` and `eventually` that held, by their place in the protocol's list.
+    /// The `sometimes` and `eventually` properties that held, as indices into the protocol's list.
     pub held: Vec<usize>,
-    /// What went wrong.
+    /// The violation that ended the run, if any.
     pub violation: Option<Violation>,
 }
 
-/// Something that must not be.
+/// A violated property or failed check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The property's name; for what every protocol owes: `broken`, `panic`, `answered`, `interpreter` …
+    /// The name of the property, or of a built-in check such as `broken`, `panic`, `answered` or `interpreter`.
     pub property: String,
-    /// What is wrong, in words.
+    /// A description of the violation.
     pub text: String,
-    /// When it was noticed.
+    /// The virtual time at which the violation was detected.
     pub time_us: u64,
-    /// The nodes whose state shows it.
+    /// The nodes whose state shows the violation.
     pub nodes: Vec<u32>,
 }
 

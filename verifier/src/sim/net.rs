@@ -1,8 +1,8 @@
-//! The network: connections between places, and cuts.
+//! The simulated network: connections and partitions.
 //!
-//! A place is a node or a client. Of two places the one with the higher number dials. Bytes travel in the pieces
-//! in which they were written, in order; a break lets a part of what is under way arrive and loses the rest. What they mean,
-//! and how a session survives, is the business of the hosts at both ends.
+//! An endpoint (`place` in the code) is a node or a client. Of two endpoints, the one with the higher number dials.
+//! Bytes travel in order, in the chunks in which they were written. When a connection breaks, a prefix of the chunks in
+//! flight arrives and the rest is lost. The hosts at both ends interpret the bytes and resume their sessions.
 
 use super::faults::Kind;
 use super::world::{Event, World};
@@ -14,51 +14,51 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What travels, each by a connection.
+/// A packet on a connection.
 #[derive(Clone, Debug)]
 enum Packet {
-    /// Somebody wants to connect.
+    /// A request to connect.
     Open,
-    /// He may.
+    /// The connection was accepted.
     Accepted,
-    /// Nobody listens there.
+    /// The connection was refused, because the node is down.
     Refused,
     Data(Vec<u8>),
     /// The connection was closed.
     Close,
 }
 
-/// One end of a connection, in the hands of a host or a client.
+/// One end of a connection, owned by a host or a client.
 #[derive(Debug, Default)]
 pub(super) struct Sock {
     connection: u32,
     /// Whether it is connected, once that is known.
     open: Option<bool>,
-    /// What has arrived, and how much of its first piece was read.
+    /// The chunks that have arrived. `read` is the number of bytes already read from the first.
     input: VecDeque<Vec<u8>>,
     read: usize,
-    /// Pieces that may be read before the next round.
+    /// The number of chunks that may be read before the next round.
     pub may_read: usize,
     closed: bool,
     output: Vec<u8>,
-    /// Of a node: where it notes that there is output, and for which place.
+    /// For a node's socket: the set in which it flags pending output, and the peer to flag.
     notes: Option<(Written, u32)>,
 }
 
-/// Places to which a node may have written, each by its number modulo 64. Most rounds write to one or none.
+/// A bit set of the endpoints (modulo 64) to which a node may have written. Most rounds write to at most one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Written(Rc<Cell<u64>>);
 
 impl Sock {
-    /// For a client, which reads all that comes.
+    /// A client's socket, which may read all input at once.
     pub fn eager() -> Sock {
         Sock { may_read: usize::MAX, ..Sock::default() }
     }
-    /// Pieces that were not read.
+    /// The number of unread chunks.
     pub fn waiting(&self) -> usize {
         self.input.len()
     }
-    /// Whether nothing more will come.
+    /// Whether the peer has closed the connection.
     pub fn ends(&self) -> bool {
         self.closed
     }
@@ -99,35 +99,35 @@ impl host::Sock for Sock {
     }
 }
 
-/// A connection: where its ends are among those of the lower and of the higher place.
+/// A connection. `ends` has its socket number at the lower and at the higher endpoint.
 pub(super) struct Connection {
     link: u32,
     ends: [Option<usize>; 2],
 }
 
-/// One direction between two places.
+/// One direction of a link.
 pub(super) struct Way {
     pub from: u32,
     pub to: u32,
-    /// Under way; each has an arrival scheduled, or is stalled.
+    /// Packets in flight. Each has an arrival scheduled, or is stalled by a partition.
     flight: VecDeque<(u32, Packet)>,
     stalled: u32,
-    /// When the last of them arrives: nothing overtakes it.
+    /// The arrival time of the last packet, which later packets must not overtake.
     last_us: u64,
-    /// Extra delay, while a fault lasts: until when, and how much at most.
+    /// An active delay fault: its end time, and the maximum extra delay.
     pub lag: Option<(u64, u64)>,
-    /// How many times as long as usual everything takes on it.
+    /// The factor by which this direction's latency exceeds the usual one.
     far: u64,
     dice: Dice,
 }
 
-/// Two places that talk.
+/// The link between two endpoints.
 pub(super) struct Link {
-    /// Way 0 goes from the lower place to the higher one.
+    /// Direction 0 goes from the lower endpoint to the higher one.
     pub ways: [Way; 2],
-    /// Grows whenever connections break.
+    /// Incremented whenever the link's connections break.
     epoch: u32,
-    /// Connections that have not broken, nor were closed by both.
+    /// Connections that are neither broken nor closed at both ends.
     open: Vec<u32>,
 }
 
@@ -150,7 +150,7 @@ impl Link {
         Link { ways: [way(low, high, 0), way(high, low, 1)], epoch: 0, open: Vec::new() }
     }
 
-    /// Whether the two are connected.
+    /// Whether the link has an open connection.
     pub fn is_up(&self) -> bool {
         !self.open.is_empty()
     }
@@ -161,7 +161,7 @@ impl Link {
 }
 
 impl World<'_> {
-    /// What connects two places, if they ever talk.
+    /// The link between two endpoints, if they can communicate.
     pub(super) fn link_of(&self, a: u32, b: u32) -> Option<u32> {
         let number = self.link_at[(a * self.places() + b) as usize];
         (number != u32::MAX).then_some(number)
@@ -171,7 +171,7 @@ impl World<'_> {
         self.cut[(from * self.places() + to) as usize] > 0
     }
 
-    /// The number that a place has for a connection.
+    /// An endpoint's socket number for a connection.
     pub(super) fn end(&self, connection: u32, place: u32) -> Option<usize> {
         let connection = &self.connections[connection as usize];
         connection.ends[self.links[connection.link as usize].side(place)]
@@ -186,7 +186,7 @@ impl World<'_> {
         sock.filter(|sock| sock.connection == connection)
     }
 
-    /// Puts a packet on its way.
+    /// Sends a packet, and schedules its arrival.
     fn put(&mut self, connection: u32, from: u32, packet: Packet) {
         let (now, vary) = (self.now_us, self.plan.vary.delays);
         let link = self.connections[connection as usize].link;
@@ -214,7 +214,7 @@ impl World<'_> {
         self.schedule(at, Event::Arrive { link, side: side as u8, epoch });
     }
 
-    /// The first packet of a way arrives.
+    /// Delivers the first packet in flight in one direction of a link.
     pub(super) fn arrive(&mut self, link: u32, side: usize, epoch: u32) {
         let state = &mut self.links[link as usize];
         if state.epoch != epoch {
@@ -266,7 +266,7 @@ impl World<'_> {
         }
     }
 
-    /// Something has arrived at an end of a connection.
+    /// Notifies an endpoint that a connection has input.
     fn readable(&mut self, place: u32, connection: u32) {
         if place >= self.nodes() {
             return self.touch(place, connection);
@@ -278,7 +278,7 @@ impl World<'_> {
         self.wake(place);
     }
 
-    /// An end of a connection has changed, and whoever has it looks at once.
+    /// Notifies an endpoint at once that a connection's state has changed.
     fn touch(&mut self, place: u32, connection: u32) {
         let Some(number) = self.end(connection, place) else { return };
         let now = Duration::from_micros(self.now_us);
@@ -294,7 +294,7 @@ impl World<'_> {
         }
     }
 
-    /// Begins a connection that the higher of two places has asked for, under its number.
+    /// Opens a connection that `from`, the higher endpoint, has dialled with socket `number`.
     fn open(&mut self, from: u32, to: u32, number: usize) {
         let Some(link) = self.link_of(from, to) else { return };
         let connection = self.connections.len() as u32;
@@ -311,8 +311,8 @@ impl World<'_> {
         self.put(connection, from, Packet::Open);
     }
 
-    /// Carries off what a place has written, and lets others know whom it dials and which connections it has closed.
-    /// Whether anything was written.
+    /// Puts an endpoint's output on the network, including its dials and closes. Returns whether it had written any
+    /// data.
     pub(super) fn carry(&mut self, place: u32) -> bool {
         let mut wrote = false;
         let places = self.homes.get(place as usize).map_or(u64::MAX, |home| home.written.0.take());
@@ -323,7 +323,7 @@ impl World<'_> {
                 let written = self.sock(place, connection).map(|sock| std::mem::take(&mut sock.output));
                 match written {
                     Some(bytes) => wrote |= self.send(connection, place, other, bytes),
-                    // A client just drops what it has done with.
+                    // A client closes a connection by dropping its socket.
                     None if place >= self.nodes() => self.shut(connection, place),
                     None => {}
                 }
@@ -368,7 +368,7 @@ impl World<'_> {
         true
     }
 
-    /// A place has closed its end.
+    /// Closes one end of a connection.
     fn shut(&mut self, connection: u32, place: u32) {
         let link = self.connections[connection as usize].link;
         let state = &mut self.links[link as usize];
@@ -383,7 +383,7 @@ impl World<'_> {
         }
     }
 
-    /// All connections of two places break. A part of what is under way still arrives.
+    /// Breaks all connections of a link. A prefix of the data in flight still arrives.
     pub(super) fn break_link(&mut self, link: u32) {
         let state = &mut self.links[link as usize];
         state.epoch += 1;
@@ -412,7 +412,7 @@ impl World<'_> {
         }
     }
 
-    /// Cuts a part of the network.
+    /// Partitions the network.
     pub(super) fn cut(&mut self, from: &[u32], to: &[u32], both: bool, broken: bool) {
         let places = self.places();
         let pairs = from.iter().flat_map(|&a| to.iter().map(move |&b| (a, b)));
@@ -431,7 +431,7 @@ impl World<'_> {
         }
     }
 
-    /// A cut heals: what waited goes on.
+    /// Heals a partition, and resumes the stalled packets.
     pub(super) fn heal(&mut self, from: &[u32], to: &[u32], both: bool) {
         let places = self.places();
         let pairs = from.iter().flat_map(|&a| to.iter().map(move |&b| (a, b)));

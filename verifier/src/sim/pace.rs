@@ -1,6 +1,8 @@
-//! How long things take: virtual time costs nothing, so runs last as long as the protocol's timers make them matter.
+//! Derives the length of runs from the protocol's timers. Virtual time is free, so runs last long enough for the timers
+//! to matter.
 //!
-//! A failure detector that waits for two seconds never sees a death of half a second, however many runs there are.
+//! For example, a failure detector with a timeout of two seconds never notices a crash of half a second, in any number
+//! of runs.
 
 use super::faults::{Fault, FaultKind};
 use crate::durations::{Estimate, UNKNOWN_MS};
@@ -12,34 +14,34 @@ use anabranch_lang::ir::{Delay, Protocol, RelationKind, Schedule};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The times that a protocol's timers know.
+/// The time scales of a protocol's timers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Pace {
-    /// For each timer, how long it takes until it and all that are quicker have fired one after the other.
+    /// For each timer, the time until it and all shorter timers have fired in sequence.
     steps_us: Vec<u64>,
-    /// No run lasts longer: something goes on for ever, and would fill it.
+    /// The maximum length of a run. A periodic timer would fire too often in a longer one.
     most_us: u64,
-    /// What a duration that a rule computes may come to, as a multiple of a parameter.
+    /// An estimate for delays that rules compute, as a multiple of the longest parameter.
     computed_us: u64,
-    /// Times that rules compare the clock with, and that no run would outlast.
+    /// Durations that rules compare with the clock, and that are longer than a run.
     leaps_ms: Vec<u64>,
 }
 
-/// How long a run is.
+/// The length of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// Within so much virtual time requests are asked and faults begin.
+    /// Requests are sent and faults start within this much virtual time.
     pub us: u64,
-    /// Faults that last do so for up to half of this.
+    /// A fault lasts for up to about half of this time.
     pub longest_us: u64,
-    /// Whether most of them last long, beyond the end of the span if need be.
+    /// Whether most faults are long, and may outlast the span.
     pub slow: bool,
 }
 
-/// So often at most does a timer fire in a run that fires whatever happens, and one that waits for something.
+/// Maximum firings of a periodic timer per run: for an unconditional timer, and for one with a `while` condition.
 const FIRINGS: [u64; 2] = [2_000, 20_000];
 
-/// The timer that takes longest until it first fires, of those whose duration is known.
+/// The timer with the longest known delay before its first firing, as (delay, name).
 pub fn longest_timer<'p>(
     protocol: &'p Protocol,
     params: &BTreeMap<String, Value>,
@@ -53,7 +55,7 @@ pub fn longest_timer<'p>(
 }
 
 impl Pace {
-    /// The times of a protocol's timers, with the parameters of a deployment.
+    /// Estimates the time scales from a protocol's timers and a deployment's parameters.
     pub fn of(protocol: &Protocol, params: &BTreeMap<String, Value>) -> Pace {
         let (mut delays, mut most_us, mut computed_us) = (Vec::new(), u64::MAX, 0);
         for relation in &protocol.relations {
@@ -80,12 +82,12 @@ impl Pace {
             delays.push((first.saturating_add(jitter.as_ref().map_or(0, millis)), repeats));
         }
         delays.sort_unstable();
-        // Periodic timers of one length run side by side. Others may follow each other: suspect, evict, purge.
+        // Periodic timers of equal period run in parallel. Other timers may form a chain: suspect, evict, purge.
         delays.dedup_by(|(ms, repeats), (before, _)| *repeats && ms == before);
         let delays: Vec<u64> = delays.into_iter().map(|(ms, _)| ms).collect();
         let mut constants = Constants::of(protocol);
         constants.set(params);
-        // A leap fires all timers, and records of requests must outlast their repeats.
+        // A clock jump fires all timers, and a request's session record must outlast its retries.
         let longest = delays.last().copied().unwrap_or(0);
         let may_leap = u128::from(longest) < REMEMBERED_FOR.as_millis() / 2;
         let leaps_ms =
@@ -98,7 +100,7 @@ impl Pace {
         Pace { steps_us: delays.into_iter().map(step).collect(), most_us, computed_us, leaps_ms }
     }
 
-    /// Makes most jumps of a clock so long that such a time is over.
+    /// Extends most clock jumps past one of the durations in `leaps_ms`.
     pub(super) fn leap(&self, faults: &mut [Fault], dice: &mut Dice) {
         for fault in faults.iter_mut().filter(|_| !self.leaps_ms.is_empty()) {
             if let FaultKind::Skew { by_ms, .. } = &mut fault.what
@@ -109,7 +111,7 @@ impl Pace {
         }
     }
 
-    /// How long a run is in which timers have their say: every second time all of them, one after the other.
+    /// Picks a span in which timers matter. Half of the time, it is long enough for all timers to fire in sequence.
     pub fn span(&self, dice: &mut Dice) -> Option<Span> {
         let last = self.steps_us.last()?;
         let step = if dice.percent(50) { last } else { dice.pick(&self.steps_us) };
@@ -117,12 +119,12 @@ impl Pace {
         Some(Span { us, longest_us: us, slow: true })
     }
 
-    /// The longest timer that faults and the silence after them outlast: they take a part of a run's span.
+    /// The longest timer that can expire during a fault or the silence after it, which take only part of a run's span.
     pub(super) fn most(&self) -> Duration {
         Duration::from_micros(self.most_us / 3)
     }
 
-    /// Until all that waits for timers is over.
+    /// The time for all timers to fire in sequence, limited to the maximum length of a run.
     pub fn whole_us(&self) -> u64 {
         self.steps_us.last().map_or(0, |last| (*last).max(self.computed_us).min(self.most_us))
     }

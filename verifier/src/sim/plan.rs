@@ -1,9 +1,8 @@
-//! What a run is: everything that decides it, as data.
+//! Plans: everything that determines a run, as data.
 //!
-//! A [`Plan`] holds what was drawn as a whole (requests, faults) and the seed from which the rest follows: delays,
-//! tick boundaries, which due timers fire. Each of those is drawn by a generator of its own place (a node's
-//! incarnation, a direction of a connection), so that leaving out a request or a fault changes little elsewhere.
-//! That is what shrinking lives on.
+//! A [`Plan`] lists the requests and faults, and has the seed for all other choices: delays, tick boundaries, and which
+//! due timers fire. Each node incarnation and each direction of a link has its own RNG, so removing a request or a
+//! fault changes little elsewhere. Shrinking depends on that.
 
 use super::faults::{Fault, FaultKind, Faults, Point};
 use super::pace::{Pace, Span};
@@ -17,30 +16,32 @@ use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How large and how long runs are.
+/// The size, length and faults of a campaign's runs.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// Clients, each with one request open at a time.
     pub clients: u32,
     /// Requests of all clients together.
     pub requests: u32,
-    /// Faults happen, and requests are spread, within so much virtual time, or as much as the protocol's timers ask for.
+    /// The virtual time over which requests and faults are spread, unless the protocol's timers need longer.
     pub span_us: u64,
-    /// After that, clients may take so long to end, and `eventually` is waited for.
+    /// The time after the faults for clients to finish and for `eventually` properties to hold.
     pub settle_us: u64,
-    /// A client gives up after so long without an answer, or later if the protocol's timers take longer.
+    /// The clients' timeout. It is extended if the protocol's timers take longer.
     pub patience_us: u64,
     /// The kinds of faults.
     pub faults: Faults,
-    /// Whether nodes speculate ([`Vary::speculates`]). By default they do if `ANABRANCH_SPECULATIVE=1`: so all tests can be run in that mode.
+    /// Whether nodes speculate ([`Vary::speculates`]). `ANABRANCH_SPECULATIVE=1` makes this the default, so that all
+    /// tests can run in that mode.
     pub speculates: bool,
-    /// What half of the runs have for [`Vary::committing`] and [`Vary::cuts_off`]: those of a deployment. Else they are drawn.
+    /// A deployment's values of [`Vary::committing`] and [`Vary::cuts_off`], for half of the runs. The other runs use
+    /// random values.
     pub deployed: Option<(u64, bool)>,
-    /// Whether clients ask again until they know ([`Vary::insists`]).
+    /// Whether clients retry until they know the outcome ([`Vary::insists`]).
     pub insists: bool,
-    /// Whether half of the runs repeat what may repeat ([`Vary::repeats`]). Nodes tell all their rows at each tick for that.
+    /// Whether half of the runs duplicate messages ([`Vary::repeats`]). Nodes must then report all rows at each tick.
     pub repeats: bool,
-    /// Deliberate faults of the runtime: for tests of the verifier itself.
+    /// Bugs to inject into the runtime, for tests of the verifier itself.
     pub runtime: Runtime,
 }
 
@@ -62,61 +63,62 @@ impl Default for Shape {
     }
 }
 
-/// Deliberate faults of the runtime. With one of them the contract of section *Durability* or *Network* is broken,
-/// and a verifier that does not notice is worth nothing.
+/// Bugs to inject into the runtime. Each breaks the durability or network guarantees, and the verifier must detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct Runtime {
-    /// Messages and replies leave before their log record is stable.
+    /// Messages and replies are sent before their WAL record is durable.
     pub releases_early: bool,
-    /// Some frames are taken twice.
+    /// Some frames are delivered twice.
     pub takes_twice: bool,
-    /// A restarted node lacks the last stable record.
+    /// A restarted node lacks its last durable record.
     pub loses_a_record: bool,
-    /// Some requests are taken twice.
+    /// Some requests are delivered twice.
     pub asks_twice: bool,
-    /// Nodes that speculate break this rule.
+    /// The rule of speculative durability that nodes break, if any.
     pub breach: Option<Breach>,
-    /// Nobody hears of what was lost: `replaced()` never happens, and nodes that speculate say after a crash that all is there.
+    /// Losses are not reported: `replaced()` never fires, and a speculating node claims after a crash that it lost
+    /// nothing.
     pub hides_losses: bool,
 }
 
-/// What varies in a run without being a fault. Switched off one by one to make counterexamples plain.
+/// The variation in a run that is not a fault. Shrinking switches off one field at a time, to simplify counterexamples.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Vary {
-    /// Delays of network and disk; else each takes always the same time.
+    /// Whether network and disk delays vary. Otherwise they are constant.
     pub delays: bool,
-    /// How much of what has arrived a tick takes; else all.
+    /// Whether a tick may read only part of the pending input.
     pub batches: bool,
-    /// Which due timers fire; else all.
+    /// Whether a tick may fire only some of the due timers.
     pub timers: bool,
-    /// Which events `forget` rules see; else all.
+    /// Whether `forget` rules may miss events.
     #[serde(default)]
     pub forgets: bool,
-    /// How far apart places are: some ways take a hundred times as long as others, from the beginning to the end.
+    /// Whether some links are up to 64 times slower than others, for the whole run.
     #[serde(default)]
     pub uneven: bool,
-    /// How often messages arrive that a tick gives in several ways; else as often as the node sends them.
+    /// Whether a message with several derivations may arrive once for each. Otherwise it arrives as often as it is
+    /// sent.
     #[serde(default)]
     pub repeats: bool,
-    /// Whether messages between nodes leave before the log is stable, as under speculative durability. Then messages keep their order,
-    /// and none is repeated.
+    /// Whether nodes use speculative durability: messages between nodes are sent before the WAL is durable. Messages
+    /// are then neither reordered nor duplicated.
     #[serde(default)]
     pub speculates: bool,
-    /// The roles that stay under group commit while the others speculate, as bits.
+    /// A bit set of the roles that use group commit while the others speculate.
     #[serde(default)]
     pub committing: u64,
-    /// Whether nodes that speculate are cut off when they fall silent.
+    /// Whether speculating nodes are fenced when they fall silent.
     #[serde(default)]
     pub cuts_off: bool,
-    /// Whether clients ask again until they know how a request ended.
+    /// Whether clients retry until they know a request's outcome.
     #[serde(default)]
     pub insists: bool,
-    /// If not 0, clients ask only at multiples of it, and nodes take what has come within a millisecond together: so requests meet in one tick.
-    /// If a timer is due soon, most ask then.
+    /// If not 0, clients send only at multiples of this time, and nodes batch the input of each millisecond, so that
+    /// requests meet in one tick. If a timer is due soon, most clients send at that time instead.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub beat_us: u64,
-    /// For so long at least the run goes on after the last answer: some timers fire only if nobody asks anything.
+    /// The minimum time that the run continues after the last response. Some timers fire only while clients are idle.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub silence_us: u64,
 }
@@ -126,12 +128,12 @@ fn is_zero(n: &u64) -> bool {
 }
 
 impl Vary {
-    /// Nodes have their rounds at multiples of this.
+    /// Nodes run their rounds at multiples of this time.
     pub(super) fn gather_us(self) -> u64 {
         if self.beat_us > 0 { 1000 } else { 1 }
     }
 
-    /// For so long at most a client holds a request back, that it may meet a timer.
+    /// The maximum time that a client delays a request so that it coincides with a timer.
     pub(super) fn wait_for_timer_us(self) -> u64 {
         4 * self.beat_us
     }
@@ -158,23 +160,23 @@ impl Vary {
     }
 }
 
-/// In half of the runs some roles stay under group commit, never all.
+/// Picks the roles that use group commit: none in half of the runs, and never all.
 fn committing(roles: usize, dice: &mut Dice) -> u64 {
     let all = (1 << roles.min(63)) - 1;
     if dice.percent(50) { 0 } else { dice.word() % all }
 }
 
-/// When faults are over.
+/// The time at which all faults have ended.
 pub(super) fn calm_us(faults: &[Fault]) -> u64 {
     let held = |fault: &Fault| if let FaultKind::Reorder { by_us, .. } = fault.what { by_us } else { 0 };
     faults.iter().map(|fault| fault.ends_us().saturating_add(held(fault))).max().unwrap_or(0)
 }
 
-/// Within how much virtual time the run of a seed asks its requests and has its faults.
+/// Picks the virtual time over which a run spreads its requests and faults.
 ///
-/// What a mistake needs often happens within the few milliseconds that one round of a protocol takes. Faults that are
-/// spread over seconds hardly ever strike two at a time there; those that are spread over milliseconds do, but never
-/// while timers fire. So there are both, and every fourth run takes as long as the protocol's own timers ask for.
+/// A bug often needs several events within the few milliseconds of one protocol round. Faults spread over seconds
+/// rarely coincide there. Faults spread over milliseconds do, but never overlap with timers. Runs therefore use both
+/// scales, and one run in four lasts as long as the protocol's timers need.
 fn span(shape: &Shape, pace: &Pace, seed: u64) -> Span {
     let mut dice = Dice::part(seed, 4);
     let hurried = |by: u64| Span { us: shape.span_us / by, longest_us: shape.span_us, slow: false };
@@ -191,39 +193,39 @@ pub struct Ask {
     pub tag: u16,
     /// Its arguments, encoded.
     pub args: Vec<u8>,
-    /// What it takes from an earlier answer, once it is sent.
+    /// Arguments to take from an earlier response when the request is sent.
     pub after: Option<After>,
-    /// How long the client thinks before.
+    /// The client's think time before the request.
     pub think_us: u64,
 }
 
-/// A run.
+/// Everything that determines a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Whatever is not written below follows from it.
+    /// The seed for all choices that the other fields do not fix.
     pub seed: u64,
-    /// How many nodes.
+    /// The number of nodes of each role.
     pub layout: Arc<Layout>,
     /// Parameters that differ from their defaults.
     pub params: BTreeMap<String, Value>,
-    /// By client, what it asks for one after the other.
+    /// Each client's requests, in order.
     pub clients: Vec<Vec<Ask>>,
-    /// What goes wrong, in order of time.
+    /// The faults, sorted by time.
     pub faults: Vec<Fault>,
     /// No fault lasts beyond this time.
     pub calm_us: u64,
-    /// The run ends at the latest so long after that.
+    /// The maximum time that the run continues after `calm_us`.
     pub settle_us: u64,
-    /// Clients' patience.
+    /// The clients' timeout.
     pub patience_us: u64,
-    /// What varies.
+    /// The variation apart from faults.
     pub vary: Vary,
-    /// Deliberate faults of the runtime.
+    /// Bugs injected into the runtime.
     pub runtime: Runtime,
 }
 
 impl Plan {
-    /// Draws the run of a seed.
+    /// Generates the plan for `seed`.
     pub fn draw(
         protocol: &dyn Protocol,
         layout: Arc<Layout>,
@@ -240,7 +242,7 @@ impl Plan {
         let mut dice = Dice::part(seed, 1);
         let span = span(shape, pace, seed);
         let span_us = span.us;
-        // Some runs hurry, some dawdle.
+        // The mean think time varies between runs.
         let think = span_us / each * [1, 2, 4][dice.below(3)] / 2;
         let mut clients = vec![Vec::new(); count as usize];
         let workload = workload.some(&mut Dice::part(seed, 9));
@@ -266,12 +268,12 @@ impl Plan {
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
-        // Only slow runs have requests meet the longer timers.
+        // Only in slow runs can requests coincide with the longer timers.
         let together = Dice::part(seed, 11).percent(if span.slow { 66 } else { 33 });
         let drawn = (committing(roles, &mut Dice::part(seed, 10)), Dice::part(seed, 8).percent(50));
         let (committing, cuts_off) =
             shape.deployed.filter(|_| Dice::part(seed, 21).percent(50)).unwrap_or(drawn);
-        // In half of the runs all is forgotten that may be, as nodes outside of this world do.
+        // In half of the runs `forget` rules see every event, as they do in deployed nodes.
         let vary = Vary {
             forgets: Dice::part(seed, 3).percent(50),
             uneven: Dice::part(seed, 6).percent(40),
@@ -280,12 +282,12 @@ impl Plan {
             committing: if shape.speculates { committing } else { 0 },
             insists: shape.insists,
             beat_us: if together { think.next_multiple_of(1000) } else { 0 },
-            // A slow span is four times as long as the timers that it is for.
+            // A slow span is four times as long as the timers that it covers.
             silence_us: if span.slow { span_us / 3 } else { 0 },
             cuts_off: cuts_off && shape.speculates,
             ..Vary::ALL
         };
-        // Each request may take a client's whole patience.
+        // Each request may take a client's whole timeout.
         let slowest = |asks: &Vec<Ask>| {
             asks.iter().map(|ask| ask.think_us + vary.wait_for_timer_us() + patience_us).sum::<u64>()
         };
@@ -305,7 +307,7 @@ impl Plan {
         }
     }
 
-    /// The same run with more faults, for the `more`th time.
+    /// Adds more faults to the plan. `more` numbers the attempt, and selects the RNG stream.
     pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
         let mut dice = Dice::part(self.seed, 5 << 32 | more);
@@ -320,8 +322,11 @@ impl Plan {
         self.calm();
     }
 
-    /// How long a client waits who asks now. If it repeats, or no fault to come can lose its request, an answer is owed once the faults are
-    /// over: so its patience begins then. Where faults go on for long, clients give up meanwhile, which is to be tried as well.
+    /// The timeout for a request sent at `now_us`.
+    ///
+    /// If the client retries, or no remaining fault can lose the request, a response is due once the faults have ended,
+    /// so the timeout starts then. If the faults go on for long, clients time out in the meantime, which must be tested
+    /// too.
     pub(super) fn patience_at(&self, now_us: u64, repeats: bool) -> u64 {
         let may_lose = |fault: &Fault| match fault.what {
             FaultKind::Crash { point, .. } if point != Point::Now => true,
@@ -330,7 +335,7 @@ impl Plan {
             }
             _ => self.vary.cuts_off,
         };
-        // A crash that waits for its point may strike just when faults stop.
+        // A crash that waits for its crash point may happen just before the faults stop.
         let overhang = self.faults.iter().map(|fault| match fault.what {
             FaultKind::Crash { point, down_us, .. } if point != Point::Now => down_us,
             _ => 0,
@@ -340,13 +345,13 @@ impl Plan {
         self.patience_us + if is_owed { left } else { 0 }
     }
 
-    /// For how long nothing must have stood in the way of a request that counts as unanswered. A client that repeats gives up after half of
-    /// [`REMEMBERED_FOR`] whatever its patience, and faults may have taken some of that.
+    /// How long a request must have been unobstructed to count as unanswered. A client that retries stops after half of
+    /// [`REMEMBERED_FOR`] regardless of its timeout, and faults may have used some of that time.
     pub(super) fn overdue_us(&self, repeats: bool) -> u64 {
         self.patience_us.min(if repeats { REMEMBERED_FOR.as_micros() as u64 * 2 / 5 } else { u64::MAX })
     }
 
-    /// Faults have changed: when they are over.
+    /// Recomputes `calm_us` after the faults have changed.
     pub(super) fn calm(&mut self) {
         self.calm_us = calm_us(&self.faults);
     }

@@ -1,4 +1,4 @@
-//! What runs have reached of a protocol, so that a campaign can say what it did not try.
+//! Coverage of a protocol by runs, so that a campaign can report what it did not exercise.
 
 use super::client::{Call, End};
 use super::pace::longest_timer;
@@ -7,22 +7,23 @@ use anabranch_core::node::NodeIndex;
 use anabranch_lang::ir::{Literal, Pattern, Protocol, RelationKind, RoleId, Rule, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one run, or several, have reached.
+/// The coverage of one or several runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Reach {
-    /// By receiver and sender: whether a message or request has passed. All clients are one sender, after the nodes.
+    /// By receiver and sender: whether a message or request was delivered. All clients count as one sender, after the
+    /// nodes.
     met: Vec<bool>,
     /// By property, which of its atoms have matched some row.
     pub(super) matched: Vec<u64>,
-    /// By request: answered, and not.
+    /// By request tag: the number of requests that got a response, and the number that did not.
     pub(super) requests: BTreeMap<u16, [u64; 2]>,
-    /// Rules that gave something, in runs that the interpreter followed.
+    /// Rules that fired in runs compared with the interpreter.
     pub(super) fired: BTreeSet<RuleId>,
-    /// How many runs these were.
+    /// The number of runs compared with the interpreter.
     pub(super) watched: u64,
-    /// Runs that ended while nodes speculated: properties did not see their last state.
+    /// Runs that ended in a speculative state, which properties did not see.
     pub(super) uncertain: u64,
-    /// Runs in which they saw none after the faults.
+    /// Runs in which properties saw no state after the faults.
     pub(super) never_certain: u64,
 }
 
@@ -43,7 +44,7 @@ impl Reach {
         Reach { met: vec![false; (nodes * (nodes + 1)) as usize], ..Reach::default() }
     }
 
-    /// Something has passed from a place to a node.
+    /// Records a delivery from a node or client to a node.
     pub(super) fn passed(&mut self, nodes: u32, from: u32, to: u32) {
         self.met[(to * (nodes + 1) + from.min(nodes)) as usize] = true;
     }
@@ -55,7 +56,7 @@ impl Reach {
         }
     }
 
-    /// Adds what other runs of the same layout have reached.
+    /// Adds the coverage of other runs with the same layout.
     pub fn merge(&mut self, other: &Reach) {
         fn each<X: Copy + Default>(to: &mut Vec<X>, from: &[X], join: impl Fn(X, X) -> X) {
             to.resize(to.len().max(from.len()), X::default());
@@ -73,7 +74,8 @@ impl Reach {
         self.never_certain += other.never_certain;
     }
 
-    /// Rules that gave nothing in the runs that the interpreter followed, and should have. A ghost may note just what must never be.
+    /// Rules that should have fired in the compared runs, but did not. Ghost rules are exempt: a ghost may record only
+    /// forbidden events.
     pub(super) fn silent<'a>(&'a self, tester: &'a Tester) -> impl Iterator<Item = (usize, &'a Rule)> {
         let silent = |(i, rule): &(usize, &Rule)| {
             self.watched > 0
@@ -84,8 +86,10 @@ impl Reach {
         tester.ir().rules.iter().enumerate().filter(silent)
     }
 
-    /// `never` properties that were not put to the test, as no row ever was of which they speak; and those that speak of some
-    /// rows which never were beside others that were: these may be just what is forbidden. So may all rows of an `eventually`.
+    /// Describes the properties that read rows which never existed, in two lists:
+    /// 1. Vacuous `never` properties: none of their atoms ever matched.
+    /// 2. `never` properties of which only some atoms matched, and `eventually` properties. Here the missing rows may
+    ///    be exactly what the property forbids.
     pub fn unasked(&self, tester: &Tester) -> [Vec<String>; 2] {
         let properties = tester.properties();
         let mut out = [Vec::new(), Vec::new()];
@@ -102,7 +106,7 @@ impl Reach {
         out
     }
 
-    /// What was never tried, one sentence each: requests, nodes and ways between them, rules.
+    /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.
     pub fn missing(&self, tester: &Tester) -> Vec<String> {
         let mut out = Vec::new();
         for request in tester.protocol.requests() {
@@ -147,13 +151,13 @@ impl Reach {
         out
     }
 
-    /// Nodes that took nothing; and where some instances of two roles talked, those of them that never did.
+    /// Reports nodes that received nothing, and unused links between two roles whose other instances did communicate.
     fn ways(&self, tester: &Tester, out: &mut Vec<String>) {
         let (layout, infos) = (&tester.layout, tester.protocol.role_infos());
         let nodes = layout.nodes();
         let met =
             |from: u32, to: u32| self.met.get((to * (nodes + 1) + from) as usize).copied().unwrap_or(false);
-        // Ways of one kind: between two roles, within an instance or across. Any client may ask any instance.
+        // Links are grouped by their two roles, and by whether they stay within an instance. All clients count as one.
         type Place = Option<(u16, u32)>;
         let place =
             |node: u32| -> Place { layout.seat(NodeIndex(node)).map(|seat| (seat.role, seat.instance)) };

@@ -1,4 +1,4 @@
-//! The reference interpreter beside every node: each tick of the compiled node must do what it says.
+//! Runs the reference interpreter beside every compiled node, and compares each tick.
 
 use super::plan::Plan;
 use super::tester::Thunks;
@@ -14,7 +14,7 @@ use anabranch_lang::ir::{self, RelId, RoleId, RuleId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The property that a difference violates.
+/// The name under which a difference is reported.
 pub(super) const INTERPRETER: &str = "interpreter";
 
 /// Interpreters of all nodes.
@@ -26,23 +26,23 @@ pub(super) struct Shadow {
     nodes: Vec<Half>,
     /// Ticks compared.
     pub ticks: u64,
-    /// Rules that gave something, of those that were asked about.
+    /// The watched rules that fired.
     pub fired: BTreeSet<RuleId>,
 }
 
 struct Half {
     role: u16,
     interp: Interp,
-    /// What restarts an incarnation needs before its first tick.
+    /// The incarnation to restart the interpreter with, before its first tick.
     restart: Option<u64>,
     arrived: Facts,
     fired: Facts,
-    /// If the role has machines: by round that wrote a record, as they were after it.
+    /// If the role has state machines: their states after each round that wrote a WAL record.
     machines: Option<Vec<(u64, Machines)>>,
 }
 
 impl Shadow {
-    /// Interpreters for a run; rules in `known` need not be watched.
+    /// Creates the interpreters for a run. Rules in `known` have fired before, and need not be watched.
     pub fn new(
         protocol: &'static dyn Protocol,
         ir: &Arc<ir::Protocol>,
@@ -75,7 +75,7 @@ impl Shadow {
         Shadow { protocol, ir: ir.clone(), layout, roles, nodes, ticks: 0, fired: BTreeSet::new() }
     }
 
-    /// The same, which notes what gave each row.
+    /// Makes the interpreters record which rule derived each row.
     pub fn with_origins(mut self) -> Shadow {
         self.nodes.iter_mut().for_each(|half| half.interp.note_origins());
         self
@@ -94,7 +94,7 @@ impl Shadow {
         (half.arrived, half.fired) = (Facts::new(), Facts::new());
     }
 
-    /// A round wrote a record: what machines are now is what they are when it is recovered.
+    /// Saves the state machines after a round that wrote a WAL record, for a later recovery to that round.
     pub fn logged(&mut self, node: u32, round: u64) {
         let half = &mut self.nodes[node as usize];
         if let Some(known) = &mut half.machines {
@@ -121,7 +121,8 @@ impl Shadow {
         half.fired.entry(RelId(u32::from(timer))).or_default().insert(items(row.clone()));
     }
 
-    /// Restarts the interpreter from what the node recovered, up to a round, before the node's first tick.
+    /// Restarts the interpreter from the state that the node recovered up to `round`. Call before the node's first
+    /// tick.
     pub fn recovered(&mut self, node: u32, round: u64, replaced: bool, compiled: &dyn Node) {
         let half = &mut self.nodes[node as usize];
         let Some(incarnation) = half.restart.take() else { return };
@@ -130,7 +131,7 @@ impl Shadow {
             let relation = self.ir.relation(*rel);
             relation.is_table() && relation.durable
         });
-        // Rounds after that are lost.
+        // Later rounds were lost.
         let machines = half.machines.as_mut().and_then(|known| {
             known.retain(|(at, _)| *at <= round);
             known.last().map(|(_, machines)| machines.clone())
@@ -141,7 +142,7 @@ impl Shadow {
         }
     }
 
-    /// How a tick differs from the interpreter's.
+    /// Runs the tick on the interpreter, and describes any difference from the compiled node.
     pub fn tick(
         &mut self,
         node: u32,

@@ -1,4 +1,4 @@
-//! A protocol's descriptions, arranged for quick look-ups.
+//! A protocol's schemas, indexed for fast look-up.
 
 use crate::routing::place_name;
 use crate::workload::{Constants, Request};
@@ -7,21 +7,21 @@ use anabranch_core::node::{CallInfo, Layout, MessageInfo, Protocol, RequestInfo}
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 
-/// What is known of a protocol's relations.
+/// The schemas of a protocol's requests, messages, durable events and calls.
 pub struct Shapes {
     roles: &'static [&'static str],
     /// All requests, as workloads see them.
     pub asked: Vec<Request>,
-    /// Their tags.
+    /// The tag of each request in `asked`.
     tags: Vec<u16>,
     pub(super) requests: Vec<Option<RequestInfo>>,
     messages: Vec<Option<MessageInfo>>,
     events: Vec<Option<MessageInfo>>,
     /// By role: whether clients connect to it.
     meets: Vec<bool>,
-    /// Functions outside that nodes call.
+    /// The external functions that nodes call.
     pub calls: Vec<CallInfo>,
-    /// What results to try, if they call any.
+    /// Constants from which the results of external calls are generated.
     pub constants: Constants,
 }
 
@@ -38,7 +38,7 @@ fn by_tag<T>(items: Vec<T>, tag: impl Fn(&T) -> u16) -> Vec<Option<T>> {
 }
 
 impl Shapes {
-    /// Takes in a protocol's descriptions.
+    /// Indexes a protocol's schemas.
     pub fn new(protocol: &dyn Protocol) -> Shapes {
         let requests = protocol.requests();
         let meets = |role: usize| {
@@ -67,17 +67,17 @@ impl Shapes {
         self.meets[usize::from(role)]
     }
 
-    /// A request.
+    /// The request with this tag.
     pub fn request(&self, tag: u16) -> &RequestInfo {
         self.requests[usize::from(tag)].as_ref().expect("a request of this protocol")
     }
 
-    /// A request by its place among all.
+    /// The request at index `place` of `asked`.
     pub fn drawn(&self, place: usize) -> &RequestInfo {
         self.request(self.tags[place])
     }
 
-    /// The route of the argument that chooses a request's instance.
+    /// The routing hash of the argument that selects a request's instance.
     pub fn route(&self, tag: u16, args: &[u8]) -> Option<u32> {
         let request = self.request(tag);
         let by = request.by?;
@@ -85,7 +85,7 @@ impl Shapes {
         Some(values[by].route())
     }
 
-    /// Takes messages apart.
+    /// Splits a buffer into its encoded messages.
     pub fn split<'a>(&self, messages: &'a [u8]) -> Result<Vec<&'a [u8]>, WireError> {
         let mut parts = Vec::new();
         let mut rest = messages;
@@ -133,7 +133,7 @@ impl Shapes {
         columns.iter().zip(values).map(|((_, schema), value)| schema.print(value, self.roles)).collect()
     }
 
-    /// A place's name.
+    /// The name of a node or client.
     pub fn place(&self, layout: &Layout, place: u32) -> String {
         place_name(self.roles, layout, place)
     }
@@ -158,7 +158,7 @@ fn columns(columns: &[(&'static str, Schema)], input: &mut Reader<'_>) -> Result
     columns.iter().map(|(_, schema)| schema.decode(input)).collect()
 }
 
-/// Several columns are a tuple, one is itself, none is `()`: the form of histories.
+/// Converts columns to the form used in histories: several are a tuple, one is the value itself, and none is `()`.
 pub fn single(mut values: Vec<Value>) -> Value {
     match values.len() {
         0 => Value::Unit,

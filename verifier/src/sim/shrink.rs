@@ -1,12 +1,13 @@
-//! Makes a failing run small: fewer requests, faults, nodes, then less variation, as long as the same property
-//! fails. What is left out is tried in halves, then smaller parts (delta debugging: Zeller, Hildebrandt,
-//! *Simplifying and isolating failure-inducing input*, IEEE TSE 28(2), 2002).
+//! Shrinks a failing run: removes requests, faults, nodes and then variation, as long as the same property fails. It
+//! tries to remove halves first, then smaller parts (delta debugging: Zeller, Hildebrandt, *Simplifying and isolating
+//! failure-inducing input*, IEEE TSE 28(2), 2002).
 //!
-//! A smaller run meets other delays, so each is tried with a few seeds for them, and with its faults earlier or later.
+//! A smaller run gets different delays, so each candidate is tried with several seeds, and with its faults shifted in
+//! time.
 //!
-//! What it may cost is said in events of the candidates' worlds together, and in rows that their properties are shown, not in
-//! time: a shrunk run is the same on every machine. The coarsest parts come first (clients, kinds of faults), and a candidate
-//! that goes on for longer than the best run did until it failed is cut off, since it would be no smaller.
+//! The budget counts the events of all candidates and the rows passed to their properties, not time, so the result is
+//! the same on every machine. The coarsest parts (clients, kinds of faults) are removed first. A candidate is stopped
+//! once it runs clearly longer than the best run, since it would be no smaller.
 
 use super::faults::{Fault, FaultKind, Kind, Point, Tally};
 use super::plan::{Ask, Plan, Vary};
@@ -22,31 +23,31 @@ use std::time::{Duration, Instant};
 pub struct Shrunk {
     /// The run.
     pub plan: Plan,
-    /// What goes wrong in it.
+    /// The run's violation.
     pub violation: Violation,
-    /// Events until then.
+    /// Events until the violation.
     pub events: u64,
-    /// Messages until then.
+    /// Messages until the violation.
     pub messages: u64,
-    /// Faults that happened in it.
+    /// Faults that happened in the run.
     pub faults: Tally,
-    /// Runs that it took.
+    /// The number of runs that shrinking took.
     pub runs: usize,
-    /// Events of all of these.
+    /// The budget that shrinking used, in events.
     pub work: u64,
-    /// Time that it took.
+    /// The wall-clock time that shrinking took.
     pub took: Duration,
 }
 
-/// So many events more than the best run may happen in a candidate: what fails later is no smaller, but a shorter wait may
+/// Extra events that a candidate may take beyond the best run. A later failure is no smaller, but a shorter wait may
 /// cost some retries.
 const SLACK: u64 = 500;
 
-/// So many rows that properties are shown cost as much as an event. A candidate's properties are looked at after each
-/// macro-step, and where tables are large that is what takes the time.
+/// The number of rows passed to properties that cost as much as one event. A candidate's properties are evaluated after
+/// each macro-step, which dominates the time if tables are large.
 const ROWS: u64 = 8;
 
-/// Seeds that a smaller run is tried with, besides its own: few at first, more when few no longer help.
+/// The number of extra seeds per candidate in each phase: few at first, and more once those stop helping.
 const OTHER_SEEDS: [u64; 4] = [2, 12, 60, 240];
 
 struct Search<'a> {
@@ -54,21 +55,21 @@ struct Search<'a> {
     property: String,
     best: Shrunk,
     runs: usize,
-    /// Events that may still happen.
+    /// The remaining budget, in events.
     left: u64,
     /// See [`OTHER_SEEDS`].
     seeds: u64,
     began: Instant,
     budget: u64,
-    /// Is told of each smaller run.
+    /// Called with each smaller run.
     smaller: &'a dyn Fn(&Shrunk),
 }
 
-/// The smallest run found that violates a property as `outcome` does; in all candidates together at most `budget` events
-/// happen.
+/// Returns the smallest run found that violates a property as `outcome` does. All candidates together take at most
+/// `budget` events.
 ///
 /// # Panics
-/// If nothing is wrong in the outcome.
+/// If `outcome` has no violation.
 pub fn shrink(
     tester: &Tester,
     plan: &Plan,
@@ -81,14 +82,14 @@ pub fn shrink(
     let property = best.violation.property.clone();
     let mut search =
         Search { tester, property, best, runs: 0, left: budget, seeds: 0, began, budget, smaller };
-    // Once as it is, looking closely: that may show it earlier, or another property that fails before this one.
+    // Rerun with properties evaluated after every macro-step. That may find this violation, or another one, earlier.
     let close = search.closely(plan, outcome.events + SLACK);
     if close.violation.is_some() {
         search.best = Shrunk::of(plan.clone(), &close);
         search.property = search.best.violation.property.clone();
     }
     search.cut_off();
-    // To count how often a message may arrive costs more than all the rest.
+    // Try without duplicates first: counting derivations costs more than everything else.
     let mut plan = search.best.plan.clone();
     if std::mem::replace(&mut plan.vary.repeats, false) {
         search.seeds = OTHER_SEEDS[0];
@@ -121,7 +122,7 @@ impl Shrunk {
 }
 
 impl Search<'_> {
-    /// Tries everything until nothing helps any more.
+    /// Applies all reductions until none makes progress.
     fn converge(&mut self) {
         loop {
             let before = self.size();
@@ -139,7 +140,7 @@ impl Search<'_> {
         }
     }
 
-    /// How large the best run is: parts that were decided, then what happened.
+    /// The size of the best run: the plan's parts first, then the number of messages.
     fn size(&self) -> (usize, u64) {
         let plan = &self.best.plan;
         let nodes = plan.layout.nodes() as usize;
@@ -150,7 +151,7 @@ impl Search<'_> {
         (10 * (plan.requests() + plan.faults.len() + nodes) + varying, self.best.messages)
     }
 
-    /// Runs a plan for so many events at most.
+    /// Runs a plan for at most `events` events, and charges the budget.
     fn closely(&mut self, plan: &Plan, events: u64) -> Outcome {
         let outcome = match self.property == super::shadow::INTERPRETER {
             true => self.tester.run_compared(plan),
@@ -161,7 +162,7 @@ impl Search<'_> {
         outcome
     }
 
-    /// Takes over a plan that still fails.
+    /// Runs a candidate, and makes it the best run if it still fails.
     fn try_one(&mut self, plan: Plan) -> bool {
         if self.left == 0 || !self.tester.allows(&plan.layout) {
             return false;
@@ -176,14 +177,14 @@ impl Search<'_> {
         fails
     }
 
-    /// Writes down what it took so far.
+    /// Records the cost of shrinking so far.
     fn count(&mut self) {
         self.best.runs = self.runs;
         self.best.work = self.budget - self.left;
         self.best.took = self.began.elapsed();
     }
 
-    /// The same with other seeds for what is not decided by the plan; every second time with faults at other times.
+    /// Like `try_one`, with several seeds. Every second attempt also shifts the faults in time.
     fn try_any(&mut self, plan: &Plan) -> bool {
         (0..=self.seeds).any(|n| {
             let mut plan = Plan { seed: plan.seed + n, ..plan.clone() };
@@ -199,7 +200,7 @@ impl Search<'_> {
         })
     }
 
-    /// The same in less time.
+    /// Tries to compress the run in time.
     fn sooner(&mut self) {
         for _ in 0..3 {
             let mut plan = self.best.plan.clone();
@@ -213,7 +214,8 @@ impl Search<'_> {
         }
     }
 
-    /// A fault may do no more than hold things up, so that they meet in one tick. Then clients that ask together do as well.
+    /// Tries to replace all faults by synchronized clients. A fault may only have delayed requests so that they met in
+    /// one tick.
     fn gathered(&mut self) -> bool {
         let mut plan = Plan { faults: Vec::new(), ..self.best.plan.clone() };
         plan.calm();
@@ -224,7 +226,7 @@ impl Search<'_> {
             })
     }
 
-    /// Leaves out what comes after the end.
+    /// Removes the faults that start after the violation.
     fn cut_off(&mut self) {
         let end = self.best.violation.time_us;
         let mut plan = self.best.plan.clone();
@@ -236,13 +238,13 @@ impl Search<'_> {
         }
     }
 
-    /// Leaves out clients with all that they ask, half of them at a time, then fewer.
+    /// Removes clients with all their requests: half of them at a time, then fewer.
     fn fewer_clients(&mut self) {
         let make = |plan: &Plan, kept: &[usize]| {
             let gone = (0..plan.clients.len()).rev().filter(|client| !kept.contains(client));
             gone.fold(plan.clone(), |plan, client| without_place(&plan, plan.layout.nodes() + client as u32))
         };
-        // The world wants one.
+        // A run needs at least one client.
         let count = |plan: &Plan| plan.clients.len() - 1;
         self.parts(count, &|plan, kept| {
             let last = plan.clients.len() - 1;
@@ -250,7 +252,7 @@ impl Search<'_> {
         });
     }
 
-    /// Leaves out all faults of a kind.
+    /// Removes all faults of one kind at a time.
     fn fewer_kinds(&mut self) {
         for kind in Kind::ALL {
             let mut plan = self.best.plan.clone();
@@ -270,7 +272,8 @@ impl Search<'_> {
             plan
         };
         self.parts(|plan| plan.faults.len(), &make);
-        // A crash that waits for its point is given up when all faults are over. No other fault shall stay just to put that off.
+        // A pending crash is cancelled when all faults have ended. Extend it, so that no other fault stays only to
+        // delay that.
         let waits =
             |fault: &Fault| matches!(fault.what, FaultKind::Crash { point, .. } if point != Point::Now);
         let longer = |plan: &Plan, kept: &[usize]| {
@@ -296,7 +299,7 @@ impl Search<'_> {
                 let mut waited = 0;
                 let mut rest = Vec::new();
                 for ask in script {
-                    // Those after it come when they came.
+                    // Keep the times of the later requests.
                     waited += ask.think_us;
                     if kept.binary_search(&number).is_ok() {
                         rest.push(Ask { think_us: std::mem::take(&mut waited), ..ask.clone() });
@@ -308,7 +311,7 @@ impl Search<'_> {
             Plan { clients, ..plan.clone() }
         };
         self.parts(Plan::requests, &make);
-        // Clients that ask for nothing.
+        // Remove clients that have no requests.
         let plan = self.best.plan.clone();
         for client in (0..plan.clients.len()).rev() {
             if self.best.plan.clients[client].is_empty() && self.best.plan.clients.len() > 1 {
@@ -319,7 +322,7 @@ impl Search<'_> {
         }
     }
 
-    /// Leaves out as many parts as possible: half of them at a time, then fewer.
+    /// Removes as many parts as possible: half of them at a time, then fewer.
     fn parts(&mut self, count: fn(&Plan) -> usize, make: &dyn Fn(&Plan, &[usize]) -> Plan) {
         let mut size = count(&self.best.plan);
         while size > 0 && self.left > 0 {
@@ -335,14 +338,15 @@ impl Search<'_> {
         }
     }
 
-    /// The fewest instances first: with another number a key belongs to another one, so it may fail with one and not with two.
+    /// Removes instances, trying the fewest first. Keys map to instances by their count, so a run may fail with one
+    /// instance and pass with two.
     fn fewer_nodes(&mut self) {
         for role in 0..self.best.plan.layout.roles.len() {
             let mut smaller = vec![self.best.plan.clone()];
             while let Some(plan) = smaller.last().filter(|plan| plan.layout.roles[role].instances > 1) {
                 smaller.push(without_last(plan, role));
             }
-            // A request that names an instance which is gone could fail for that reason alone.
+            // A request that names a removed instance could fail for that reason alone.
             let shapes = &self.tester.shapes;
             let is_whole = |plan: &&Plan| {
                 let mut args = plan.clients.iter().flatten().flat_map(|ask| shapes.args(ask.tag, &ask.args));
@@ -353,7 +357,7 @@ impl Search<'_> {
         }
     }
 
-    /// Less variation, plainer faults.
+    /// Switches off variation, and simplifies faults.
     fn plainer(&mut self) {
         let mut plan = self.best.plan.clone();
         if std::mem::take(&mut plan.vary.beat_us) > 0 {
@@ -377,7 +381,7 @@ impl Search<'_> {
                 self.try_any(&plan);
             }
         }
-        // Arguments as they stand, where nothing depends on an answer.
+        // Use fixed arguments instead of values from earlier responses.
         for client in 0..self.best.plan.clients.len() {
             for i in 0..self.best.plan.clients[client].len() {
                 if self.best.plan.clients[client][i].after.is_some() {
@@ -401,7 +405,7 @@ impl Search<'_> {
     }
 }
 
-/// Plainer forms of a fault, the plainest first.
+/// Simpler variants of a fault, the simplest first.
 fn plainer(what: &FaultKind) -> Vec<FaultKind> {
     let mut all = Vec::new();
     match what.clone() {
@@ -422,7 +426,7 @@ fn plainer(what: &FaultKind) -> Vec<FaultKind> {
             }
         }
         FaultKind::Partition { from, to, both, broken, for_us } => {
-            // As few as possible on either side.
+            // Minimize both sides of the partition.
             for i in 0..to.len() {
                 if to.len() > 1 {
                     let mut to = to.clone();
@@ -443,7 +447,7 @@ fn plainer(what: &FaultKind) -> Vec<FaultKind> {
     all
 }
 
-/// A plan without the last instance of a role. Its crashes befall the first, which may have its keys now.
+/// Removes the last instance of a role. Its crashes move to the first instance, which may now have its keys.
 fn without_last(plan: &Plan, role: usize) -> Plan {
     let sizes = plan.layout.roles[role];
     let place = |instance| plan.layout.index(Seat { role: role as u16, instance, partition: 0 }).0;
@@ -463,8 +467,8 @@ fn without_last(plan: &Plan, role: usize) -> Plan {
     Plan { layout: Arc::new(Layout { roles }), ..smaller }
 }
 
-/// A plan without a place: faults that concern it go, others are renumbered. The layout is left to the caller if
-/// the place is a node.
+/// Removes a node or client: drops the faults that affect it, and renumbers the others. For a node, the caller must
+/// update the layout.
 fn without_place(plan: &Plan, gone: u32) -> Plan {
     let mut plan = plan.clone();
     let nodes = plan.layout.nodes();

@@ -1,8 +1,8 @@
-//! Storms: runs in which messages are held by their names.
+//! Storms: runs that delay ("hold") messages by name.
 //!
-//! A partition stops heartbeats together with data, so a protocol notices it. Its worst mistakes show when it notices nothing: a member
-//! is taken for complete while what it lacks is still on its way. Each run holds another choice of names, since all of them at once would
-//! let nothing happen: the idea of swarm testing.
+//! A network partition stops heartbeats together with data, so the protocol notices it. The worst bugs appear when the
+//! protocol notices nothing: for example, a member is considered up to date while data for it is still in flight.
+//! Holding all names at once would stop all progress, so each run holds a different subset, as in swarm testing.
 
 use super::faults::{Fault, FaultKind, Kind};
 use super::world::{Event, World};
@@ -10,12 +10,13 @@ use crate::random::Dice;
 use anabranch_core::node::{Layout, NodeIndex, Protocol};
 use anabranch_core::wire::Reader;
 
-/// Of a hundred names, so many are held in a run.
+/// The percentage of message names that a run holds.
 const CHOSEN: usize = 40;
-/// So often on average, each time on some of its ways and for up to half of the run. With a few short holds, a retry mostly gets through.
+/// Average number of holds per chosen name, each on some links and for up to half of the run. With only a few short
+/// holds, a retry usually gets through.
 const TIMES: f64 = 10.0;
 
-/// The holds of a run of this length. A `rate` of 2 gives twice as many as usual.
+/// Generates the holds for a run of length `span_us`. A `rate` of 2 gives twice the usual number.
 pub(super) fn draw(
     protocol: &dyn Protocol,
     layout: &Layout,
@@ -23,7 +24,7 @@ pub(super) fn draw(
     span_us: u64,
     dice: &mut Dice,
 ) -> Vec<Fault> {
-    // Of few names, often none is chosen.
+    // Retry, because with few message names often none is chosen.
     (0..20)
         .map(|_| choose(protocol, layout, rate, span_us, dice))
         .find(|holds| !holds.is_empty())
@@ -55,7 +56,7 @@ fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, dic
 }
 
 impl World<'_> {
-    /// Keeps back those of the messages that a fault holds, and gives the others. `None` if no fault concerns their way.
+    /// Delays the messages that an active fault holds, and returns the others. `None` if no hold applies to this link.
     pub(super) fn hold(&mut self, node: u32, sender: u32, messages: &[u8]) -> Option<Vec<u8>> {
         self.holds.retain(|fault| fault.ends_us() > self.now_us);
         let held = self.holds.iter().filter_map(|&fault| match &fault.what {
@@ -75,7 +76,7 @@ impl World<'_> {
                 Some(until) => {
                     self.outcome.faults.count(Kind::Hold);
                     let home = &mut self.homes[node as usize];
-                    // Some come sooner, so that those of one name overtake each other, too.
+                    // Release some early, so that messages of the same name also overtake each other.
                     let sooner =
                         if home.dice.percent(20) { home.dice.word() % (until - self.now_us) } else { 0 };
                     let life = home.lives;
@@ -89,7 +90,8 @@ impl World<'_> {
         Some(others)
     }
 
-    /// A message that was held arrives. A later life takes it once it has started, unless it has crashed together with the sender.
+    /// Delivers a held message. A later incarnation receives it only once it has started, and only if it does not share
+    /// fate with the sender.
     pub(super) fn release(&mut self, node: u32, life: u32, from: u32, message: &[u8]) {
         let home = &self.homes[node as usize];
         let both = |group: &Vec<NodeIndex>| [node, from].iter().all(|one| group.contains(&NodeIndex(*one)));

@@ -1,7 +1,8 @@
-//! Telling a run: the world's events as a [`Trace`], in the protocol's own words.
+//! Records a run's events as a [`Trace`], using the protocol's own names.
 //!
-//! Kept apart from the world, which calls it at a few places and otherwise runs as if nobody listened. Messages
-//! travel in frames; here each has a number of its own, found again by its bytes (of two equal ones the earlier, unless a crash may have taken it).
+//! The simulator calls this module at a few points, and otherwise runs as it would without a trace. Messages travel in
+//! frames, but the trace numbers each message, and identifies it on arrival by its bytes. Of two equal messages the
+//! earlier one is matched, unless a crash may have lost it.
 
 use super::Violation;
 use super::client::{Call, End};
@@ -30,15 +31,15 @@ use std::sync::Arc;
 pub(super) struct Teller {
     protocol: &'static dyn Protocol,
     ir: Arc<ir::Protocol>,
-    /// By rule, once it was told.
+    /// Each rule's location and text, computed on first use.
     rules: Vec<OnceCell<RuleRef>>,
     trace: Trace,
     next: u64,
-    /// Messages between two places that have not arrived, in order of sending.
+    /// For each (sender, receiver), the messages that have not arrived, in send order.
     pending: BTreeMap<(u32, u32), Vec<Pending>>,
-    /// The last number under which some bytes arrived: for copies.
+    /// The number of the last message that arrived with these bytes, for identifying duplicates.
     arrived: BTreeMap<(u32, u32, Vec<u8>), u64>,
-    /// Requests and answers under way: by client, number, node, and whether it is the answer.
+    /// Requests and responses in flight, by client, request number, node, and whether it is the response.
     calls: BTreeMap<(u32, u64, u32, bool), u64>,
     nodes: Vec<Told>,
     /// By role and name: columns of state relations, messages and requests.
@@ -56,11 +57,11 @@ struct Pending {
     bytes: Vec<u8>,
     fact: Fact,
     sent: bool,
-    /// One of its ends has crashed since it was sent.
+    /// Whether the sender or the receiver has crashed since the message was sent.
     doubtful: bool,
 }
 
-/// What was told of a node.
+/// The tracing state of one node.
 #[derive(Default)]
 struct Told {
     incarnation: u64,
@@ -161,7 +162,8 @@ impl Teller {
         self.step(What::Deliver { message: number });
     }
 
-    /// The rules that gave a row, or `deleted` it; without an interpreter beside the node, all that may have.
+    /// The rules that derived a row, or deleted it if `deleted`. Without the interpreter's `gave`, all rules that could
+    /// have.
     fn rules(
         &self,
         role: u16,
@@ -198,7 +200,7 @@ impl Teller {
         told.clone()
     }
 
-    /// Ends the trace: what never arrived was lost when one of its ends crashed.
+    /// Finishes the trace. A message that never arrived is marked as lost when its sender or receiver crashed.
     pub fn finish(mut self) -> Trace {
         let mut drops = Vec::new();
         for (&number, &(at, from, to)) in &self.sent_at {
@@ -251,7 +253,7 @@ impl World<'_> {
         }
     }
 
-    /// A tick that broke has no result to tell, but what it took.
+    /// Records the inputs of a tick that failed, and so has no result.
     pub(super) fn tell_broken(&mut self, node: u32) {
         if let Some((teller, _)) = self.teller() {
             let inputs: Vec<String> =
@@ -268,7 +270,7 @@ impl World<'_> {
         let (Some(_), Some(life)) = (&self.teller, &self.homes[node as usize].life) else { return };
         let role = self.plan.layout.seat(NodeIndex(node)).map_or(0, |seat| seat.role);
         let tables: Vec<_> = self.protocol.tables().into_iter().filter(|t| t.role == role).collect();
-        // What a node begins with is not new in its first tick.
+        // A node's initial rows are not new in its first tick.
         let mut last: BTreeMap<&'static str, Vec<Value>> =
             tables.iter().filter_map(|t| Some((t.name, life.node().rows(t.name)?))).collect();
         last.values_mut().for_each(|rows| rows.sort());
@@ -424,7 +426,7 @@ impl World<'_> {
         own.into_iter().for_each(|(number, fact)| teller.send(number, node, node, fact));
     }
 
-    /// Bytes leave a node or a client.
+    /// Records the bytes that a node or client sends.
     pub(super) fn tell_written(&mut self, from: u32, to: u32, bytes: &[u8]) {
         let nodes = self.nodes();
         let client = to.checked_sub(nodes).filter(|_| self.teller.is_some());
@@ -466,7 +468,8 @@ impl World<'_> {
         }
     }
 
-    /// A call of a function outside will be answered, or a client has gone: a message from the node to itself, which no tick has sent.
+    /// Records an external call's result, or the notice that a client has gone, as a message from the node to itself
+    /// that no tick sent.
     pub(super) fn tell_answer(&mut self, node: u32, bytes: &[u8]) {
         let Some((teller, shapes)) = self.teller() else { return };
         let Ok((info, row)) = shapes.message(&mut Reader::new(bytes)) else { return };
@@ -478,7 +481,7 @@ impl World<'_> {
         teller.pending.entry((node, node)).or_default().push(pending);
     }
 
-    /// Messages come into a node's inbox.
+    /// Records that messages arrive in a node's inbox.
     pub(super) fn tell_taken(&mut self, node: u32, from: u32, bytes: &[u8]) {
         let Some((teller, shapes)) = self.teller() else { return };
         for message in shapes.split(bytes).unwrap_or_default() {
@@ -537,7 +540,7 @@ impl World<'_> {
         let (from, req) = (self.nodes() + client, self.clients[client as usize].req(node, number));
         let Some((teller, shapes)) = self.teller() else { return };
         if teller.calls.contains_key(&(client, number, node, false)) {
-            return; // the same once more, by another connection
+            return; // a retransmission on another connection
         }
         let message = teller.number();
         teller.calls.insert((client, number, node, false), message);

@@ -1,4 +1,4 @@
-//! A protocol, ready to be simulated.
+//! The simulator's entry point: a protocol prepared for running plans.
 
 use super::check::{Check, Checks};
 use super::copies::{self, Copies};
@@ -27,7 +27,8 @@ use std::sync::Arc;
 /// Makes a check for a run.
 pub type CheckMaker = Arc<dyn Fn() -> Box<dyn Check> + Send + Sync>;
 
-/// Parameters as values of their types: whoever gives a duration may write milliseconds, and counterexamples are read again.
+/// Converts parameters to their declared types. A caller may give a duration as milliseconds, and a saved
+/// counterexample must parse again.
 fn typed(protocol: &dyn Protocol, params: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
     let infos = protocol.params();
     let typed = |(name, value): (String, Value)| {
@@ -41,35 +42,35 @@ fn typed(protocol: &dyn Protocol, params: BTreeMap<String, Value>) -> BTreeMap<S
     params.into_iter().map(typed).collect()
 }
 
-/// A protocol with its deployment and what is asked of it. Stays on its thread; each thread makes its own.
+/// A protocol with its deployment and checks. A tester cannot leave its thread, so each thread makes its own.
 pub struct Tester {
     /// The protocol.
     pub protocol: &'static dyn Protocol,
-    /// How many nodes.
+    /// The number of nodes of each role.
     pub layout: Arc<Layout>,
     /// Parameters that differ from their defaults.
     pub params: BTreeMap<String, Value>,
-    /// Its descriptions.
+    /// The protocol's schemas.
     pub shapes: Shapes,
-    /// How long its timers take.
+    /// The time scales of the protocol's timers.
     pub pace: Pace,
     ir: Arc<ir::Protocol>,
-    /// Messages that a tick may give in several ways, once a run asks.
+    /// Messages that a tick may derive more than once, computed on first use.
     repeated: OnceCell<BTreeSet<ir::RelId>>,
     properties: Rc<Properties>,
-    /// Those for other layouts, which shrinking tries.
+    /// The properties for other layouts, which shrinking tries.
     others: RefCell<Vec<(Arc<Layout>, Rc<Properties>)>>,
     skips_barrier: bool,
     /// See [`Tester::for_comparison`].
     compares: bool,
     pub(super) checks: Vec<CheckMaker>,
-    /// Rules that some run has used: the interpreter asks for the others only.
+    /// Rules that have fired in some run. The interpreter watches only the others.
     fired: RefCell<BTreeSet<ir::RuleId>>,
-    /// Properties look at a node after so many of its macro-steps (and before it crashes, and at the end).
+    /// Properties are evaluated after this number of macro-steps of a node, before a crash, and at the end.
     pub every: u32,
-    /// Whether a request that nothing stands in the way of must be answered.
+    /// Whether a request that no fault obstructs must get a response.
     pub answers: bool,
-    /// Requests that may stay open all the same, such as long polls.
+    /// Requests that may stay unanswered even so, such as long polls.
     pub may_wait: Vec<String>,
 }
 
@@ -105,14 +106,15 @@ fn properties(
         .with_columns(columns.collect())
 }
 
-/// Where a rule stands in the user's file.
+/// A rule's location in the user's file.
 pub(super) fn place(protocol: &dyn Protocol, ir: &ir::Protocol, rule: usize) -> String {
     let known = protocol.rule_place(rule as u32).map(str::to_string);
     known.unwrap_or_else(|| format!("{}:{}", ir.name, ir.rules[rule].place.0.start().line))
 }
 
 impl Tester {
-    /// Takes in a protocol; what is wrong with layout or parameters, one sentence each.
+    /// Prepares a protocol for simulation. The error lists the problems with the layout or parameters, one sentence
+    /// each.
     pub fn new(
         protocol: &'static dyn Protocol,
         layout: Layout,
@@ -148,7 +150,7 @@ impl Tester {
         })
     }
 
-    /// Whether the protocol may be deployed so.
+    /// Whether the protocol permits `layout`.
     pub fn allows(&self, layout: &Layout) -> bool {
         *layout == *self.layout || self.protocol.check(layout, &self.params).is_empty()
     }
@@ -184,7 +186,7 @@ impl Tester {
         Tester { compares: true, answers: false, ..self }
     }
 
-    /// Whether runs are looked at for a violation of this name.
+    /// Whether runs are checked for the property with this name.
     pub fn looks_for(&self, property: &str) -> bool {
         self.is_built_in(property) || self.checks.iter().any(|make| make().name() == property)
     }
@@ -193,7 +195,7 @@ impl Tester {
         self.answers && !self.may_wait.iter().any(|waits| waits == request)
     }
 
-    /// Whether that takes no check in Rust.
+    /// Whether a property is built in or declared by the protocol, and so needs no check written in Rust.
     pub(super) fn is_built_in(&self, property: &str) -> bool {
         const OWED: &str = "answered broken fate interpreter log no-value once panic recovery repeated wire";
         OWED.split(' ').any(|name| name == property)
@@ -205,7 +207,7 @@ impl Tester {
         &self.ir
     }
 
-    /// Where a rule stands in the user's file.
+    /// A rule's location in the user's file.
     pub fn place(&self, rule: usize) -> String {
         place(self.protocol, &self.ir, rule)
     }
@@ -215,7 +217,7 @@ impl Tester {
         &self.properties
     }
 
-    /// The run of a seed.
+    /// Generates the plan for `seed`.
     pub fn plan(&self, shape: &Shape, workload: &Workload, seed: u64) -> Plan {
         let (layout, params) = (self.layout.clone(), self.params.clone());
         Plan::draw(self.protocol, layout, params, shape, &self.pace, workload, seed)
@@ -226,8 +228,8 @@ impl Tester {
         self.go(plan, None, None, self.every, u64::MAX).0
     }
 
-    /// Runs a plan and compares every tick of every node with the reference interpreter. Nodes do not speculate then: interpreters
-    /// do not go back.
+    /// Runs a plan and compares every tick of every node with the reference interpreter. Speculation is switched off,
+    /// because the interpreter cannot roll back.
     pub fn run_compared(&self, plan: &Plan) -> Outcome {
         let mut plan = plan.clone();
         plan.vary.speculates = false;
@@ -236,28 +238,30 @@ impl Tester {
         self.go(plan, Some(Box::new(shadow)), None, self.every, u64::MAX).0
     }
 
-    /// Runs a plan and tells what happens, step by step. Properties are looked at after every macro-step.
+    /// Runs a plan and records a trace. Properties are evaluated after every macro-step.
     pub fn replay(&self, plan: &Plan) -> (Outcome, Trace) {
         let teller = Teller::new(self.protocol, &self.ir, plan);
-        // The interpreter knows which rule gave a row. It does not go back with a node that speculates.
+        // The interpreter knows which rule derived a row, but cannot roll back with a speculating node.
         let shadow = || Box::new(Shadow::new(self.protocol, &self.ir, plan, &BTreeSet::new()).with_origins());
         let (outcome, trace) = self.go(plan, (!plan.vary.speculates).then(shadow), Some(teller), 1, u64::MAX);
         (outcome, trace.unwrap_or_default())
     }
 
-    /// The same without the interpreter, and much quicker: the trace does not say which of a relation's rules gave a row.
+    /// Like [`Tester::replay`], but much faster: without the interpreter, the trace does not say which of a relation's
+    /// rules derived a row.
     pub fn trace(&self, plan: &Plan) -> (Outcome, Trace) {
         let (outcome, trace) =
             self.go(plan, None, Some(Teller::new(self.protocol, &self.ir, plan)), 1, u64::MAX);
         (outcome, trace.unwrap_or_default())
     }
 
-    /// Runs a plan, looking at properties after every macro-step: the first state that violates one ends it.
+    /// Runs a plan and evaluates properties after every macro-step. The first violating state ends the run.
     pub fn run_closely(&self, plan: &Plan) -> Outcome {
         self.run_closely_for(plan, u64::MAX)
     }
 
-    /// The same for so many events at most. What is asked at the end of a run is not asked of one that was cut off.
+    /// Like [`Tester::run_closely`], for at most `events` events. A run that hits the limit skips the end-of-run
+    /// checks.
     pub fn run_closely_for(&self, plan: &Plan, events: u64) -> Outcome {
         self.go(plan, None, None, 1, events).0
     }
@@ -290,14 +294,15 @@ impl Tester {
         world.clients.iter_mut().filter(|_| self.compares).for_each(|client| client.core.share_session());
         world.shadow = shadow;
         world.skips_barrier = self.skips_barrier;
-        // Nodes tell all their rows at every tick for this, which in a run of minutes takes as long as hundreds of others.
+        // For duplicates, nodes report all rows at every tick. A run of minutes would cost as much as hundreds of
+        // others.
         if plan.vary.repeats && plan.calm_us < 20_000_000 {
             let repeated = self.repeated.get_or_init(|| copies::kinds(&self.ir));
             if !repeated.is_empty() {
                 world.copies = Some(Copies::new(self.protocol, &self.ir, repeated, plan));
             }
         }
-        // What a node has taken under speculation may be undone.
+        // Message keys are not checked under speculation, where a received message may be rolled back.
         let messages = self
             .ir
             .relations
@@ -306,7 +311,7 @@ impl Tester {
         world.keyed = messages.filter_map(|r| Some((r.name.clone(), (r.key?, BTreeMap::new())))).collect();
         world.teller = teller;
         world.most_events = events;
-        // A node that panics is a finding as well; nothing of the world is looked at again but what it tells.
+        // A node's panic is a violation too. Afterwards, only the run's results and trace are read.
         if let Err(text) = catch_quietly(|| world.run()) {
             let violation =
                 Violation { property: "panic".into(), text, time_us: world.now_us, nodes: Vec::new() };
@@ -328,7 +333,7 @@ impl Tester {
     }
 }
 
-/// The rules of a compiled protocol. Reading them takes as long as several runs, so a thread keeps the last ones.
+/// Parses the rules of a compiled protocol. That takes as long as several runs, so each thread caches the last result.
 pub(super) fn rules_of(protocol: &dyn Protocol) -> Result<Arc<ir::Protocol>, Vec<String>> {
     thread_local! {
         static LAST: RefCell<Option<(&'static str, Arc<ir::Protocol>)>> = const { RefCell::new(None) };

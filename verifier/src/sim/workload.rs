@@ -1,4 +1,4 @@
-//! What clients ask for: requests drawn for the protocol ([`crate::workload`]), or what the user's generator gives.
+//! Workloads: requests that are generated from the protocol ([`crate::workload`]) or by the user's generator.
 
 use super::plan::Ask;
 use crate::random::Dice;
@@ -8,25 +8,25 @@ use anabranch_core::value::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A user's generator: given the number of a request in the run, which request it is, and its arguments.
+/// A user's generator. Given an RNG and a request's number in the run, it returns the request's name and arguments.
 pub type Generator = dyn Fn(&mut Dice, u32) -> (String, Vec<Value>) + Send + Sync;
 
-/// What clients ask for.
+/// The source of the clients' requests.
 #[derive(Clone)]
 pub struct Workload {
     requests: Vec<RequestInfo>,
     drawn: Requests,
     generator: Option<Arc<Generator>>,
-    /// By a request's tag and an argument's place, the values that the user wants there.
+    /// The user's values for an argument, by request tag and argument index.
     given: BTreeMap<(u16, usize), Vec<Value>>,
 }
 
 impl Workload {
-    /// Any request, with arguments that the protocol makes something of.
+    /// Random requests, with arguments derived from the protocol's constants.
     pub fn random(protocol: &dyn Protocol, layout: Arc<Layout>) -> Workload {
         Workload::with_params(protocol, layout, &BTreeMap::new())
     }
-    /// The same for a deployment that sets parameters: they are constants of the program, too.
+    /// Like [`Workload::random`], and also treats the deployment's parameters as constants.
     pub fn with_params(
         protocol: &dyn Protocol,
         layout: Arc<Layout>,
@@ -38,11 +38,11 @@ impl Workload {
         let drawn = Requests::new(Request::all(protocol), &constants, layout);
         Workload { requests: protocol.requests(), drawn, generator: None, given: BTreeMap::new() }
     }
-    /// What a generator gives.
+    /// Requests from `generator`.
     pub fn of(protocol: &dyn Protocol, layout: Arc<Layout>, generator: Arc<Generator>) -> Workload {
         Workload { generator: Some(generator), ..Workload::random(protocol, layout) }
     }
-    /// Adds to the values that all arguments of a name have, in place of drawn ones: `name=value`.
+    /// Parses `name=value`, and adds the value to those that replace generated values for all arguments called `name`.
     pub fn give(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
         let (name, text) =
             given.split_once('=').ok_or_else(|| format!("`{given}` has no value: write NAME=VALUE"))?;
@@ -63,7 +63,7 @@ impl Workload {
         self.requests.is_empty()
     }
 
-    /// What the clients of one run ask for: a mix of its own, with values that its requests share.
+    /// Specializes the workload for one run: its own mix of requests, with values that they share.
     pub fn some(&self, dice: &mut Dice) -> Workload {
         if self.is_empty() || self.generator.is_some() {
             return self.clone();
@@ -73,10 +73,10 @@ impl Workload {
         Workload { drawn, ..self.clone() }
     }
 
-    /// The request with this number, at once.
+    /// Generates request `number`, without a think time.
     ///
     /// # Panics
-    /// If the user's generator names a request that there is not, or gives arguments that do not fit.
+    /// If the user's generator names an unknown request, or returns arguments that do not match its schema.
     pub fn draw(&self, protocol: &dyn Protocol, dice: &mut Dice, number: u32) -> Ask {
         let (request, mut values, mut after) = match &self.generator {
             None => {
@@ -100,10 +100,10 @@ impl Workload {
     }
 }
 
-/// A request's arguments as they travel.
+/// Encodes a request's arguments.
 ///
 /// # Panics
-/// If they do not fit.
+/// If the values do not match the request's schema.
 pub(super) fn encoded(request: &RequestInfo, values: &[Value]) -> Vec<u8> {
     let mut args = Vec::new();
     for ((column, schema), value) in request.args.iter().zip(values) {

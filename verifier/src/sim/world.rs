@@ -1,4 +1,4 @@
-//! The simulated world: places, virtual time, the loop over events.
+//! The state of one simulated run (nodes, clients, virtual time) and its event loop.
 
 use super::check::{Checks, View};
 use super::client::Client;
@@ -20,10 +20,10 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-/// Within so long all connections are made anew, and have brought what they had.
+/// Within this time, all connections are reopened and have delivered their pending data.
 const STILL_US: u64 = 20_000_000;
 
-/// Something that will happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub(super) enum Event {
     Arrive { link: u32, side: u8, epoch: u32 },
@@ -42,7 +42,7 @@ pub(super) enum Event {
     Calm,
 }
 
-/// An event with its time; those of one time happen in the order in which they were scheduled.
+/// An event with its time. Events with equal times happen in the order in which they were scheduled.
 pub(super) struct Entry {
     at: u64,
     number: u64,
@@ -68,7 +68,7 @@ impl PartialOrd for Entry {
     }
 }
 impl Ord for Entry {
-    /// The earliest is the greatest, as the heap wants it.
+    /// Reversed, so that the max-heap yields the earliest event first.
     fn cmp(&self, other: &Entry) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
@@ -77,7 +77,7 @@ impl Ord for Entry {
 /// By shard and key.
 type RowsByKey = BTreeMap<(u32, Row), Row>;
 
-/// A cut that is in force.
+/// An active network partition.
 pub(super) struct Cut {
     index: u32,
     pub from: Vec<u32>,
@@ -96,41 +96,43 @@ pub(super) struct World<'a> {
     pub names: Arc<[String]>,
     pub homes: Vec<Home>,
     pub clients: Vec<Client>,
-    /// By client, its last call that is not to be repeated: the numbers under which nodes took it and did not send it on.
+    /// For each client: its latest call, and the request numbers under which nodes received it and did not redirect it.
     pub taken: Vec<(u64, Vec<u64>)>,
     /// Requests that were answered, by client and number, in order.
     pub answered: Vec<(u32, u64)>,
     pub links: Vec<Link>,
-    /// By pair of places; `u32::MAX` for those that never talk.
+    /// The index into `links` for each pair of endpoints. `u32::MAX` for pairs that never communicate.
     pub link_at: Vec<u32>,
     pub connections: Vec<Connection>,
-    /// By pair of places: how many cuts there are.
+    /// The number of active partitions between each pair of endpoints.
     pub cut: Vec<u16>,
     pub cuts: Vec<Cut>,
-    /// Faults that have begun to hold messages.
+    /// Hold faults that have started.
     pub holds: Vec<&'a Fault>,
     pub outcome: Outcome,
     pub checks: Checks<'a>,
     pub teller: Option<Teller>,
     pub shadow: Option<Box<Shadow>>,
     pub copies: Option<Copies>,
-    /// The run is cut off after so many events.
+    /// The run is stopped after this number of events.
     pub most_events: u64,
-    /// Messages that have a key: its length, and what each key came with. That holds for all nodes of a shard, for ever.
+    /// For each keyed message: the key's length, and the row seen for each key. A key's row must never differ within a
+    /// shard.
     pub keyed: BTreeMap<String, (usize, RowsByKey)>,
     pub shards: u32,
     /// Clients that are not done.
     pub busy: u32,
     /// Groups of nodes that share fate.
     pub fates: Vec<Vec<NodeIndex>>,
-    /// An injected bug: those nodes tick without waiting for each other.
+    /// An injected bug: nodes that share fate tick without waiting for each other.
     pub skips_barrier: bool,
-    /// What calls of functions outside may give, once there was one.
+    /// The pool of results for external calls, created at the first call.
     pub results: Option<Pool>,
     calm: bool,
-    /// Whether faults have stopped, all nodes were up since, and clients have begun: before that nothing is achieved.
+    /// Whether faults have stopped, all nodes have been up since, and clients have started. `eventually` counts only
+    /// then.
     settled: bool,
-    /// Nodes that are down.
+    /// The number of nodes that are down.
     down: u32,
 }
 
@@ -201,7 +203,7 @@ impl<'a> World<'a> {
         (self.homes.len() + self.clients.len()) as u32
     }
 
-    /// A place's name.
+    /// The name of a node or client.
     pub fn place(&self, place: u32) -> String {
         self.shapes.place(&self.plan.layout, place)
     }
@@ -218,7 +220,7 @@ impl<'a> World<'a> {
     pub fn new_node(&self, node: u32, incarnation: u64, replaced: bool) -> Box<dyn Node> {
         let seat = self.plan.layout.seat(NodeIndex(node)).expect("a node of the layout");
         let (layout, params) = (self.plan.layout.clone(), self.plan.params.clone());
-        // Hashed ids, so that a run is the same whether or not the interpreter looks on.
+        // Use hashed ids, so that a run is the same with and without the interpreter.
         let mut made =
             self.protocol.node(Setup { layout, seat, params, incarnation, replaced, ids: Ids::Hashed });
         made.ghosts(self.checks.wants_ghosts());
@@ -239,7 +241,7 @@ impl<'a> World<'a> {
         self.outcome.hash = hash ^ hash >> 29;
     }
 
-    /// The run ends: something is wrong.
+    /// Records a violation, which ends the run. Only the first one is kept.
     pub fn violation(&mut self, property: &str, text: String) {
         if self.outcome.violation.is_none() {
             self.outcome.violation = Some(Violation {
@@ -264,11 +266,11 @@ impl<'a> World<'a> {
         }
         self.schedule(self.plan.calm_us, Event::Calm);
         let last = self.plan.calm_us + self.plan.settle_us;
-        // Once clients are done and faults have stopped, so long is waited for what is still to come.
+        // The end of the waiting period that starts once clients are done and faults have stopped.
         let mut rest_until = u64::MAX;
         let (mut looked_us, mut ticks) = (0, 0);
         while let Some(Entry { at, event, .. }) = self.heap.pop() {
-            // What is now must not count as of a much later look.
+            // Evaluate properties now, so that the current state is not attributed to a much later time.
             if self.settled && self.checks.is_timed(self.now_us..at) && self.is_certain() {
                 (0..self.nodes()).for_each(|node| self.sample(node, None, true));
                 self.checks.hold(at);
@@ -299,7 +301,7 @@ impl<'a> World<'a> {
                 rest_until = self.now_us + self.checks.patience_us().max(self.plan.vary.silence_us);
                 looked_us = self.now_us;
             }
-            // Signs of life would go on for as long as a property allows.
+            // Stop when idle. Otherwise heartbeats would keep the run going for as long as a property allows.
             if rest_until < u64::MAX && self.now_us > looked_us + STILL_US {
                 if ticks == self.outcome.ticks && self.is_idle() {
                     break;
@@ -310,7 +312,7 @@ impl<'a> World<'a> {
         self.finish();
     }
 
-    /// Whether no timer waits, and nothing is to come but what connections carry.
+    /// Whether no timer is waiting, and only connection traffic is scheduled.
     fn is_idle(&self) -> bool {
         let carried = |entry: &Entry| {
             matches!(entry.event, Event::Arrive { .. } | Event::Round { .. } | Event::Alarm { .. })
@@ -370,7 +372,7 @@ impl<'a> World<'a> {
             Event::Heal { index } => self.over(index),
             Event::Calm => {
                 self.calm = true;
-                // Whoever waits for a point that did not come is spared.
+                // Cancel the pending crashes whose crash point never came.
                 self.homes.iter_mut().for_each(|host| host.doomed = None);
                 let but = if self.down > 0 { "; nodes that are down will restart" } else { "" };
                 self.tell_note(format!("faults have stopped{but}"));
@@ -378,7 +380,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A crash at once, or at the next point of a kind.
+    /// Crashes a node at once, or when it next reaches `point`.
     fn doom(&mut self, node: u32, point: Point, power: bool, down_us: u64) {
         let host = &mut self.homes[node as usize];
         if host.life.is_none() {
@@ -460,7 +462,7 @@ impl<'a> World<'a> {
         self.heal(&cut.from, &cut.to, cut.both);
     }
 
-    /// What a node tells the application, now that it is stable.
+    /// Passes a node's durable events to the checks, now that they are fsynced.
     pub fn told(&mut self, node: u32, events: &Batch) {
         let mut start = 0;
         for &end in &events.ends {
@@ -471,13 +473,13 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Lets the checks look at a node whose state has changed, or is about to be lost. During its rounds it is here only as
-    /// `working`.
+    /// Evaluates properties, if due, after a node's state has changed or before it is lost. During its own round the
+    /// node is not in `homes`, and is passed as `working`.
     pub fn sample(&mut self, node: u32, working: Option<&dyn Node>, last: bool) {
         if self.outcome.violation.is_some() || !self.checks.due(node, last) {
             return;
         }
-        // Where nodes speculate, a state counts when nothing can undo it any more.
+        // Under speculation, a state is checked only once it cannot be rolled back.
         if self.plan.vary.speculates && (working.is_some() || !self.is_certain()) {
             return;
         }
@@ -530,7 +532,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A node has gone down, and will be back.
+    /// Records that a node is down until its restart.
     pub fn went_down(&mut self) {
         self.down += 1;
     }

@@ -4,7 +4,7 @@ use super::{Answer, Trace, What};
 use crate::history::{History, Recorder};
 
 impl Trace {
-    /// What clients asked and were told, in Jepsen's form.
+    /// The clients' requests and responses, as a history in Jepsen's format.
     ///
     /// # Panics
     /// If the trace is not well-formed: see [`Trace::problems`].

@@ -1,12 +1,13 @@
-//! Traces: what happened in a run, in the protocol's own words, to be told and drawn.
+//! Traces: what happened in a run, using the protocol's own names, for printing and for diagrams.
 //!
-//! A trace is for people and keeps no decision that a replay needs; it is made by replaying. Relations and
-//! values are names and texts, so that a saved trace can be read without the protocol. Only what clients asked
-//! and were told keeps its values, so that the history can be taken from it ([`Trace::history`]).
+//! A trace is for people. It is produced by a replay, and holds nothing that a replay needs. Relations and values are
+//! stored as text, so that a saved trace can be read without the protocol. Only clients' requests and responses keep
+//! their values, for [`Trace::history`].
 //!
-//! Obligations of the writer: steps are in the order in which they happened and `time_us` never falls; a message's
-//! number is used once, by its [`What::Send`] or the [`What::Duplicate`] that made it; nodes and clients are
-//! positions in [`Trace::nodes`] and numbers below [`Trace::clients`]. [`Trace::problems`] checks them.
+//! The writer must keep these invariants, which [`Trace::problems`] checks:
+//! - Steps are in the order in which they happened, and `time_us` never decreases.
+//! - Each message number is introduced once, by a [`What::Send`] or a [`What::Duplicate`].
+//! - Nodes are indices into [`Trace::nodes`], and clients are numbers below [`Trace::clients`].
 
 mod history;
 mod step;
@@ -19,12 +20,12 @@ pub use tell::Detail;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A run.
+/// The record of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Trace {
     /// The protocol's name.
     pub protocol: String,
-    /// What the run was: seed, options, why it was kept. Free text, one line each.
+    /// Free-text notes on the run, one line each: seed, options, why it was kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub about: Vec<String>,
     /// The nodes.
@@ -40,9 +41,9 @@ pub struct Trace {
 pub struct NodeName {
     /// Its role.
     pub role: String,
-    /// Which instance.
+    /// The instance number.
     pub instance: u32,
-    /// Which partition of it, if the role has several.
+    /// The partition number, if the role has several partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
 }
@@ -54,7 +55,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Somebody who sends and receives.
+/// A node or a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Peer {
@@ -73,7 +74,7 @@ impl Trace {
         }
     }
 
-    /// Each message with a name: when it was sent, to whom, and what it says.
+    /// All sends of the message `name`, as (time, receiver, fact).
     pub fn sent<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (u64, Peer, &'a Fact)> {
         self.steps.iter().filter_map(move |step| match &step.what {
             What::Send { fact, to, .. } if fact.relation == name => Some((step.time_us, *to, fact)),

@@ -6,12 +6,12 @@ use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Something that happened.
+/// One event of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Step {
     /// When, in virtual microseconds since the run began.
     pub time_us: u64,
-    /// What.
+    /// The event.
     pub what: What,
 }
 
@@ -19,13 +19,13 @@ pub struct Step {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum What {
-    /// A client asks. (The request's way to a node is a [`What::Send`] of its own.)
+    /// A client starts an operation. The request's transmission to a node is a separate [`What::Send`].
     Invoke {
-        /// Who.
+        /// The client.
         client: usize,
         /// The operation's number, unique in the run.
         op: u64,
-        /// The request, for reading.
+        /// The request, as text.
         request: Fact,
         /// Its arguments, for the history: a tuple, the one argument, or `()`.
         #[serde(with = "as_json")]
@@ -33,39 +33,39 @@ pub enum What {
     },
     /// A client's operation ends.
     Return {
-        /// Who.
+        /// The client.
         client: usize,
-        /// Which operation.
+        /// The operation's number.
         op: u64,
-        /// How.
+        /// The outcome.
         answer: Answer,
     },
-    /// A message leaves. Requests and replies on their way are messages too.
+    /// A message is sent. Requests and replies are messages too.
     Send {
         /// The message's number, unique in the run.
         message: u64,
-        /// From whom.
+        /// The sender.
         from: Peer,
-        /// To whom.
+        /// The receiver.
         to: Peer,
-        /// What it says.
+        /// The message's content.
         fact: Fact,
     },
     /// A message arrives: it is in the receiver's inbox.
     Deliver {
-        /// Which.
+        /// The message's number.
         message: u64,
     },
     /// A message is lost.
     Drop {
-        /// Which.
+        /// The message's number.
         message: u64,
-        /// Why: `crash`, `partition`, …
+        /// The reason, such as `crash` or `partition`.
         why: String,
     },
-    /// A message is in the network once more.
+    /// A message is duplicated.
     Duplicate {
-        /// Which.
+        /// The number of the original message.
         message: u64,
         /// The number of the copy.
         copy: u64,
@@ -74,105 +74,105 @@ pub enum What {
     Tick(TickStep),
     /// A timer's row fires: it is in the node's inbox.
     Fire {
-        /// Where.
+        /// The node.
         node: usize,
         /// The timer and its row.
         timer: Fact,
     },
-    /// A node stops, at once.
+    /// A node crashes.
     Crash {
-        /// Which.
+        /// The node.
         node: usize,
         /// The incarnation that ends.
         incarnation: u64,
-        /// What was lost with it, in words: `2 log records`, `3 messages`, …
+        /// Descriptions of what the crash lost, such as `2 log records` or `3 messages`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         lost: Vec<String>,
     },
-    /// A node is back.
+    /// A node restarts.
     Restart {
-        /// Which.
+        /// The node.
         node: usize,
         /// The incarnation that begins.
         incarnation: u64,
-        /// What it found on disk.
+        /// The rows recovered from disk.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         durable: Vec<Fact>,
     },
-    /// A tick's log record is written, not yet stable.
+    /// A tick's WAL record is written, but not yet durable.
     Append {
-        /// Where.
+        /// The node.
         node: usize,
-        /// The record's number in the node's log.
+        /// The record's number in the node's WAL.
         record: u64,
         /// The durable changes in it.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         changes: Vec<Change>,
     },
-    /// Under speculative durability: what the state after a record rests on, of other nodes' logs, which may still be lost.
+    /// Under speculative durability, a record depends on other nodes' WAL records, which may still be lost.
     Rests {
-        /// Where.
+        /// The node.
         node: usize,
         /// The record's number; its [`What::Append`] comes next.
         record: u64,
-        /// The last record of each other node.
+        /// The last record of each other node that this record depends on.
         on: Vec<LogRecord>,
     },
-    /// A node gives up what came after a record, since another node has lost what that rested on.
+    /// A node rolls back to a record, because its later records depend on records that another node lost.
     Undo {
-        /// Where.
+        /// The node.
         node: usize,
-        /// The last record that stays.
+        /// The last record that is kept.
         record: u64,
     },
-    /// A flush begins.
+    /// An fsync of the WAL begins.
     Flush {
-        /// Where.
+        /// The node.
         node: usize,
-        /// All records up to this one.
+        /// The last record that the fsync covers.
         upto: u64,
     },
-    /// A flush ends.
+    /// An fsync of the WAL completes.
     Stable {
-        /// Where.
+        /// The node.
         node: usize,
-        /// All records up to this one are stable.
+        /// All records up to this one are durable.
         upto: u64,
     },
-    /// Part of the network is cut.
+    /// The network is partitioned.
     Cut {
-        /// The cut's number, unique in the run.
+        /// The partition's number, unique in the run.
         cut: u64,
-        /// Nothing passes from these …
+        /// The senders that cannot reach `to`.
         from: Vec<Peer>,
-        /// … to these.
+        /// The receivers that `from` cannot reach.
         to: Vec<Peer>,
-        /// And nothing back, either.
+        /// Whether the opposite direction is blocked too.
         both_ways: bool,
     },
-    /// A cut heals.
+    /// A network partition heals.
     Heal {
-        /// Which.
+        /// The partition's number.
         cut: u64,
     },
-    /// Anything else worth telling: clock skew, a slow node, the end of all faults.
+    /// Any other notable event, such as clock skew, a slow node, or the end of all faults.
     Note {
-        /// Where, if anywhere.
+        /// The node or client concerned, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<Peer>,
-        /// What.
+        /// The note.
         text: String,
     },
     /// A property does not hold, or a node stops with a broken invariant.
     Violation {
         /// The property's name.
         property: String,
-        /// What is wrong, in words.
+        /// A description of the violation.
         text: String,
-        /// The nodes whose state shows it.
+        /// The nodes whose state shows the violation.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         nodes: Vec<usize>,
-        /// The facts that show it.
+        /// The facts that show the violation.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         facts: Vec<Fact>,
     },
@@ -181,19 +181,19 @@ pub enum What {
 /// A tick.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TickStep {
-    /// Where.
+    /// The node.
     pub node: usize,
     /// The node's incarnation.
     pub incarnation: u64,
-    /// The tick's number in it, from 0.
+    /// The tick's number within the incarnation, from 0.
     pub tick: u64,
-    /// Whether it follows at once upon the one before, with nothing newly arrived.
+    /// Whether the tick directly follows the previous one, without new input.
     #[serde(default)]
     pub deferred: bool,
-    /// Messages, requests and timer rows that it took.
+    /// The messages, requests and timer rows that the tick received.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<Fact>,
-    /// Facts that hold now and did not as the tick before ended: events, and new rows of tables and views.
+    /// Facts that did not hold at the end of the previous tick: events, and new rows of tables and views.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub derived: Vec<Derived>,
     /// Rows that held in the tick before and are gone, with the rules that deleted them.
@@ -202,11 +202,11 @@ pub struct TickStep {
     /// All other rows of state, if the writer kept them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<Fact>,
-    /// What it sent, by message number. The messages may leave later, when the log is stable: their
-    /// [`What::Send`] says when.
+    /// The numbers of the messages that the tick derived. They may be sent later, once the WAL is durable: their
+    /// [`What::Send`] gives the time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sends: Vec<u64>,
-    /// What it answered.
+    /// The tick's responses to clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replies: Vec<Reply>,
 }
@@ -221,7 +221,7 @@ pub struct Derived {
     pub rules: Vec<RuleRef>,
 }
 
-/// A rule, by where it stands.
+/// A reference to a rule, by its source location.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct RuleRef {
     /// `file:line`.
@@ -230,12 +230,12 @@ pub struct RuleRef {
     pub text: String,
 }
 
-/// An answer that a tick gave.
+/// A response that a tick produced.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reply {
-    /// The operation that it answers, if it is one of this run's.
+    /// The operation that the response belongs to, if it is one of this run's.
     pub op: Option<u64>,
-    /// The answer as text: `commit(true)`, `refused: …`, `redirect to replica.1`.
+    /// The response as text: `commit(true)`, `refused: …`, `redirect to replica.1`.
     pub text: String,
 }
 
@@ -243,39 +243,39 @@ pub struct Reply {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// The reply's columns: as value for the history (a tuple, the one column, or `()`), and as text.
+    /// The operation succeeded.
     Ok {
-        /// The value.
+        /// The response's columns, for the history: a tuple, the single column, or `()`.
         #[serde(with = "as_json")]
         value: Value,
-        /// For reading.
+        /// The response's columns, as text.
         text: String,
     },
-    /// It did not happen and will not.
+    /// The operation did not happen and never will.
     Fail {
-        /// Why.
+        /// The reason.
         error: String,
     },
-    /// The client gave up: nobody knows.
+    /// The client stopped waiting, and the outcome is unknown.
     Unknown {
-        /// Why.
+        /// The reason.
         error: String,
     },
 }
 
-/// A record of a node's log.
+/// A record of a node's WAL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct LogRecord {
-    /// Whose log.
+    /// The node.
     pub node: usize,
-    /// Its number.
+    /// The record's number.
     pub record: u64,
 }
 
 /// A change of a durable table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// Whether the row came; else it went.
+    /// True if the row was inserted, and false if it was deleted.
     pub added: bool,
     /// The row.
     pub fact: Fact,
@@ -291,7 +291,7 @@ pub struct Fact {
 }
 
 impl Fact {
-    /// A fact.
+    /// Creates a fact from a relation's name and its columns as text.
     pub fn new(relation: impl Into<String>, row: impl IntoIterator<Item = impl Into<String>>) -> Fact {
         Fact { relation: relation.into(), row: row.into_iter().map(Into::into).collect() }
     }

@@ -1,15 +1,15 @@
-//! A run told step by step, in the protocol's own words.
+//! Prints a trace as text.
 //!
-//! One line per step: when, who, what. Under a tick stand the facts that it took (`in`), those that are new with the
-//! rules that derived them (`new`), and those that are gone (`gone`); what it sends and answers. Messages have their
-//! number in brackets, so that `[7]` at the sender is found again at the receiver. [`Detail::Everything`] adds the rows
-//! that stay, and what was found on disk after a crash.
+//! Each step is one line: time, node or client, and event. Below a tick come its inputs (`in`), its new facts with the
+//! rules that derived them (`new`), its deleted rows (`gone`), and its messages and responses. A message's number, such
+//! as `[7]`, appears at both sender and receiver. [`Detail::Everything`] adds the unchanged rows, and the rows
+//! recovered after a crash.
 
 use super::{Answer, Derived, Fact, LogRecord, Peer, Step, TickStep, Trace, What};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// How much is told.
+/// The level of detail of a printed trace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     /// What changed.
@@ -19,7 +19,7 @@ pub enum Detail {
 }
 
 impl Trace {
-    /// The account of the run.
+    /// Formats the trace as text.
     pub fn tell(&self, detail: Detail) -> String {
         let peers = (0..self.nodes.len()).map(Peer::Node).chain((0..self.clients).map(Peer::Client));
         let width = peers.map(|p| self.name(p).chars().count()).max().unwrap_or(0);
@@ -43,7 +43,7 @@ impl Trace {
             }
             at += teller.step(at);
         }
-        // Where something never happens, timers go round until the run ends.
+        // Elide the middle of a long tail: if something never happens, timers keep firing until the run ends.
         let rest: Vec<&str> = teller.out[calm..].split_inclusive('\n').collect();
         let [first, last] = AFTER_CALM;
         if detail == Detail::Everything || rest.len() < 2 * (first + last) {
@@ -61,9 +61,9 @@ impl Trace {
 struct Teller<'a> {
     trace: &'a Trace,
     detail: Detail,
-    /// Of the longest name.
+    /// The width of the longest name.
     width: usize,
-    /// Messages by number: from whom, what.
+    /// Sender, receiver and content of each message, by number.
     sent: BTreeMap<u64, (Peer, Peer, &'a Fact)>,
     /// By operation, its client.
     askers: BTreeMap<u64, usize>,
@@ -71,10 +71,10 @@ struct Teller<'a> {
     out: String,
 }
 
-/// How many lines are told after the last request or fault, and how many before the end.
+/// The number of lines kept after the last request or fault, and before the end.
 const AFTER_CALM: [usize; 2] = [300, 100];
 
-/// Where the facts of a tick begin.
+/// The indentation of a tick's facts.
 const INDENT: usize = 15;
 
 impl<'a> Teller<'a> {
@@ -98,7 +98,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Tells the step at a position, and says how many it told: messages with equal words are told together.
+    /// Prints the step at index `at`, and returns the number of steps consumed. Equal messages share a line.
     fn step(&mut self, at: usize) -> usize {
         let trace = self.trace;
         let Step { time_us, what } = &trace.steps[at];
@@ -207,7 +207,7 @@ impl<'a> Teller<'a> {
         1
     }
 
-    /// Messages that leave together with the same words.
+    /// Prints equal messages that are sent at the same time, and returns their number.
     fn sends(&mut self, at: usize) -> usize {
         let trace = self.trace;
         let first = &trace.steps[at];
@@ -240,7 +240,7 @@ impl<'a> Teller<'a> {
         };
         self.line(time_us, Some(Peer::Node(tick.node)), &words);
         self.list("in", tick.inputs.iter().map(|f| f.to_string()));
-        // What is an input is not news.
+        // Do not list inputs again as new facts.
         let news: Vec<&Derived> = tick.derived.iter().filter(|d| !tick.inputs.contains(&d.fact)).collect();
         let width = news
             .iter()
@@ -254,7 +254,7 @@ impl<'a> Teller<'a> {
         let line = |d: &Derived| {
             let rules = match &d.rules[..] {
                 [one] => brief(&one.to_string(), if whole { usize::MAX } else { 90 }),
-                // The writer may not know which of several it was.
+                // The writer may not know which of several rules derived the row.
                 several => {
                     let places: Vec<&str> = several.iter().map(|r| r.place.as_str()).collect();
                     places.join(", ")
@@ -279,7 +279,7 @@ impl<'a> Teller<'a> {
     }
 }
 
-/// A text on one line, cut to a length.
+/// Puts `text` on one line, and truncates it to `length` characters.
 fn brief(text: &str, length: usize) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if line.chars().count() <= length {

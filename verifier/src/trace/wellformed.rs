@@ -1,11 +1,11 @@
-//! Whether a trace keeps the obligations of its writer.
+//! Checks the invariants of a trace.
 
 use super::{Peer, Trace, What};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Trace {
-    /// What is wrong with the trace itself, one sentence each; empty if nothing is. For those who write traces,
-    /// and for reading files.
+    /// Describes each broken invariant in one sentence. Empty if the trace is well-formed. Use this to test a trace
+    /// writer, or after reading a file.
     pub fn problems(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut messages = BTreeSet::new();
