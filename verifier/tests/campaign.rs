@@ -1,6 +1,6 @@
-//! Random programs on interpreter and plan executor, and planted faults that they must give away.
+//! Runs random programs on the interpreter and the plan executor, and checks that they expose injected bugs.
 //!
-//! Bounded by counts, not by time. Longer campaigns are run by hand: see `src/bin/campaign.rs`.
+//! The tests are bounded by counts, not by time. For longer campaigns, see `campaigns/src/bin/campaign.rs`.
 
 use anabranch_campaigns::campaign::faults::Fault;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
@@ -9,7 +9,7 @@ use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
 use anabranch_core::value::Value;
 use anabranch_verifier::engine::{ROWS, is_endless};
 
-/// Constructs that must have derived something in a campaign of this size; one that did not is not a pass.
+/// Constructs that must derive a row in a campaign of this size.
 const MUST_DERIVE: &[&str] = &[
     "!new",
     "!old",
@@ -101,7 +101,7 @@ const MUST_DERIVE: &[&str] = &[
     "view, several rules",
 ];
 
-/// Constructs whose rows must also have gone: deleted, replaced or retracted.
+/// Constructs that must also lose a row: deleted, replaced or retracted.
 const MUST_TAKE: &[&str] = &[
     "!old",
     "!r with _",
@@ -176,8 +176,8 @@ fn planted_faults_are_noticed() {
     assert!(missed.is_empty(), "not noticed: {missed:?}");
 }
 
-/// Found by a campaign: `v(0, ..)` holds because of `kv.next(0)`, which the machine takes away before the recursive
-/// stratum of `t` and `v` begins. Nothing may be derived from it any more.
+/// `v(0, ..)` holds because of `kv.next(0)`, which the state machine retracts before the recursive stratum of `t` and
+/// `v` begins. That stratum must derive nothing from the retracted row.
 #[test]
 fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;
@@ -199,7 +199,7 @@ fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
     assert_eq!(ran.difference, None);
 }
 
-/// Every new id makes another one within the tick. Both evaluators must give up, and say why.
+/// Every new id derives another one within the tick. Both evaluators must abort the tick, and report why.
 #[test]
 fn a_tick_without_end_is_broken_off_by_both() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;

@@ -1,5 +1,6 @@
-//! The executor, properties, the explorer and comparisons, on programs as text. They search much, so they stand outside of the
-//! library, which would otherwise have to be optimised a second time for them.
+//! Tests of the executor, properties, the model checker and the equivalence check, on programs given as text. They
+//! search heavily, so they are integration tests: as unit tests they would need a second optimized build of the
+//! library.
 
 // As in the library.
 #![allow(clippy::arc_with_non_send_sync)]

@@ -1,4 +1,4 @@
-//! Verification from source and compiled rules have one arithmetic: the same values, and the same arithmetic errors.
+//! Verification from source and compiled rules must agree on arithmetic: the same values, and the same errors.
 
 use anabranch_core::data::Data;
 use anabranch_core::node::{Env, Layout, Leaves, Seat};
@@ -130,7 +130,7 @@ anabranch::protocol! {
     use module unsigned(only_u128, u128, i128) as us128;
 }
 
-/// The integer of a type with the low ones of these bits.
+/// Truncates `bits` to an integer of the given width.
 fn integer(bits: u128, width: Width) -> Value {
     let unused = 128 - u32::from(width.bits);
     match width.signed {
@@ -139,7 +139,7 @@ fn integer(bits: u128, width: Width) -> Value {
     }
 }
 
-/// The integers around zero, the ends of the type, the longest shift and the largest square; and a few random ones.
+/// Operands near zero, the type's limits, the longest shift and the largest square, plus a few random ones.
 fn operands(width: Width, rng: &mut Dice) -> BTreeSet<Value> {
     let size = u32::from(width.bits);
     let edges: [u128; 5] = [0, 2, 1 << (size - 1), size.into(), 1 << (size / 2)];

@@ -1,5 +1,5 @@
-//! The verifier must bite: protocols and runtimes with a mistake, each to be caught within a stated number of
-//! events, with the size of the shrunk counterexample pinned. And their right siblings, which must pass.
+//! The verifier must find bugs in protocols and in the runtime. Snapshots pin the number of events until each bug is
+//! found, and the size of its shrunk counterexample. The correct variants must pass.
 
 mod commit;
 mod lock;
@@ -19,7 +19,7 @@ use anabranch_verifier::sim::{CheckMaker, End, Faults, Kind, RunEnd, Runtime, Sh
 use anabranch_verifier::world::{Call, Scope, System, World};
 use std::sync::Arc;
 
-/// A protocol in its scope, with what is asked of it.
+/// A protocol with its layout, checks and faults.
 struct Case {
     protocol: &'static dyn Protocol,
     layout: &'static [u32],
@@ -72,7 +72,7 @@ impl Case {
         let (outcome, trace) = tester.replay(&read);
         assert_eq!(outcome.violation.as_ref(), Some(violation), "what is replayed is what was found");
         assert_eq!(trace.problems(), [""; 0]);
-        // Checks are not in the file. Without them it has no verdict.
+        // The file does not store checks written in Rust, and gives no verdict without them.
         assert!(rerun(self.protocol, &self.checks, &file.text()).unwrap().violation.is_some());
         assert_eq!(rerun(self.protocol, &[], &file.text()).is_ok(), self.checks.is_empty());
 
@@ -105,7 +105,7 @@ fn atomic() -> CheckMaker {
     AtomicCommit::maker("commit", "applied", 1, "participant")
 }
 
-/// All that were answered were told the same.
+/// Checks that all responses are equal.
 fn agreement() -> CheckMaker {
     let check = |end: &RunEnd<'_>| {
         let mut told: Vec<_> = end.calls.iter().filter_map(|call| end.reply(call)).collect();
@@ -185,18 +185,18 @@ fn an_acceptor_that_forgets_its_promise_and_its_vote() {
     Case::of(paxos::paxos_amnesia::protocol(), &[2, 3]).caught(2000);
 }
 
-/// Only the promise is lost. It takes a proposer that has its promises, and asks for votes only when one of the
-/// acceptors has promised a higher ballot since and has crashed since, while another acceptor has heard nothing of it. In
-/// runs whose faults are spread over seconds this does not come about (none of 8,000); in those that hurry, with some ways
-/// much longer than others, it does: from seed 0 on after some 4,450 runs, which take a minute.
+/// Only the promise is lost. A proposer must collect its promises, and request votes only after one acceptor has
+/// promised a higher ballot and then crashed, while another acceptor has not seen that ballot. None of 8,000 runs with
+/// faults spread over seconds hits this. Short runs with some very slow links do: from seed 0, after about 4,450 runs,
+/// which take a minute.
 #[test]
 fn an_acceptor_that_forgets_its_promise_alone() {
     let case = Case { first: 4400, ..Case::of(paxos::paxos_unpromised::protocol(), &[2, 3]) };
     case.caught(100);
 }
 
-/// The same in all orders, two requests and one crash: a shortest way. `cargo test -p anabranch-compiled-tests bite:: --
-/// --ignored --nocapture`: some seconds, 763,998 states.
+/// Finds a shortest counterexample for the same bug by model checking, with two requests and one crash.
+/// `cargo test -p anabranch-compiled-tests bite:: -- --ignored --nocapture` takes some seconds, for 763,998 states.
 #[test]
 #[ignore = "a search by hand"]
 fn an_acceptor_that_forgets_its_promise_alone_in_all_orders() {
@@ -221,7 +221,7 @@ fn a_lock_whose_store_believes_whoever_writes() {
     case.caught(500);
 }
 
-/// Both halves were told the same: what the whole node's two tables say at any time.
+/// Checks that both columns of a response are equal, as the two tables of the unsplit node always are.
 fn alike() -> CheckMaker {
     let check = |end: &RunEnd<'_>| {
         let replies = end.calls.iter().filter_map(|call| Some((call, end.reply(call)?)));
@@ -251,7 +251,6 @@ fn a_collector_that_drops_votes_before_a_forwarded_fact_arrives() {
     case.caught(200);
 }
 
-/// A test that fails says how to look at the run.
 #[test]
 fn a_failing_test_prints_the_command_that_replays_it() {
     let case = Case::of(split::dropping::protocol(), &[1, 1, 3]);
@@ -266,7 +265,7 @@ fn a_failing_test_prints_the_command_that_replays_it() {
     std::fs::remove_file(file).unwrap();
 }
 
-/// What nobody answers for: a request that a run never ends.
+/// No request is still open when a run ends.
 #[test]
 fn all_requests_end() {
     let case = Case::of(money::money::protocol(), &[1, 1]);
@@ -277,7 +276,7 @@ fn all_requests_end() {
     assert_eq!(outcome.calls.len(), 30);
 }
 
-/// What shrinking costs is bounded by a number of events, whatever the machine; and it is the same each time.
+/// Shrinking is deterministic, and its cost is bounded by a number of events on any machine.
 #[test]
 fn shrinking_keeps_to_its_budget() {
     let case = Case { checks: vec![atomic()], ..Case::of(commit::forgetful::protocol(), &[1, 3]) };

@@ -1,4 +1,4 @@
-//! Functions outside, as the simulator plays them: who trusts in one call is found out, who asks again is not.
+//! External calls in the simulator: a protocol that relies on a single call fails, and one that retries passes.
 
 use anabranch::calls::{Function, equip};
 use anabranch_core::id::Id;
@@ -80,7 +80,7 @@ fn one_call_is_not_enough() {
     never_settles(&run(trusting::trusting::protocol(), Faults::all()));
 }
 
-/// Without any fault the trusting program is right, unless the function itself says no.
+/// Without faults, `trusting` is correct unless the function's model returns an error.
 #[test]
 fn models_are_asked() {
     let charge = || Function::new("charge", |_, (_, _): (Id, u64)| async move { Ok::<bool, String>(true) });

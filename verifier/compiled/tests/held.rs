@@ -1,7 +1,7 @@
-//! `held` parts: what they send waits until the part that they feed has taken what it says.
+//! `held` parts: their outputs wait until the part that they feed has processed its input from them.
 //!
-//! A small scope is compared with the undivided node exhaustively, with a crash; two-phase commit with an ender runs in the
-//! simulator with all faults. Without the word the comparison must find the difference.
+//! A small scope with a crash is compared exhaustively with the unsplit node. Without `held`, the comparison must find
+//! a difference. Two-phase commit with an `ender` part runs in the simulator under all faults.
 
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
@@ -11,7 +11,7 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use anabranch_verifier::world::{Call, Scope, System};
 
-/// What was set and answered, whoever asks afterwards reads.
+/// A `get` sees every `set` that was acknowledged before it.
 const WHOLE: &str = "protocol p; role c;
     request set(x: u64) -> () at c; request get() -> (x: u64) at c;
     at c {
@@ -59,7 +59,7 @@ fn what_was_answered_has_been_taken() {
     assert!(compared.verdict.refuted(), "{compared}");
 }
 
-/// The item `first-tick`: what crosses in a later tick is not waited for by what the first one answers.
+/// The precondition `first-tick`: a response of the first tick does not wait for messages of a later tick.
 #[test]
 fn what_crosses_later_is_not_waited_for() {
     let base = WHOLE.replace("heard(x) <= set", "heard(x) <+ set");
@@ -70,7 +70,7 @@ fn what_crosses_later_is_not_waited_for() {
     assert!(compared.verdict.refuted(), "{compared}");
 }
 
-/// The item `kept`: a unit that a crash takes is missing beside what its tick wrote durably.
+/// The precondition `kept`: a crash can lose a forwarded message, while the durable writes of the same tick survive.
 #[test]
 fn what_feeds_may_keep_nothing() {
     let kept = "request was() -> () at c;

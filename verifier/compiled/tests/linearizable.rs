@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn tester(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
-    // Few slots are kept, so that laggards need images, which take several pieces. Few are executed at once.
+    // Keep few slots, so that lagging replicas need snapshots, in several pieces. Execute few slots per tick.
     let few = [("keep", 6), ("piece_bytes", 100), ("pieces_ahead", 3), ("at_once", 2)];
     let few = few.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
     let tester = Tester::new(protocol, Layout::of(&[3, 3, 3]), few)?;
@@ -30,7 +30,7 @@ fn options(seeds: u64) -> Options {
     Options { seeds, threads: 2, compare: 60, shrink: 1_000_000, shape, ..Options::default() }
 }
 
-/// The same with the seeds that are asked for, if any are.
+/// Like `options`, but uses the seeds in `SEEDS` if that is set.
 fn asked_or(seeds: u64) -> Options {
     let Ok(asked) = std::env::var("SEEDS") else { return options(seeds) };
     let (first, end) = asked.split_once("..").unwrap_or(("0", &asked));
@@ -47,22 +47,21 @@ fn multi_paxos_is_linearizable_under_all_faults() {
     assert!(report.compared > 0);
 }
 
-/// For tests of time: nodes are alike, and if any speculate, those are the proposers.
+/// Prepares a plan for timing tests: uniform links, no fencing, and only the proposers may speculate.
 fn as_deployed(plan: &mut anabranch_verifier::sim::Plan) {
     (plan.vary.uneven, plan.vary.cuts_off) = (false, false);
     plan.vary.committing = if plan.vary.speculates { 0b110 } else { 0 };
 }
 
-/// The longest time for which no client was answered, in milliseconds, while one node is sick from the first half second on: dead,
-/// stopped with all connections open, or with a disk that hangs.
+/// The longest time without a response to any client, in milliseconds, if the fault `sick` starts after half a second.
 fn longest_silence(shipped: &'static dyn Protocol, instances: &[u32], sick: FaultKind) -> u64 {
     let mut tester = Tester::new(shipped, Layout::of(instances), Default::default()).unwrap();
-    // Whether logs agree is asked by the others. Here it takes longer than all the rest.
+    // Other tests check that the logs agree. Here that check would dominate the run time.
     tester.every = 1000;
     let workload = Workload::of(shipped, tester.layout.clone(), commands());
     let shape = Shape { clients: 8, requests: 400, faults: Faults::none(), ..Shape::default() };
     let mut plan = tester.plan(&shape, &workload, 1);
-    // Everybody asks fifty times a second.
+    // Each client sends fifty requests per second.
     plan.clients.iter_mut().flatten().for_each(|ask| ask.think_us = 20_000);
     plan.vary.beat_us = 0;
     as_deployed(&mut plan);
@@ -97,7 +96,7 @@ fn one_sick_node_does_not_stop_the_others() {
     }
 }
 
-/// The leader is heard all the while, so this takes longer.
+/// The leader's heartbeats continue, so this failover takes longer.
 #[test]
 fn a_leader_whose_proxy_is_stopped_is_replaced() {
     let scaled = anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol();
@@ -107,7 +106,7 @@ fn a_leader_whose_proxy_is_stopped_is_replaced() {
     assert!((1000..2500).contains(&longest[0].max(longest[1])), "{longest:?} ms");
 }
 
-/// The proposers do not hear each other for three seconds, and both reach the acceptors.
+/// The proposers are partitioned from each other for three seconds, and both reach the acceptors.
 #[test]
 fn a_proposer_that_is_cut_off_deposes_nobody() {
     use anabranch_verifier::trace::What;
@@ -131,8 +130,8 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
     assert_eq!(sent("phase1a"), 0, "and does not stand");
 }
 
-/// Two proposers, three acceptors and three replicas under these faults, and a command every so often, each of which counts as long. Gives
-/// the time and text of each message with a name.
+/// Runs two proposers, three acceptors and three replicas under `faults`, with a command every `think_us`. Every
+/// command counts as long (`long_bytes` is 0). Returns the time and text of each message called `name`.
 fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> Vec<(u64, String)> {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
     let params = [("long_bytes".to_string(), Value::Int(0))].into();
@@ -149,7 +148,7 @@ fn sent_under(faults: Vec<Fault>, requests: u32, think_us: u64, name: &str) -> V
     trace.sent(name).map(|(time_us, _, fact)| (time_us, format!("{fact:?}"))).collect()
 }
 
-/// The leader's timer fires, the client repeats its request, and the other proposer hands that on.
+/// The leader's timer fires, the client retries, and the other proposer forwards the retry.
 #[test]
 fn a_command_that_is_late_goes_to_each_acceptor_once() {
     let slow =
@@ -176,7 +175,7 @@ fn leaders_stop_giving_way_if_long_commands_take_seconds() {
     assert!((2_000_000..22_000_000).contains(&last_us), "{ballots:#?}");
 }
 
-/// All that was chosen in half a second reaches it at once.
+/// All commands that were chosen during a partition reach the replica at once.
 #[test]
 fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
     use anabranch_verifier::trace::What;
@@ -210,7 +209,8 @@ fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
     assert_eq!(done.iter().max(), Some(&2));
 }
 
-/// Of acceptors, or no replica. The other proposer still hears the leader, and reaches all.
+/// The leader reaches no majority of acceptors, or no replica. The other proposer still hears it, and reaches all
+/// nodes.
 #[test]
 fn a_leader_that_reaches_no_majority_gives_way() {
     for others in [vec![2, 3], vec![5, 6, 7]] {
@@ -224,12 +224,12 @@ fn a_leader_that_reaches_no_majority_gives_way() {
     }
 }
 
-/// Any node may lose its disk, among all other faults. The leader may be 40 slots ahead of the replicas, so that it has to wait.
+/// Any node may lose its disk, among all other faults. The leader must wait when it is 40 slots ahead of the replicas.
 #[test]
 fn a_lost_disk_is_survived_among_all_faults() {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
     let make = || -> Result<Tester, Vec<String>> {
-        // What replicas keep is bounded by slots and, for some commands, by bytes before that.
+        // Replicas keep a bounded number of slots. For some commands, the limit in bytes applies first.
         let few = [("keep", 6), ("keep_bytes", 350), ("long_bytes", 0), ("window", 40), ("piece_bytes", 100)];
         let few = few.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
         let tester = Tester::new(shipped, Layout::of(&[3, 3, 3]), few)?;
@@ -241,14 +241,14 @@ fn a_lost_disk_is_survived_among_all_faults() {
     assert!(report.compared > 0);
 }
 
-/// One acceptor after the other loses its disk under load, each at a moment at which it matters: what was chosen last is known to it,
-/// to an acceptor that is away for some seconds, and to a replica that nobody hears. So whoever leads next has to do with the one
-/// that lost its disk and with one that never knew.
+/// The acceptors lose their disks in turn, under load, each at a critical moment. The latest chosen values are then
+/// known only to that acceptor, to an acceptor that is down for some seconds, and to a replica that cannot reach the
+/// others. The next leader's quorum is thus the acceptor that lost its disk and one that never saw those values.
 fn acceptors_lose_their_disks(seed: u64, hides_losses: bool) -> Outcome {
     let shipped = anabranch_protocols::multi_paxos::multi_paxos::protocol();
     let tester = Tester::new(shipped, Layout::of(&[1, 3, 3]), Default::default()).unwrap();
     let mut tester = tester.with_check(Linearizable::maker(Store));
-    // Logs that differ stay so: it is enough to look now and then.
+    // Diverged logs stay diverged, so an occasional check is enough.
     tester.every = 50;
     let workload = Workload::of(shipped, tester.layout.clone(), commands());
     let runtime = Runtime { hides_losses, ..Runtime::default() };
@@ -288,20 +288,20 @@ fn acceptors_may_lose_their_disks_one_after_the_other() {
         let outcome = acceptors_lose_their_disks(seed, false);
         assert!(outcome.violation.is_none(), "seed {seed}: {:?}", outcome.violation);
         assert_eq!(outcome.faults.0[&Kind::Replace], 3);
-        // Each is back before the next is lost, or there would be no majority.
+        // Each acceptor must recover before the next loses its disk, or there would be no majority.
         let answered = outcome.calls.iter().filter(|call| matches!(call.end, End::Ok(_))).count();
         assert!(answered > 500, "seed {seed}: {answered} of 600 answered");
     }
 }
 
-/// Such runs notice acceptors that begin without their disk as if they had never had one.
+/// These runs detect an acceptor that restarts with an empty disk as if it were new.
 #[test]
 fn an_acceptor_that_does_not_recover_is_noticed() {
     let caught = (0..10).find_map(|seed| acceptors_lose_their_disks(seed, true).violation);
     println!("{}", caught.expect("some run shows it").property);
 }
 
-/// Three of five acceptors and replicas decide at the beginning.
+/// Five acceptors and five replicas, of which three each are voting members at the start.
 fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     let params = [("keep", 6), ("long_bytes", 0), ("acceptors", 3), ("replicas", 3), ("fewest", 3)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n))).into();
@@ -312,7 +312,7 @@ fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
     Ok(tester.with_check(Linearizable::of(Store, &["submit", "read"])).with_check(counts))
 }
 
-/// Commands on a store, and now and then the wish that up to two of each role count, or no longer.
+/// Generates store commands, and occasionally a request to add or remove up to two members of each role.
 fn commands_and_members(tester: &Tester) -> Workload {
     let (commands, seats) = (commands_and_reads(), tester.layout.roles[1].instances as usize);
     let some = move |role: u16, dice: &mut Dice| {
@@ -325,7 +325,7 @@ fn commands_and_members(tester: &Tester) -> Workload {
     Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator))
 }
 
-/// How many wishes were granted.
+/// The number of successful membership changes.
 static GRANTED: AtomicUsize = AtomicUsize::new(0);
 
 fn count_wishes(end: &RunEnd<'_>) -> Result<(), String> {
@@ -334,7 +334,7 @@ fn count_wishes(end: &RunEnd<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The scaled form, each acceptor and each proxy in two partitions.
+/// The scaled protocol, with two partitions for each acceptor and each proxy.
 fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>> {
     let protocol = anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled::protocol();
     let size = |(role, info): (usize, &RoleInfo)| RoleLayout {
@@ -356,7 +356,7 @@ fn the_scaled_form_changes_members_among_all_faults() {
     println!("{}", must_pass(&make, &commands_and_members(&tester), &options));
 }
 
-/// One partition of `acceptor.1` is cut off, and its arbiter runs. Without `acceptor.2` nothing could be chosen any more.
+/// One partition of `acceptor.1` is unreachable while its arbiter runs. Removing `acceptor.2` would leave no quorum.
 #[test]
 fn an_acceptor_is_not_there_without_all_its_partitions() {
     let tester = scaled(&[1, 3, 3], &[]).unwrap();
@@ -382,7 +382,7 @@ fn an_acceptor_is_not_there_without_all_its_partitions() {
     assert_eq!(ends, [(false, true), (true, true)], "the wish is refused, and the command answered");
 }
 
-/// Were it to recover as a member, one more lost disk at that moment would leave two of four for good.
+/// If the acceptor became a member before it had recovered, one more lost disk would leave two of four permanently.
 #[test]
 fn an_acceptor_counts_only_once_it_can_vote() {
     let tester = of_five(anabranch_protocols::multi_paxos::multi_paxos::protocol()).unwrap();
@@ -414,7 +414,7 @@ fn members_change_among_all_faults() {
     println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));
 }
 
-/// A replica by itself, whose messages to itself do not come: it executes slot 0 and no more.
+/// A single replica whose messages to itself are not delivered, so that it executes only slot 0.
 #[test]
 #[allow(clippy::arc_with_non_send_sync)]
 fn a_replica_drops_a_growing_backlog_that_others_have_executed() {

@@ -1,7 +1,7 @@
-//! `logged` messages: what has crossed to a part survives crashes of either side, as it would have in one node.
+//! `logged` messages: data sent to another part survives a crash of either side, as it would within one node.
 //!
-//! Small scopes are compared with the undivided node exhaustively; compiled nodes run in the simulator with all faults.
-//! Both must find a difference where the word is missing.
+//! Small scopes are compared exhaustively with the unsplit node, and compiled nodes run in the simulator under all
+//! faults. Both checks must find a difference if `logged` is missing.
 
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
@@ -13,7 +13,7 @@ use anabranch_verifier::world::{Call, Scope, System};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// `seen` and `work` are written in one tick. Whoever was seen to ask is answered in the end, since a timer asks again.
+/// `seen` and `work` are written in one tick. A timer retries each recorded `get`, so it eventually gets a response.
 const WHOLE: &str = "protocol p; role c;
     request put(x: u64) -> () at c; request get(x: u64) -> () at c; request asks() -> () at c;
     at c {
@@ -27,7 +27,7 @@ const WHOLE: &str = "protocol p; role c;
         reply asks(r) <~ asks(r), asked(_, _);
     }";
 
-/// The same in two parts.
+/// `WHOLE`, split into two parts.
 fn parts(word: &str) -> String {
     format!(
         "protocol p; role c; role d of c;
@@ -132,7 +132,7 @@ anabranch::protocol! {
     never twice(x) <= times(x, n) at _, if n > 1;
 }
 
-/// What was taken is worked on, and nothing else is.
+/// Checks that the `worked` events have exactly the values of the `took` events.
 #[derive(Default)]
 struct AllWorked {
     took: BTreeSet<Value>,

@@ -155,7 +155,7 @@ mod seats {
 #[test]
 fn configuration() {
     passes(seats::seats::protocol(), &[1, 3], 50, Faults::all());
-    // Also after any of them has lost its disk: there is nothing on it that another needs.
+    // Any node may also lose its disk: no other node needs its contents.
     passes(seats::seats::protocol(), &[1, 3], 50, Faults::all().with(Kind::Replace, 1.0));
 }
 
@@ -207,7 +207,7 @@ mod tickets {
     }
 }
 
-/// The examples `membership` and `ledger` try `pick`, `gossip` and `transactions`.
+/// The examples `membership` and `ledger` cover `pick`, `gossip` and `transactions`.
 #[test]
 fn sessions_and_turns() {
     passes(tickets::tickets::protocol(), &[2], 100, Faults::all());

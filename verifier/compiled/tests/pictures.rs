@@ -1,4 +1,5 @@
-//! Diagrams and accounts of runs. `PICTURES=folder cargo test -p anabranch-compiled-tests pictures::` writes them there.
+//! Diagrams and printed traces of runs. `PICTURES=DIR cargo test -p anabranch-compiled-tests pictures::` writes them to
+//! `DIR`.
 
 mod diagram;
 mod runs;

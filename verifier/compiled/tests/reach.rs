@@ -1,4 +1,4 @@
-//! What a campaign must reach and must ask: programs that a campaign once called fine without having looked.
+//! Tests of a campaign's coverage: programs that would pass if the simulator did not reach or check some case.
 
 use anabranch_core::node::{Layout, Protocol, Seat, Setup};
 use anabranch_verifier::compiled::Compiled;
@@ -73,7 +73,7 @@ mod queue {
     }
 }
 
-/// `ack` needs the job and the token of a lease, at the queue that it was asked of.
+/// `ack` needs the job and the token from a `lease` response, and the queue from that request.
 #[test]
 fn requests_use_what_earlier_answers_gave() {
     let report = run(queue::queue::protocol(), &[3], 40, shape(Faults::none()));
@@ -112,7 +112,7 @@ mod bank {
             timer again(id: Id, to: String, amount: u32) every 300ms while owed(id, to, amount);
             credit(id, to, n) @ branch.of(to.clone()) <~ new owed(id, to, n);
             credit(id, to, n) @ branch.of(to.clone()) <~ again(id, to, n);
-            // The mistake: whether it was credited before is not asked.
+            // The bug: nothing checks whether this id was already credited.
             change(to, i64::from(n), id) <= credit(id, to, n);
             credited(id) @ b <~ credit(id, ..), branch(b);
             owed(id, ..) <- credited(id);
@@ -125,7 +125,7 @@ mod bank {
     }
 }
 
-/// Accounts lie on several nodes, and money goes between them; a credit taken twice is seen in the sum alone.
+/// Money moves between accounts on several nodes. A duplicate credit shows only in the sum over all nodes.
 #[test]
 fn a_double_credit_is_seen_in_the_sum_over_all_nodes() {
     let report = run(bank::bank::protocol(), &[3], 400, shape(Faults::all()));
@@ -160,7 +160,7 @@ mod watch {
     }
 }
 
-/// Nodes are away for as long as the protocol's timers take to notice it.
+/// Faults last long enough for the protocol's timers to notice them.
 #[test]
 fn a_failure_detector_sees_deaths() {
     let faults = Faults::none().with(Kind::Crash, 2.0).with(Kind::Partition, 2.0);
@@ -191,7 +191,7 @@ mod leader {
     }
 }
 
-/// `eventually` counts what holds after the faults: a leader that was there before them is none.
+/// `eventually` must hold after the faults. A leader that existed only before them does not count.
 #[test]
 fn a_state_from_before_the_faults_does_not_content_eventually() {
     let calm = run(leader::leader::protocol(), &[2], 20, shape(Faults::none()));
@@ -200,7 +200,6 @@ fn a_state_from_before_the_faults_does_not_content_eventually() {
     fails(&report, "led");
 }
 
-/// All of them, not one.
 #[test]
 fn at_every_means_all_instances() {
     let report = run(leader::leader::protocol(), &[3], 200, shape(Faults::none().with(Kind::Crash, 1.0)));
@@ -224,8 +223,8 @@ mod limit {
     }
 }
 
-/// Arguments come from the program's own constants and their neighbours; `server(i)` has rows; the places are those of this
-/// file.
+/// Arguments come from the program's constants and their neighbours, `server(i)` has rows in properties, and rule
+/// locations refer to this file.
 #[test]
 fn conditions_are_met_and_properties_see_the_instances_of_a_role() {
     let report = run(limit::limit::protocol(), &[1], 100, shape(Faults::none()));
@@ -235,7 +234,7 @@ fn conditions_are_met_and_properties_see_the_instances_of_a_role() {
     let line =
         include_str!("reach.rs").lines().position(|l| l.contains("small(y) <= put(_, y, _)")).unwrap() + 1;
     assert!(violation.text.contains(&format!("reach.rs:{line}")), "{violation}");
-    // Both are found, given time.
+    // With enough seeds, both violations are found.
     let tester = Tester::new(limit::limit::protocol(), Layout::of(&[1]), Default::default()).unwrap();
     let workload = Workload::random(limit::limit::protocol(), tester.layout.clone());
     let found: std::collections::BTreeSet<String> = (0..200)
@@ -271,7 +270,7 @@ mod sender {
     }
 }
 
-/// A request that is not to be repeated is taken once, however often it is redirected; one that is taken again is noticed.
+/// A request without `resend` is executed once, however often it is redirected. A second delivery is a violation.
 #[test]
 fn a_request_without_resend_is_taken_once() {
     let shape = shape(Faults::none());
@@ -299,8 +298,8 @@ mod empty {
     }
 }
 
-/// A property that was never put to the test makes a campaign vacuous; one that was in part, and a rule that was never used, are
-/// told. And the default faults leave out what cannot happen without messages.
+/// A property that was never exercised makes a campaign vacuous. A partly exercised property and an unused rule are
+/// only reported. The default faults omit the kinds that need messages.
 #[test]
 fn a_verdict_that_rests_on_nothing_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
@@ -312,7 +311,7 @@ fn a_verdict_that_rests_on_nothing_is_vacuous() {
     told("`never both` reads `lost(x) at _`");
 }
 
-/// A run whose requests use earlier answers is written down, read again, and is the same.
+/// A run whose requests use earlier responses is the same after a round trip through a file.
 #[test]
 fn runs_with_answers_are_kept_in_files() {
     let protocol = queue::queue::protocol();
@@ -350,7 +349,7 @@ mod lapse {
     }
 }
 
-/// A campaign looks at every fourth macro-step, and after the last one there may be none until the run ends.
+/// A campaign evaluates properties after every fourth macro-step, and may not do so again before the run ends.
 #[test]
 fn what_holds_in_time_counts_however_late_it_is_seen() {
     let protocol = lapse::lapse::protocol();
@@ -460,7 +459,8 @@ mod verdicts {
     }
 }
 
-/// What holds for one macro-step, after a long time, or as a flag that stays down; and an answer after a computed time.
+/// Properties that hold for one macro-step or after a long time, a flag that stays unset, and a response after a
+/// computed delay.
 #[test]
 fn what_is_right_passes() {
     use verdicts::{blink, flag, poll, ttl};
@@ -469,7 +469,8 @@ fn what_is_right_passes() {
     }
 }
 
-/// What is late beside a more patient property, what holds from the start, and an order of messages to oneself.
+/// A missed deadline beside a property with a longer one, a violation in the initial state, and reordered messages to
+/// self.
 #[test]
 fn what_is_wrong_does_not() {
     use verdicts::{late, noleader, selforder};
@@ -571,7 +572,7 @@ fn forgets(mistake: i128, compare: u64) -> Report {
     campaign(&make, &Workload::random(protocol, make().unwrap().layout), &options, &|_| {}).unwrap()
 }
 
-/// All that is asked after the faults is answered.
+/// Every request sent after the faults gets a response, so only the request that the crash lost shows the bug.
 #[test]
 fn a_request_that_is_repeated_is_owed_an_answer_across_a_crash() {
     fails(&forgets(1, 0), "answered");

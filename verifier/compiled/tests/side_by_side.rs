@@ -1,9 +1,9 @@
-//! Every protocol of the library, the example, and what `anabranch new` writes, compiled, beside the reference
-//! interpreter and the plan executor: one node of each role at a time, with random inputs, random tick boundaries,
-//! timers that fire when they like, and crashes.
+//! Compares compiled nodes with the reference interpreter and the plan executor, for every protocol of the library, an
+//! example, and the template of `anabranch new`. One node of each role runs at a time, with random inputs, tick
+//! boundaries, timer firings and crashes.
 //!
-//! Random programs compare what the language can say; here it is what people said with it, with types and functions
-//! that only Rust knows. Whole deployments beside the interpreter are in `sim.rs`.
+//! Random programs cover the language's constructs. These tests cover real programs, with their Rust types and
+//! functions. `sim.rs` compares whole deployments with the interpreter.
 
 use anabranch_campaigns::campaign::echo::{self, Echo};
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
@@ -38,7 +38,7 @@ mod arithmetic {
             table less(by: u64);
             table parts(x: u8, n: u8);
             event picked(at: u8, most: Option<u8>);
-            // Both or neither.
+            // An arithmetic error in one rule cancels both.
             on ask(req, x, y) {
                 less(x - y) <=;
                 reply ask(req, x % y) <~;
@@ -58,7 +58,7 @@ mod arithmetic {
             other(vec![n - 1; 2][1]) <= list(_, n);
             other({ let mut p = 1u8; while p < n.max(200) { p *= 2; } p }) <= list(_, n);
             view gap(first_gap(x)) <= less(1), for x in 0..=255u8;
-            // An atom guards what stands behind it, and a pattern's names end with its rule.
+            // An atom guards the literals after it, and a pattern's names are scoped to its rule.
             event may(o: Option<u8>);
             table is(o: Option<u8>);
             may(n.checked_sub(1)) <= list(_, n);
@@ -103,7 +103,7 @@ mod mixes {
     }
 }
 
-/// What happened, over all runs of a protocol.
+/// Totals over all runs of a protocol.
 #[derive(Default, Debug)]
 struct Seen {
     ticks: usize,
@@ -114,8 +114,8 @@ struct Seen {
     rows: usize,
 }
 
-/// Runs each role on all three, `runs` times `steps` macro-steps; panics where they differ. Relations that never had a
-/// row show that the inputs missed something: only those named may stay idle.
+/// Runs each role on all three engines, `runs` times for `steps` macro-steps, and panics at a difference. A relation
+/// that never had a row shows a gap in the inputs, and is allowed only if it is listed in `idle`.
 fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, steps: usize, idle: &[&str]) {
     let mut seen = Seen::default();
     let mut alive = BTreeSet::new();
@@ -173,8 +173,8 @@ fn two_phase_commit() {
 
 #[test]
 fn multi_paxos() {
-    // What only a leader does, and who is to be one: it has heard who the members are, and has promises of a majority of them. That does
-    // not come by chance. See the next test.
+    // Relations of a leader or candidate, which must know the members and have promises from a majority of them. Random
+    // inputs do not get that far. See the next test.
     let leading = [
         "accepts",
         "amiss",
@@ -220,7 +220,7 @@ fn multi_paxos() {
     // No disk is lost here. See `linearizable.rs`.
     let lost =
         ["absent", "abstains", "alarm", "back", "lives", "lost", "losses", "recall", "rejoined", "replaced"];
-    // What a read gets after a majority has answered its question; and there is never more than `keep_bytes`.
+    // Reads need a majority's confirmation, and the log never exceeds `keep_bytes`.
     let rare = [
         "changed",
         "changes",
@@ -240,13 +240,14 @@ fn multi_paxos() {
         "overdue",
         "owing",
     ];
-    // Pieces that make up a whole image do not come by chance either.
+    // Random pieces never form a complete snapshot either.
     let images = ["give", "images", "jump", "kv.image", "kv.load", "kv.save", "pieces", "unwanted"];
     let idle = [&leading[..], &lost, &rare, &images].concat();
     compare(multi_paxos::multi_paxos::protocol(), &[2, 3, 3], 15, 60, &idle);
 }
 
-/// All nodes at once, under all faults, each tick of each beside the interpreter. Replicas keep few slots: who was away gets an image.
+/// Compares every tick of a whole deployment under all faults. Replicas keep few slots, so a lagging one gets a
+/// snapshot.
 #[test]
 fn multi_paxos_as_a_whole() {
     let protocol = multi_paxos::multi_paxos::protocol();
@@ -298,7 +299,7 @@ fn what_has_no_value() {
     compare(arithmetic::calculations::protocol(), &[2], 60, 50, &["gap"]);
 }
 
-/// A campaign says which rule it was.
+/// The violation names the rule.
 #[test]
 fn what_has_no_value_is_a_violation() {
     let protocol = arithmetic::calculations::protocol();
@@ -322,7 +323,7 @@ fn mixes_that_no_tick_shows_are_no_violation() {
     assert!(outcome.calls.iter().any(|call| matches!(call.end, End::Ok(_))));
 }
 
-/// Nodes that are compared keep all their rows for that; those that serve do not.
+/// Traced nodes keep all their rows for the comparison, but deployed nodes do not.
 #[test]
 fn an_alarm_is_seen_without_tracing() {
     use anabranch_core::node::{Outbox, Seat, Setup, TickArgs};

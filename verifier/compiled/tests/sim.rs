@@ -1,4 +1,5 @@
-//! The simulator on two-phase commit as shipped: determinism, survival, vacuity, the interpreter beside it.
+//! Tests the simulator on the shipped two-phase commit: determinism, fault tolerance, vacuity and the interpreter
+//! comparison.
 
 use anabranch_core::node::Layout;
 use anabranch_verifier::sim::campaign::{Options, campaign, must_pass};
@@ -162,7 +163,7 @@ fn equal_seeds_give_equal_hashes_and_others_others() {
     assert_eq!(hashes.len(), 20);
 }
 
-/// In each run at least five faults happen and fifty transactions are answered.
+/// Each run has at least five faults and fifty answered transactions.
 fn two_phase_commit_survives(seeds: u64, first: u64, threads: usize) {
     let tester_ = tester().unwrap();
     let options = Options {
@@ -214,7 +215,7 @@ fn a_fault_that_never_happens_makes_a_campaign_vacuous() {
     assert_eq!(report.vacuous, ["no fault of kind `skew` ever happened"]);
 }
 
-/// Partitions that restart apart or together, streams between parts: each tick is what the interpreter says.
+/// Every tick matches the interpreter, with partitions that restart separately or together, and streams between parts.
 #[test]
 fn partitions_agree_with_the_interpreter() {
     let protocol = anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled::protocol();

@@ -1,5 +1,5 @@
-//! Any source file can be interpreted without compiling it: the library's protocols, the examples, and programs that others
-//! wrote from the documentation alone.
+//! Any source file can be interpreted without compiling it: the library's protocols, the examples, and the programs in
+//! `testdata/programs`, which were written from the documentation alone.
 
 use anabranch_campaigns::planted::{Scaled, argued};
 use anabranch_core::id::Id;
@@ -16,7 +16,7 @@ fn files(folder: &Path, out: &mut Vec<PathBuf>) {
     entries.sort();
     for path in entries {
         match path.is_dir() {
-            // Tests have protocols of their own.
+            // Skip the protocols that belong to tests.
             true if path.ends_with("tests") => {}
             true => files(&path, out),
             false if path.extension().is_some_and(|e| e == "rs") => out.push(path),
@@ -25,7 +25,7 @@ fn files(folder: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// All protocols in the Rust files of some folders, with the Rust around them.
+/// All protocols in the Rust files of those directories, each with its file's Rust items.
 fn protocols() -> Vec<(Protocol, Items)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut all = Vec::new();
@@ -39,13 +39,13 @@ fn protocols() -> Vec<(Protocol, Items)> {
     out
 }
 
-/// Each is compared with itself: there is no difference, requests are answered, and most rules do something.
+/// Compares each protocol with itself: there is no difference, requests get responses, and most rules fire.
 #[test]
 fn every_protocol_runs_from_its_source() {
     let all = protocols();
     assert!(all.len() >= 24, "{} protocols", all.len());
     let (mut wrong, mut silent) = (Vec::new(), Vec::new());
-    // Scaled forms are compared with their bases below, and by `tests/against.rs`.
+    // Scaled protocols are compared with their originals below, and by `tests/against.rs`.
     let is_original = |p: &Protocol| !p.is_sharded() && p.roles.iter().all(|r| r.part_of.is_none());
     for (protocol, items) in all.into_iter().filter(|(p, _)| is_original(p)) {
         let began = std::time::Instant::now();
@@ -66,11 +66,11 @@ fn every_protocol_runs_from_its_source() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:?}");
-    // Within so little, those that elect a leader first, or wait for a first configuration, may not come to an answer.
+    // With this small budget, protocols that first elect a leader or wait for a configuration may not respond.
     assert!(silent.len() <= 3, "{silent:?}");
 }
 
-/// A sample of what `planted` does: the faults drawn in small protocols, most of which clients notice.
+/// A sample of the `planted` command: mutants of small protocols, most of which clients can observe.
 #[test]
 fn planted_faults_are_found() {
     let all = Scaled::checked_in();
@@ -91,7 +91,7 @@ fn planted_faults_are_found() {
     assert!(found > missed.len(), "{found} found, but not {missed:?}");
 }
 
-/// It takes a write while one leader and one replica are stopped, and then a read that only those two hear of.
+/// The bug needs a write while one leader and one replica are paused, and then a read that only those two receive.
 #[test]
 fn a_stale_read_is_found_in_turns() {
     let all = Scaled::checked_in();
@@ -108,7 +108,7 @@ fn a_stale_read_is_found_in_turns() {
     );
 }
 
-/// It takes two requests about one order, and a crash while the second one's answer is on its way.
+/// The bug needs two requests for one order, and a crash while the response to the second is in flight.
 #[test]
 fn a_repair_that_is_missing_is_found() {
     let text = "protocol p; role shop; role depot; role bank;
@@ -151,7 +151,7 @@ fn a_repair_that_is_missing_is_found() {
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
-/// An id lies where the request does that drew it, so a list has to be tried with other `Req`s, too.
+/// An id belongs to the partition of the request that generated it, so a request list must be tried with other `Req`s.
 #[test]
 fn ids_are_tried_at_both_partitions() {
     let text = "protocol p; role issuer, partitioned; role gate, partitioned;
@@ -269,7 +269,7 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
     }
 }
 
-/// The comparison goes on with some value, and says so.
+/// The comparison continues with an arbitrary value, and reports the expression.
 #[test]
 fn what_would_panic_is_named() {
     let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
@@ -280,8 +280,8 @@ fn what_would_panic_is_named() {
     assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
 }
 
-/// All ways to take three of 60 messages in a tick are 36,000 macro-steps for each move, and each is kept. That `ping` is answered alike must not pass
-/// for a match where `go` is too large.
+/// Choosing three of 60 messages for a tick gives 36,000 macro-steps per move, all of which are stored. If `go` is too
+/// large to compare, equal responses to `ping` must not count as a match.
 #[test]
 fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
     let parse = |jobs: usize, answer: &str| {

@@ -1,5 +1,5 @@
-//! Speculative durability in the simulator: what was said stands, what survives fits together, and a runtime that gets it wrong is
-//! caught.
+//! Speculative durability in the simulator: responses are never rolled back, surviving states are consistent, and bugs
+//! in the runtime are detected.
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::Layout;
@@ -83,7 +83,7 @@ fn what_was_committed_stays_so() {
     passes(commits, 300);
 }
 
-/// Parts share fate, with the arbiter among them, and have streams and held outputs.
+/// The parts, including the arbiter, share fate, and have streams and held outputs.
 #[test]
 fn what_a_scaled_form_has_committed_stays_so() {
     let scaled = || {
@@ -112,7 +112,7 @@ fn clients_are_told_what_they_could_be_told_under_group_commit() {
     }
 }
 
-/// Nobody goes back unless somebody died, or was cut off.
+/// A node rolls back only after some node has crashed or was fenced.
 #[test]
 fn without_crashes_nothing_is_undone() {
     let faults = Faults::all().with(Kind::Reorder, 0.0).with(Kind::Crash, 0.0).with(Kind::Power, 0.0);
@@ -129,7 +129,8 @@ fn equal_seeds_give_equal_runs() {
     assert_eq!(hashes(), hashes());
 }
 
-/// Each of these breaks one rule that speculation rests on. The rest is planted in small worlds: `runtime/core/tests/breaches.rs`.
+/// Each injected bug breaks one rule that speculation depends on. `runtime/core/tests/breaches.rs` covers the other
+/// rules.
 #[test]
 fn a_runtime_that_breaks_a_rule_is_caught() {
     let runtimes = [

@@ -1,6 +1,7 @@
-//! MultiPaxos and its scaled form in all orders of small scopes: replicas agree, and what clients are told is linearizable. Planted
-//! mistakes show that the scopes are not too small. Larger ones: `cargo test --release -p anabranch-broken-paxos exhaustive:: --
-//! --ignored --nocapture`.
+//! Model checks MultiPaxos and its scaled protocol in small scopes: replicas agree, and clients' histories are
+//! linearizable. Injected bugs show that the scopes are large enough.
+//!
+//! For larger scopes: `cargo test --release -p anabranch-broken-paxos exhaustive:: -- --ignored --nocapture`.
 
 use anabranch::Data;
 use anabranch::core::machine::Machine;
@@ -14,7 +15,7 @@ use anabranch_verifier::explore::search::search;
 use anabranch_verifier::world::{Call, History, Scope, System, World};
 use std::collections::BTreeMap;
 
-/// A request, the instance that is asked, and the command.
+/// A request's name, the instance that receives it, and the command.
 type Ask = (&'static str, u32, Command);
 
 fn put(at: u32, value: &'static str) -> Ask {
@@ -30,13 +31,13 @@ struct Case {
     /// Proposers, acceptors and replicas.
     nodes: [u32; 3],
     clients: Vec<Vec<Ask>>,
-    /// Other timers do not fire.
+    /// How often each timer may fire. Other timers do not fire.
     firings: &'static [(&'static str, u32)],
     scope: Scope,
 }
 
 impl Case {
-    /// Two proposers, each with a client of his own, stand one after the other; one of them at any moment.
+    /// Two proposers, each with its own client, start elections in turn. One election may start at any moment.
     fn duel(acceptors: u32, replicas: u32) -> Case {
         Case {
             nodes: [2, acceptors, replicas],
@@ -46,7 +47,7 @@ impl Case {
         }
     }
 
-    /// What is wrong, if anything.
+    /// Returns the name of a violated property, if any.
     fn search(&self, protocol: &'static dyn Protocol, params: BTreeMap<String, Value>) -> Option<String> {
         let size = |(role, info): (usize, &RoleInfo)| RoleLayout {
             instances: self.nodes[info.whole.map_or(role, usize::from)],
@@ -101,7 +102,8 @@ impl Case {
     }
 }
 
-/// Whether the operations that are not `done` have an order in which the store gives each answer. Those without one may be left out.
+/// Whether the operations that are not `done` have an order in which the store gives each response. Operations without
+/// a response may be omitted.
 fn has_order(world: &World, history: &History, commands: &[&Command], done: u64, store: &KvStore) -> bool {
     let may_follow = |i: usize| {
         let (operation, mut store) = (&history.0[i], store.clone());

@@ -1,5 +1,5 @@
-//! Each mistake is noticed in a run that the same rules survive without it. Faults at random hardly ever leave two leaders at work, each with
-//! clients and replicas of his own: so the runs here are of a few kinds, and the seed draws the rest.
+//! Each injected bug must be detected in a run that passes without the bug. Random faults rarely leave two active
+//! leaders, each with its own clients and replicas, so the faults are scripted and the seed generates the rest.
 
 use anabranch::core::node::Layout;
 use anabranch::core::value::Value;
@@ -16,10 +16,11 @@ const R: [u32; 3] = [7, 8, 9];
 const CLIENTS: [u32; 4] = [10, 11, 12, 13];
 const MS: u64 = 1000;
 
-/// The faults of a run, in milliseconds after its first second, by when somebody leads.
+/// A run's faults. Their times are in milliseconds after the first second, by which a leader has been elected.
 type Script = fn(u64) -> Vec<(u64, FaultKind)>;
 
-/// Two proposers, three replicas, and five acceptors of which three count. Clients ask what it takes to show this mistake, planted or not.
+/// Runs two proposers, three replicas, and five acceptors of which three vote. The workload is designed to expose
+/// `sought`, whether or not that bug is injected.
 fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
     let (mistake, grows) = (if planted { sought as u64 } else { 0 }, sought == Mistake::TwoChangesAtOnce);
     let protocol = multi_paxos::protocol();
@@ -27,7 +28,7 @@ fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n.into()))).into();
     let tester = Tester::new(protocol, Layout::of(&[2, 5, 3]), params).expect("a deployment");
     let mut tester = tester.with_check(Linearizable::of(Store, &["submit", "read"]));
-    // It is what clients are told that has to show a mistake, or logs that differ: not a client that waits.
+    // A bug must show in responses or in diverging logs, not in an unanswered request.
     tester.answers = false;
     let commands = commands_and_reads();
     let joining = Value::List([3, 4].map(|i| Value::Addr(1, i)).into());
@@ -44,7 +45,7 @@ fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
         asks[0].think_us = 1000 * MS;
     }
     if sought == Mistake::UnconfirmedRead {
-        // One only reads, for as long as it takes the others to find the new leader.
+        // One client only reads, for as long as the others need to find the new leader.
         let read =
             protocol.requests().iter().find(|request| request.name == "read").expect("it has reads").tag;
         let reads = plan.clients.iter().flatten().filter(|ask| ask.tag == read);
@@ -57,7 +58,7 @@ fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
     tester.run(&plan)
 }
 
-/// Gives the property that noticed it, and what it says.
+/// Finds a run that detects the bug. Returns the violated property and its message.
 fn noticed(mistake: Mistake, script: Script) -> (String, String) {
     let caught = (0..60).find_map(|seed| Some((seed, run(mistake, true, script, seed).violation?)));
     let (seed, violation) = caught.unwrap_or_else(|| panic!("{mistake:?} got away"));
@@ -67,13 +68,13 @@ fn noticed(mistake: Mistake, script: Script) -> (String, String) {
     (violation.property, violation.text)
 }
 
-/// Nothing passes between these and those for so many milliseconds.
+/// Partitions `these` from `those` for `ms` milliseconds.
 fn apart(these: &[u32], those: &[u32], ms: u64) -> FaultKind {
     let (from, to) = (these.to_vec(), those.to_vec());
     FaultKind::Partition { from, to, both: true, broken: false, for_us: ms * MS }
 }
 
-/// These, with half of the clients, are apart from all others.
+/// Partitions `these` and half of the clients from all others.
 fn alone(these: &[u32], ms: u64) -> FaultKind {
     let these = [these, &CLIENTS[..2]].concat();
     let those: Vec<u32> = (0..=CLIENTS[3]).filter(|node| !these.contains(node)).collect();
@@ -84,14 +85,14 @@ fn dead(node: u32, ms: u64) -> FaultKind {
     FaultKind::Crash { node, point: Point::Now, power: false, down_us: ms * MS }
 }
 
-/// One proposer, who leads in half of the runs, is left with one acceptor and one replica.
+/// Isolates one proposer, which leads in half of the runs, with one acceptor and one replica.
 fn minority(_: u64) -> Vec<(u64, FaultKind)> {
     vec![(300, alone(&[P[0], A[0], R[0]], 2000))]
 }
 
 #[test]
 fn a_leader_that_does_not_propose_again_what_he_finds() {
-    // What was chosen last is known to one replica.
+    // Only one replica knows the latest chosen values.
     noticed(Mistake::NoReproposal, |_| {
         vec![(300, apart(&[P[0], R[0]], &R[1..], 2000)), (600, dead(P[0], 2000))]
     });
@@ -99,7 +100,7 @@ fn a_leader_that_does_not_propose_again_what_he_finds() {
 
 #[test]
 fn a_promise_that_is_not_durable() {
-    // An acceptor that has elected the new leader restarts on the side of the old one.
+    // An acceptor that has elected the new leader restarts on the old leader's side of the partition.
     noticed(Mistake::VolatilePromise, |_| {
         vec![
             (300, alone(&[P[0], A[0], R[0]], 1200)),
@@ -124,7 +125,8 @@ fn execution_out_of_order() {
 
 #[test]
 fn an_image_without_the_records_of_clients() {
-    // A client hears no answers, and repeats its command, while a replica misses it and jumps over it.
+    // A client gets no responses and retries its command, while a replica misses the command and skips it by a
+    // snapshot.
     noticed(Mistake::NoRecordsInImage, |_| {
         vec![
             (200, apart(&[R[0]], &P, 700)),
@@ -137,7 +139,7 @@ fn an_image_without_the_records_of_clients() {
 
 #[test]
 fn an_image_that_lacks_a_key() {
-    // A replica misses so much that it needs an image.
+    // A replica misses so much that it needs a snapshot.
     let (property, text) =
         noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
     assert_eq!(property, "linearizable");
@@ -146,7 +148,8 @@ fn an_image_that_lacks_a_key() {
 
 #[test]
 fn two_changes_of_members_at_once() {
-    // The old majority stays with the old leader, who must have had the change chosen and not heard that it holds.
+    // The old majority stays with the old leader, which must have had the change chosen but not learned that it took
+    // effect.
     noticed(Mistake::TwoChangesAtOnce, |seed| {
         vec![(200 + seed % 12 * 10, alone(&[P[0], A[0], A[1], R[0]], 2000))]
     });
@@ -154,7 +157,8 @@ fn two_changes_of_members_at_once() {
 
 #[test]
 fn a_deposed_leader_that_answers_reads() {
-    // He is left with one replica, and with no command that it would wait for. Clients write elsewhere, and read there.
+    // The old leader keeps one replica, and has no pending command to wait for. Clients write to the new leader and
+    // read from the old.
     noticed(Mistake::UnconfirmedRead, |_| {
         vec![
             (250, apart(&[P[0]], &CLIENTS, 6000)),

@@ -1,4 +1,4 @@
-//! Differences that short lists and their responses do not show, each beside a correct neighbour.
+//! Differences that the responses to short request lists do not show, each beside a correct variant.
 
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::equivalence::check::{
@@ -28,7 +28,7 @@ fn budget(budget: usize) -> Wanted {
     Wanted { budget, ..Wanted::default() }
 }
 
-/// Compares two texts. The first one has the Rust functions of both.
+/// Compares two program texts. `base` provides the Rust functions for both.
 fn compare(base: &str, derived: &str, wanted: &Wanted) -> Checked {
     of_files(&protocol(base), &protocol(derived), &Items::of_file(base), wanted).expect("both can be run")
 }
@@ -39,7 +39,7 @@ fn changed(text: &str, from: &str, to: &str) -> String {
     text.replace(from, to)
 }
 
-/// Asserts the verdict, and that the report has some words.
+/// Asserts the verdict, and that the report contains `words`.
 #[track_caller]
 fn assert_verdict(checked: &Checked, judgement: Judgement, words: &str) {
     assert!(checked.judgement() == judgement && checked.to_string().contains(words), "{checked}");

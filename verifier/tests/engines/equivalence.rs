@@ -5,7 +5,8 @@ use anabranch_verifier::equivalence::sample::{Runs, sampled};
 use anabranch_verifier::equivalence::*;
 use anabranch_verifier::world::{Call, Scope, System};
 
-/// Random runs with a search for each find most of what the exhaustive comparison finds, and no more.
+/// Random runs, each matched by a search, find most of the differences that the exhaustive comparison finds, and no
+/// others.
 #[test]
 fn random_runs_are_matched_or_refuted() {
     let (mut refuted, mut wrong) = (0, 0);
@@ -38,7 +39,7 @@ fn a_protocol_matches_itself() {
     assert!(compared.histories.1 > 1, "a crash makes more than one complete history: {compared}");
 }
 
-/// What was not finished is no pass.
+/// An unfinished search is not a pass.
 #[test]
 fn a_stopped_search_does_not_match() {
     let system = || System::planned(super::explore::TWO_PC, &[1, 2]).expect("a program");
@@ -51,7 +52,8 @@ fn a_stopped_search_does_not_match() {
     }
 }
 
-/// What a part chooses the base may choose too, under some seed: few are tried, and which one chooses what is an accident.
+/// The original can make any choice that the rewrite makes, under some seed. Few seeds are tried, and their choices are
+/// arbitrary.
 #[test]
 fn a_choice_tells_nothing_apart() {
     use anabranch_core::value::Value;
@@ -70,7 +72,8 @@ fn a_choice_tells_nothing_apart() {
     }
 }
 
-/// What a crash takes is missed if nothing repairs it. A crash that came before the only `begin` would leave the base waiting, too.
+/// A message lost in a crash shows if nothing resends it. A crash before the only `begin` would stall the original,
+/// too.
 #[test]
 fn a_missing_repair_is_missed() {
     use anabranch_core::value::Value;
@@ -105,7 +108,7 @@ fn a_missing_repair_is_missed() {
     assert!(wrong.verdict.refuted(), "{wrong}");
 }
 
-/// Functions outside answer late, in several ways, and not after a crash; what they are asked is told by what they answer.
+/// External calls return late, with several results, and not after a crash. Their results depend on their arguments.
 #[test]
 fn calls_are_answered_alike_and_tell_their_arguments() {
     use anabranch_core::value::Value;
@@ -123,7 +126,7 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
         let pair = Pair { base: system(text), derived: system(&text.replace(from, to)), scope };
         exhaustive(&pair, Budget::default()).expect("worlds")
     };
-    // Two requests, each answered in one of several ways; or by nobody, after a crash.
+    // Two requests, each with one of several responses, or with none after a crash.
     for (crashes, least) in [(0, 4), (1, 5)] {
         let same = compared(crashes, "", "");
         assert!(same.verdict.matched() && same.histories.1 >= least, "{same}");
@@ -140,7 +143,7 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
     }
 }
 
-/// An answer takes more firings than any small scope has, and there is no end of them.
+/// A response needs more timer firings than any small scope has, and the timer never stops.
 #[test]
 fn what_takes_many_firings_is_compared_in_long_runs() {
     use check::Judgement;
@@ -149,7 +152,7 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
         table open(r: Req); open(r) <= get(r);
         on beat(), beats(n), if n > 9, open(r) { reply get(r, 7) <~; open(r) <-; } }";
     let compared = |from, to| against_changed(text, from, to, 100_000);
-    // Later is no difference.
+    // A later response is not a difference.
     let right = compared("n > 9", "n > 14");
     assert!(right.judgement() != Judgement::Different && right.long > 0, "{right}");
     for (from, to, says) in
@@ -163,7 +166,7 @@ fn what_takes_many_firings_is_compared_in_long_runs() {
     }
 }
 
-/// Six requests in one order and about one key: no list that is drawn has them.
+/// The difference needs six requests for one key in one order, which no random list has.
 #[test]
 fn lists_grow_while_they_lead_somewhere() {
     use check::{Judgement, Wanted, of_sources};
@@ -197,7 +200,7 @@ fn lists_grow_while_they_lead_somewhere() {
     );
 }
 
-/// A program against itself with one change.
+/// Compares a program with a copy in which `from` is replaced by `to`.
 fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Checked {
     assert!(text.contains(from), "{from}");
     let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
@@ -206,7 +209,7 @@ fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Ch
         .expect("two programs")
 }
 
-/// Without the guard a take and the end of its time in one tick are both noted.
+/// Without the guard, a `take` and its timeout in the same tick are both recorded.
 #[test]
 fn a_timer_meets_the_request_of_a_single_client() {
     let text = "protocol p; role node; request open() -> () at node; request offer() -> () at node; request take() -> () at node;
@@ -227,7 +230,7 @@ fn a_timer_meets_the_request_of_a_single_client() {
     }
 }
 
-/// After one request no other relation fills, and it takes seven to tell.
+/// No new relation gets rows after the first request, and the difference needs seven requests.
 #[test]
 fn a_long_list_is_cut_down_to_what_differs() {
     let text = "protocol p; role node; request add(k: String) -> () at node; request get(k: String) -> (n: u64) at node;
@@ -238,7 +241,7 @@ fn a_long_list_is_cut_down_to_what_differs() {
     assert!(!matches!(wrong.evidence, Evidence::Sample(_)) && talk.matches(" asks ").count() == 7, "{wrong}");
 }
 
-/// The base, too, may be read before its copy has come.
+/// The original, too, may be read before its copy has arrived.
 #[test]
 fn a_change_that_never_arrives_is_told_from_a_late_one() {
     let text = "protocol p; role front; role back; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
@@ -251,7 +254,7 @@ fn a_change_that_never_arrives_is_told_from_a_late_one() {
     );
 }
 
-/// Nothing can be taken before a request has put it there, so the race takes three requests.
+/// `take` finds nothing until earlier requests have filled the key, so the race needs three requests.
 #[test]
 fn two_clients_meet_in_a_state_that_took_requests() {
     let text = "protocol p; role node; request open(k: String) -> () at node; request fill(k: String) -> () at node;
@@ -271,7 +274,7 @@ fn a_timer_may_have_another_name() {
         held(1) <+ lock(_); reply lock(r, true) <~ lock(r), held(_); reply lock(r, false) <~ lock(r), !held(_); }";
     let same = against_changed(text, "expire", "release", 50_000);
     assert_eq!(same.judgement(), check::Judgement::Matched, "{same}");
-    // The base, too, forgets if its timer fires.
+    // The original also loses the row if its timer fires.
     let wrong = against_changed(text, "durable ", "", 50_000);
     assert!(wrong.to_string().contains("(`--firings`): expire=0"), "{wrong}");
 }
@@ -322,7 +325,7 @@ fn long_lists_have_restarts() {
     assert!(wrong.lockstep > 0 && wrong.to_string().contains("crashes and restarts"), "{wrong}");
 }
 
-/// One run shows one of the two answers, and that `forget` has happened.
+/// A single run shows only one of two permitted responses, and only the case in which `forget` took effect.
 #[test]
 fn what_the_language_leaves_open_is_no_difference_at_rest() {
     let twice = "protocol p; role node; request ask() -> (n: u64) at node; at node { reply ask(r, 1) <~ ask(r); reply ask(r, 2) <~ ask(r); }";
@@ -335,7 +338,7 @@ fn what_the_language_leaves_open_is_no_difference_at_rest() {
     }
 }
 
-/// Long runs had one seed, with which the base chose alike each time.
+/// Long runs must try several seeds: with one seed, the original would make the same choice every time.
 #[test]
 fn a_long_row_of_choices_is_no_difference() {
     let text = "protocol p; role n; request go(k: u64) -> (x: u64) at n; at n { reply go(r, choose(x)) <~ go(r, _), for x in 0..5u64; }";
@@ -345,7 +348,7 @@ fn a_long_row_of_choices_is_no_difference() {
     assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
 }
 
-/// The part that answers may crash with the answer, as the whole may.
+/// The responding part may crash and lose the response, as the unsplit role may.
 #[test]
 fn a_client_gives_up_on_another_role() {
     let text = "protocol p; role s; role o; role part of o; request put() -> () at s; request has() -> (n: u64) at o;
@@ -372,7 +375,7 @@ fn time_passes_between_requests() {
     }
 }
 
-/// One instance sends to no other one, and the machine's `Sessions` has another name here.
+/// A single instance has no peer to send to. The state machine's `Sessions` has another name here.
 #[test]
 fn instances_that_talk_are_compared_with_several() {
     use check::{Judgement, Wanted, of_sources};
@@ -399,7 +402,7 @@ fn instances_that_talk_are_compared_with_several() {
     assert!(wrong.judgement() == Judgement::Different, "{wrong}");
 }
 
-/// What is drawn differs between two protocols whose ticks take other facts, and is no difference.
+/// Generated values differ between protocols whose ticks have different facts. That is not a difference.
 #[test]
 fn what_is_chosen_or_drawn_tells_nothing_apart() {
     use check::{Judgement, Wanted, of_sources};
@@ -423,7 +426,7 @@ fn what_is_chosen_or_drawn_tells_nothing_apart() {
     }
 }
 
-/// With each of these constants, the few usual seeds all give two requests of a tick one order.
+/// With each of these constants, all the default seeds put two requests of a tick in the same order.
 #[test]
 fn an_order_that_few_seeds_do_not_give_is_no_difference() {
     use check::{Judgement, Wanted, of_sources};
@@ -463,7 +466,7 @@ fn constants_are_found_in_products_and_in_the_rust_around() {
     assert_eq!(compared("NEVER").judgement(), Judgement::Matched);
 }
 
-/// No small scope has ten firings, and the client is answered before.
+/// No small scope has ten timer firings, and the client gets its response before them.
 #[test]
 fn a_node_that_stops_in_any_run_is_a_difference() {
     let text = "protocol p; role node; request get() -> () at node;

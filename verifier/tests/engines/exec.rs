@@ -1,4 +1,4 @@
-//! The executor beside the interpreter, on programs that each aim at one thing and random inputs.
+//! Compares the plan executor with the interpreter on random inputs, for programs that each target one feature.
 
 use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
@@ -12,7 +12,7 @@ use anabranch_verifier::interp::Interp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A small generator of numbers (SplitMix64).
+/// A small RNG (SplitMix64).
 struct Dice(u64);
 
 impl Dice {
@@ -42,7 +42,7 @@ fn value(ty: &str, protocol: &Protocol, dice: &mut Dice) -> Value {
     }
 }
 
-/// Runs both on random inputs, and compares all that can be seen.
+/// Runs both engines on random inputs, and compares everything observable.
 fn compare(text: &str, seeds: u64) {
     let outcome = anabranch_lang::parse_str(text);
     let protocol = Arc::new(outcome.protocol.unwrap_or_else(|| panic!("{:#?}", outcome.diagnostics)));
@@ -85,7 +85,7 @@ fn compare(text: &str, seeds: u64) {
                         f.iter().map(|(r, rows)| (protocol.relation(*r).name.clone(), rows.clone())).collect()
                     };
                     assert_eq!(name(&a.facts), name(&b.facts), "{}", context("facts"));
-                    // A message may be sent in fewer copies than there are ways to give it, not in more.
+                    // A message may have fewer copies than derivations, but not more.
                     let differs = difference(&protocol, &a, &interp.resting(), &b, &exec.resting());
                     assert_eq!(differs, None, "{}", context("outcome"));
                     deferred = a.deferred;

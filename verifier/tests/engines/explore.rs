@@ -4,7 +4,7 @@ use anabranch_verifier::explore::*;
 use anabranch_verifier::world::{Call, Scope, System, World};
 use std::collections::BTreeSet;
 
-/// Two-phase commit as in the library, payloads being numbers: 0 is refused.
+/// Two-phase commit as in the library, with numbers as payloads. Participants vote no for 0.
 pub const TWO_PC: &str = include_str!("../../testdata/two_pc.anabranch");
 
 pub fn commit(payload: i128) -> Call {
@@ -23,8 +23,8 @@ fn happy_path_in_all_orders() {
     let plain = Options { symmetry: false, exact: true, ..Options::default() };
     let report = run(TWO_PC, &[1, 3], scope.clone(), plain.clone());
     println!("{report}");
-    // The request is there or taken; then each participant has prepared, voted, been counted; then each has the
-    // decision, has applied it, has been noted: 1 + 3^3 + 3^3, less the state in which all votes are in.
+    // One initial state. Then each participant has three stages of voting, and three of applying the decision: 1 +
+    // 3^3 + 3^3, minus the state in which all votes are in.
     assert!(report.passed(), "{report}");
     assert_eq!(report.states, 1 + 27 + 27 - 1);
     let hashed = run(TWO_PC, &[1, 3], scope.clone(), Options { exact: false, ..plain.clone() });
@@ -32,7 +32,7 @@ fn happy_path_in_all_orders() {
     let asleep = run(TWO_PC, &[1, 3], scope.clone(), Options { sleep: true, ..plain });
     assert_eq!(asleep.states, report.states);
     assert!(asleep.transitions < report.transitions, "{} of {}", asleep.transitions, report.transitions);
-    // Three participants in three stages, twice, without names: 10 + 10 - 1 and the first.
+    // With symmetry, three participants in three stages give 10 states per phase: 1 + 10 + 10 - 1.
     let symmetric = run(TWO_PC, &[1, 3], scope, Options::default());
     assert_eq!(symmetric.states, 1 + 10 + 10 - 1);
 }
@@ -49,8 +49,8 @@ fn two_transactions_and_a_crash() {
     }
 }
 
-/// Mistakes in two-phase commit: what is replaced by what, crashes that it takes, and the length of a shortest way to a
-/// transaction that one participant applies and another drops.
+/// Bugs in two-phase commit: a description, the text to replace, its replacement, the crashes needed, and the length of
+/// a shortest path to a transaction that one participant applies and another drops.
 const BROKEN: &[(&str, &str, &str, u32, usize)] = &[
     ("replies before all votes are in", "if n == participant.len();", "if n >= 1;", 0, 10),
     (
@@ -78,7 +78,7 @@ fn mistakes_are_found() {
     }
 }
 
-/// A trace of a counterexample keeps its writer's obligations and tells the crash.
+/// The trace of a counterexample is well-formed, and shows the crash.
 #[test]
 fn counterexamples_become_traces() {
     let text = TWO_PC.replace("durable table owed", "table owed");
@@ -96,8 +96,8 @@ fn counterexamples_become_traces() {
     assert!(world.story(&found.moves).contains("crashes"));
 }
 
-/// Random programs, two nodes of one role that send to each other, requests by two clients: with every reduction the
-/// search finds the same states, or the same histories.
+/// Random programs, with two nodes of one role that exchange messages, and two clients. Every reduction must find the
+/// same states, or the same histories.
 #[test]
 fn reductions_lose_nothing() {
     let (mut compared, mut merged, mut spared) = (0, 0, 0);
@@ -152,7 +152,8 @@ fn reductions_lose_nothing() {
     assert!(spared > 0, "sleep sets never spared anything");
 }
 
-/// Requests and messages stand for each other: clients can only make requests, so programs without are left out.
+/// Generates up to three requests for a program. Clients cannot send messages, so programs without requests are
+/// skipped.
 fn calls(system: &System, seed: u64) -> Vec<Call> {
     use anabranch_lang::ir::RelationKind;
     let mut dice = anabranch_verifier::random::Dice::part(seed, 7);
@@ -183,7 +184,7 @@ fn calls(system: &System, seed: u64) -> Vec<Call> {
     calls
 }
 
-/// The first request is dropped: only a repeat, of which the client has one, is answered.
+/// The first request is dropped, so only a retry gets a response.
 #[test]
 fn whoever_waits_asks_again() {
     let text = "protocol deaf; role server;
@@ -222,7 +223,7 @@ fn a_redirect_is_followed_under_a_new_req_also_to_the_same_node() {
     assert!(report.passed(), "{report}");
 }
 
-/// What counts its firings goes on for ever, unless the scope says how many there are.
+/// A program that counts timer firings has no end, unless the scope limits the firings.
 #[test]
 fn firings_may_be_limited() {
     let text = "protocol ticking; role clock;
@@ -247,7 +248,7 @@ fn firings_may_be_limited() {
     );
 }
 
-/// A receiver that counts. One reading gives the alarm in two ways; with `once` it arrives as one.
+/// The receiver counts messages. One reading derives the alarm twice; with `once` it arrives once.
 #[test]
 fn who_counts_messages_needs_once() {
     let text = |once: &str| {
@@ -271,7 +272,7 @@ fn who_counts_messages_needs_once() {
     assert!(search("", read(90, 0)).passed() && search(", once", read(90, 9)).passed());
     let found = search("", read(90, 9));
     assert_eq!(found.violations.first().map(|v| v.name.as_str()), Some("counted_twice"), "{found}");
-    // Also if it is the executor's plan, the interpreter, or both that run.
+    // The interpreter must reach as many states as the plan executor.
     let system = System::interpreted(&text(""), &[1, 1]).expect("a program");
     let scope = Scope { clients: vec![vec![read(90, 9)]], ..Scope::default() };
     let report = anabranch_verifier::explore::search::search(

@@ -73,7 +73,7 @@ fn a_violation_names_binding_rows_and_rules() {
     assert_eq!(found[0].witness.binding, [("x".to_string(), Value::Int(3))]);
 }
 
-/// Over all nodes: every instance of a role, sums and counts, and instances that have nothing.
+/// Covers `at every`, sums and counts over all nodes, and instances that have no rows.
 #[test]
 fn a_property_counts_and_adds_up_over_all_nodes() {
     let p = properties_of(&TEXT.replace(
@@ -121,7 +121,7 @@ fn a_negated_atom_guards_what_follows_it() {
     assert!(!names(&states, &p).contains(&"odd".to_string()));
 }
 
-/// What a property cannot say is an error, not silence.
+/// An invalid property gets a diagnostic, and is not silently ignored.
 #[test]
 fn what_a_property_cannot_say_is_an_error() {
     for (property, message) in [
@@ -173,8 +173,8 @@ fn a_monitor_agrees_with_looking_at_everything() {
     assert!(begun > 100, "only {begun} properties ever began to hold");
 }
 
-/// Nodes that have changed since the last look are taken over together: one's new state beside another's old one
-/// would be a state that never was.
+/// All nodes that have changed since the last evaluation are updated together. One node's new state beside another's
+/// old state would be a global state that never existed.
 #[test]
 fn states_of_one_moment_are_looked_at_together() {
     let p = properties();
@@ -190,7 +190,7 @@ fn states_of_one_moment_are_looked_at_together() {
     let mut monitor = Monitor::new(&p, seats());
     assert!(names(monitor.states_are([(0, &t1), (1, &Facts::new()), (2, &s1)])).is_empty());
     assert!(names(monitor.states_are([(2, &s2), (0, &t2)])).is_empty(), "`s(2)` never was without `t(2, _)`");
-    // One after the other it is.
+    // Updating one node at a time does report a violation.
     let mut monitor = Monitor::new(&p, seats());
     monitor.tick(0, &t1);
     monitor.tick(1, &Facts::new());

@@ -1,4 +1,4 @@
-//! Random programs: the compiler takes them, and what it claims of their rows holds.
+//! The compiler accepts random programs, and the dependencies that it infers hold for their rows.
 
 use anabranch_campaigns::campaign::run::Program;
 use anabranch_campaigns::random::claims::campaign;
@@ -38,7 +38,7 @@ fn rows_do_not_contradict_what_is_claimed() {
 
 #[test]
 fn a_wrong_claim_is_noticed() {
-    // That a tick has one row at most.
+    // A false claim: each relation has at most one row per tick.
     let wrong = |p: &Protocol, rel: RelId| {
         let columns = p.relation(rel).columns.len().min(Columns::WIDEST - 1);
         vec![Dependency { from: Columns::NOW, to: Columns::all(columns) }]

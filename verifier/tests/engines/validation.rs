@@ -3,7 +3,7 @@
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::validation::{Validation, validate};
 
-/// Validates the replacement of parts of a text.
+/// Applies the replacements in `changes` to `text`, and validates the result against the original.
 fn of(text: &str, changes: &[(&str, &str)]) -> Validation {
     let changed = changes.iter().fold(text.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "{from}");

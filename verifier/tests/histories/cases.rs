@@ -1,4 +1,4 @@
-//! `testdata/histories`: verdicts that are argued by hand.
+//! Checks the histories in `testdata/histories`, each of which has an expected verdict and a written justification.
 
 use anabranch_verifier::check::atomic::{Versions, read_atomic};
 use anabranch_verifier::check::linear::{self, Planted};
@@ -111,7 +111,7 @@ fn verdicts_are_as_argued() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Each planted mistake gives some case another verdict.
+/// Each injected bug changes the verdict of some case.
 #[test]
 fn planted_mistakes_are_noticed() {
     let cases = cases();

@@ -6,7 +6,7 @@ use anabranch_verifier::check::models::{Builtin, Whole};
 use anabranch_verifier::check::{Budget, Model, Verdict};
 use anabranch_verifier::history::{History, Kind, Operation, Outcome, Recorder};
 
-/// A small generator of its own, so that histories do not change with a library.
+/// A small RNG of our own, so that the histories do not change with a library's version.
 pub struct Rng(pub u64);
 
 impl Rng {
@@ -36,14 +36,14 @@ fn request(rng: &mut Rng, model: Builtin) -> (&'static str, Value) {
     }
 }
 
-/// A linearizable history: each operation takes effect at some moment between its ends; unknown ones then, later,
-/// or never.
+/// Generates a linearizable history. Each operation takes effect between its invocation and its response. One with an
+/// unknown outcome may also take effect later, or never.
 fn good(rng: &mut Rng, model: Builtin) -> History {
     let whole = Whole(model);
     let clients = 2 + rng.below(2) as usize;
     let mut recorder = Recorder::new(clients);
     let mut state = whole.initial();
-    // By client: its request, and its answer once it has taken effect.
+    // For each client: its request, and the response once the request has taken effect.
     let mut open: Vec<Option<(&str, Value, Option<Value>)>> = vec![None; clients];
     let mut late: Vec<(&str, Value)> = Vec::new();
     let mut left = 4 + rng.below(4);
@@ -89,7 +89,7 @@ fn good(rng: &mut Rng, model: Builtin) -> History {
     recorder.finish()
 }
 
-/// Changes an answer, swaps two events of different processes, or lets an unknown operation fail.
+/// Changes a response, swaps two events of different processes, or turns an unknown outcome into a failure.
 fn mutate(rng: &mut Rng, history: &History) -> History {
     let mut h = history.clone();
     let at = rng.below(h.events.len() as u64) as usize;
@@ -110,7 +110,7 @@ fn mutate(rng: &mut Rng, history: &History) -> History {
     h
 }
 
-/// Tries everything.
+/// Decides linearizability by trying all orders.
 fn brute_force(model: Builtin, history: &History) -> bool {
     fn place(
         model: &Whole<Builtin>,
@@ -182,7 +182,7 @@ fn planted_mistakes_disagree() {
     }
 }
 
-/// What an explanation calls contradictory is contradictory: the answers it names are enough.
+/// The responses that an explanation names are enough to make the history not linearizable.
 #[test]
 fn explanations_hold() {
     let mut seen = 0;
@@ -196,7 +196,7 @@ fn explanations_hold() {
                 event.kind = Kind::Info;
             }
         }
-        // A client goes on under a new number where its operation is now unknown.
+        // A client continues as a new process after each outcome that became unknown.
         let mut next = 1000;
         let mut number = std::collections::BTreeMap::new();
         for event in &mut fewer.events {
@@ -214,7 +214,7 @@ fn explanations_hold() {
     assert!(seen > 100, "only {seen} bad histories");
 }
 
-/// Ten clients, two thousand operations, some unknown: found within the budget.
+/// Ten clients and two thousand operations, some with an unknown outcome, are decided within the budget.
 #[test]
 fn long_histories_are_decided() {
     let mut rng = Rng(7);

@@ -19,7 +19,7 @@ fn seen(lists: bool, items: &[Value]) -> Value {
     if lists { Value::List(items.into()) } else { Value::Option(items.last().map(|v| Box::new(v.clone()))) }
 }
 
-/// Runs a transaction on a state: its steps with what they see.
+/// Runs a transaction on `state`, and returns its steps with the reads filled in.
 fn run(lists: bool, state: &mut State, steps: &Value) -> Value {
     let Value::List(steps) = steps else { panic!("steps are a list") };
     let done = steps.iter().map(|s| {
@@ -34,7 +34,8 @@ fn run(lists: bool, state: &mut State, steps: &Value) -> Value {
     Value::List(done.collect())
 }
 
-/// Transactions that take effect one by one between their ends, then one or two answers changed.
+/// Generates transactions that take effect one at a time, between invocation and response. Up to `lies` read stale
+/// state.
 fn history(rng: &mut Rng, lists: bool, lies: u64) -> History {
     let (mut state, mut next) = (State::new(), 0);
     let mut recorder = Recorder::new(4);
@@ -64,7 +65,7 @@ fn history(rng: &mut Rng, lists: bool, lies: u64) -> History {
                 Some((steps, None))
             }
             Some((steps, None)) => {
-                // A lie: it reads an older state, so that its reads fit each other but not the order.
+                // A stale read: the transaction's reads are consistent with each other, but not with the serial order.
                 let lie = lies > 0 && rng.chance(80);
                 let reply = if lie {
                     lies -= 1;
@@ -89,7 +90,7 @@ fn history(rng: &mut Rng, lists: bool, lies: u64) -> History {
     recorder.finish()
 }
 
-/// Some order of the transactions (unknown ones left out or not) gives all answers.
+/// Whether some order of the transactions gives all responses. Those with an unknown outcome may be omitted.
 fn brute_force(lists: bool, strict: bool, ops: &[Operation], used: u32, state: &State) -> bool {
     if (0..ops.len()).all(|i| used >> i & 1 == 1 || !ops[i].outcome.is_ok()) {
         return true;
@@ -106,8 +107,8 @@ fn brute_force(lists: bool, strict: bool, ops: &[Operation], used: u32, state: &
     })
 }
 
-/// Some order of the transactions has every read's writer before the reader, and, where a reader saw one write of a
-/// transaction and another's version of a second key that it wrote too, that transaction before the other.
+/// Whether some order of the transactions puts every writer before its readers, and V before W whenever a reader saw a
+/// write of V and W's version of another key that V also wrote.
 fn atomic_by_brute_force(facts: &Facts) -> bool {
     fn place(facts: &Facts, order: &mut Vec<usize>) -> bool {
         let n = facts.txns.len();
@@ -153,7 +154,7 @@ fn read_atomicity_agrees_with_brute_force() {
     assert!(counts.iter().all(|&n| n > 50), "{counts:?}: too few of one kind");
 }
 
-/// Lets one answer see another version of one key.
+/// Changes some reads to return another version of their key.
 fn fracture(rng: &mut Rng, history: &mut History) {
     let mut written: Vec<(Value, Value)> = Vec::new();
     for event in &history.events {
@@ -185,7 +186,7 @@ fn fracture(rng: &mut Rng, history: &mut History) {
     }
 }
 
-/// Five hundred transactions over ten registers, good: decided, and soon.
+/// A valid history of five hundred transactions over ten keys is decided quickly.
 #[test]
 #[ignore = "slow; CI runs it"]
 fn long_histories_are_decided() {
@@ -238,7 +239,7 @@ fn agrees_with_brute_force() {
             assert_eq!(verdict.word(), word, "seed {seed}, strict: {strict}: {verdict}\n{ops:#?}");
             counts[usize::from(lists) * 2 + usize::from(strict)][usize::from(expected)] += 1;
         }
-        // What is serializable is read atomic (the converse is false).
+        // Serializability implies read atomicity, but not the converse.
         if serial::check(&history, Promise::Serializable).is_ok() {
             assert_eq!(read_atomic(&history, Versions::Inferred), Verdict::Ok, "seed {seed}");
         }

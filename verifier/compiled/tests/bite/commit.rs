@@ -1,4 +1,4 @@
-//! Two-phase commit with mistakes.
+//! Variants of two-phase commit with bugs.
 
 use anabranch_core::data::Bytes;
 
@@ -93,7 +93,7 @@ anabranch::protocol! {
             active(txn, _) <-;
             yes(txn, _) <-;
         }
-        owed(txn, _) <- ack(txn, _);                 // the mistake: only `by`'s row may go
+        owed(txn, _) <- ack(txn, _);                 // the bug: only `by`'s row may be deleted
         decide(me, txn, true) @ p <~ nag(txn, p);
         event settled(txn, p) <= inquire(txn, p), !active(txn, _);
         decide(me, txn, true) @ p <~ settled(txn, p), owed(txn, p);

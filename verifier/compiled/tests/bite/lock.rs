@@ -1,5 +1,5 @@
-//! A lock with leases, and a store that its holders write to. A holder may believe that it holds the lock when its
-//! lease is long over: the store must refuse tokens older than those it has seen.
+//! A lock with leases, and a store that lock holders write to. A worker may believe that it holds the lock long after
+//! its lease has expired, so the store must reject tokens older than the newest it has seen.
 
 anabranch::protocol! {
     /// As it should be.
@@ -16,7 +16,7 @@ anabranch::protocol! {
     message write(by: worker, job: Req, token: u64) to store;
     message written(job: Req, token: u64) to worker;
     at server {
-        durable var next(token: u64) = 1;            // no token is given twice
+        durable var next(token: u64) = 1;            // tokens are never reused
         var holder(token: u64) = 0;                  // 0: the lock is free
         table queue(job: Req => by: worker);
         view held(t) <= holder(t), if t > 0;
@@ -75,7 +75,7 @@ anabranch::protocol! {
     message write(by: worker, job: Req, token: u64) to store;
     message written(job: Req, token: u64) to worker;
     at server {
-        durable var next(token: u64) = 1;            // no token is given twice
+        durable var next(token: u64) = 1;            // tokens are never reused
         var holder(token: u64) = 0;                  // 0: the lock is free
         table queue(job: Req => by: worker);
         view held(t) <= holder(t), if t > 0;

@@ -1,4 +1,4 @@
-//! Deposits that are right if and only if each message arrives once.
+//! Deposits that are correct if and only if each message arrives once.
 
 anabranch::protocol! {
     /// A teller sends deposits to an account, which adds them up.

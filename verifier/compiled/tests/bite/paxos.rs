@@ -1,13 +1,13 @@
-//! Single-decree Paxos (Lamport: *Paxos made simple*, ACM SIGACT News 32(4), 2001), right and with mistakes.
+//! Single-decree Paxos (Lamport: *Paxos made simple*, ACM SIGACT News 32(4), 2001), correct and with bugs.
 
 anabranch::protocol! {
     /// As it should be.
     protocol paxos;
     role proposer;
     role acceptor;
-    type Ballot = (u64, proposer);                   // round 0 is nobody's
+    type Ballot = (u64, proposer);                   // no proposer uses round 0
     request propose(value: Bytes) -> (chosen: Bytes) at proposer;
-    message prepare(ballot: Ballot) to acceptor, once;   // whoever answers twice may have voted in between
+    message prepare(ballot: Ballot) to acceptor, once;   // an acceptor could vote between two copies
     message promise(ballot: Ballot, by: acceptor, vote: Option<(Ballot, Bytes)>) to proposer;
     message accept(ballot: Ballot, value: Bytes) to acceptor;
     message accepted(ballot: Ballot, by: acceptor) to proposer;
@@ -28,7 +28,7 @@ anabranch::protocol! {
         }
     }
     at proposer {
-        durable var round(n: Max<u64>);              // no ballot is used twice, none below what was heard of
+        durable var round(n: Max<u64>);              // ballots are unique, and above any seen
         round(b.0) <= outbid(b);
         var mine(ballot: Ballot) = Ballot::default();
         table pending(req: Req => value: Bytes);
@@ -79,9 +79,9 @@ anabranch::protocol! {
     protocol paxos_f;
     role proposer;
     role acceptor;
-    type Ballot = (u64, proposer);                   // round 0 is nobody's
+    type Ballot = (u64, proposer);                   // no proposer uses round 0
     request propose(value: Bytes) -> (chosen: Bytes) at proposer;
-    message prepare(ballot: Ballot) to acceptor, once;   // whoever answers twice may have voted in between
+    message prepare(ballot: Ballot) to acceptor, once;   // an acceptor could vote between two copies
     message promise(ballot: Ballot, by: acceptor, vote: Option<(Ballot, Bytes)>) to proposer;
     message accept(ballot: Ballot, value: Bytes) to acceptor;
     message accepted(ballot: Ballot, by: acceptor) to proposer;
@@ -102,7 +102,7 @@ anabranch::protocol! {
         }
     }
     at proposer {
-        durable var round(n: Max<u64>);              // no ballot is used twice, none below what was heard of
+        durable var round(n: Max<u64>);              // ballots are unique, and above any seen
         round(b.0) <= outbid(b);
         var mine(ballot: Ballot) = Ballot::default();
         table pending(req: Req => value: Bytes);
@@ -153,9 +153,9 @@ anabranch::protocol! {
     protocol paxos_unpromised;
     role proposer;
     role acceptor;
-    type Ballot = (u64, proposer);                   // round 0 is nobody's
+    type Ballot = (u64, proposer);                   // no proposer uses round 0
     request propose(value: Bytes) -> (chosen: Bytes) at proposer;
-    message prepare(ballot: Ballot) to acceptor, once;   // whoever answers twice may have voted in between
+    message prepare(ballot: Ballot) to acceptor, once;   // an acceptor could vote between two copies
     message promise(ballot: Ballot, by: acceptor, vote: Option<(Ballot, Bytes)>) to proposer;
     message accept(ballot: Ballot, value: Bytes) to acceptor;
     message accepted(ballot: Ballot, by: acceptor) to proposer;
@@ -176,7 +176,7 @@ anabranch::protocol! {
         }
     }
     at proposer {
-        durable var round(n: Max<u64>);              // no ballot is used twice, none below what was heard of
+        durable var round(n: Max<u64>);              // ballots are unique, and above any seen
         round(b.0) <= outbid(b);
         var mine(ballot: Ballot) = Ballot::default();
         table pending(req: Req => value: Bytes);
@@ -227,9 +227,9 @@ anabranch::protocol! {
     protocol paxos_amnesia;
     role proposer;
     role acceptor;
-    type Ballot = (u64, proposer);                   // round 0 is nobody's
+    type Ballot = (u64, proposer);                   // no proposer uses round 0
     request propose(value: Bytes) -> (chosen: Bytes) at proposer;
-    message prepare(ballot: Ballot) to acceptor, once;   // whoever answers twice may have voted in between
+    message prepare(ballot: Ballot) to acceptor, once;   // an acceptor could vote between two copies
     message promise(ballot: Ballot, by: acceptor, vote: Option<(Ballot, Bytes)>) to proposer;
     message accept(ballot: Ballot, value: Bytes) to acceptor;
     message accepted(ballot: Ballot, by: acceptor) to proposer;
@@ -250,7 +250,7 @@ anabranch::protocol! {
         }
     }
     at proposer {
-        durable var round(n: Max<u64>);              // no ballot is used twice, none below what was heard of
+        durable var round(n: Max<u64>);              // ballots are unique, and above any seen
         round(b.0) <= outbid(b);
         var mine(ballot: Ballot) = Ballot::default();
         table pending(req: Req => value: Bytes);

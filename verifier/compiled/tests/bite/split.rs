@@ -1,4 +1,4 @@
-//! Rewrites done wrong: nodes that were split although a precondition fails.
+//! Incorrect rewrites: nodes that were split although a precondition fails.
 
 anabranch::protocol! {
     /// Two things that follow from the same messages, on one node: of each key the first note that it took, twice.
@@ -84,7 +84,7 @@ anabranch::protocol! {
         table polls(id: Id => req: Req);
         table votes(id: Id, by: voter);
         polls(id, req) <= opened(id, req);
-        votes(id, v) <= vote(id, v), polls(id, _);    // the mistake: what comes before is dropped
+        votes(id, v) <= vote(id, v), polls(id, _);    // the bug: early votes are dropped
         view tally(id => count(v)) <= votes(id, v);
         view full(id, n) <= tally(id, n), if n == voter.len();
         reply poll(req, n) <~ new full(id, n), polls(id, req);

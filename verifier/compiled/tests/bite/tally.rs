@@ -1,4 +1,4 @@
-//! Sales that are right if and only if a message arrives once, though a tick gives it in two ways.
+//! Sales that are correct if and only if a message with two derivations arrives once.
 
 anabranch::protocol! {
     /// Two shelves have what is sold, and each is a reason to tell.

@@ -1,4 +1,4 @@
-//! Diagrams.
+//! Tests of the SVG diagrams.
 
 use super::runs;
 use anabranch_verifier::diagram;
@@ -15,7 +15,7 @@ fn picture(name: &str, trace: &Trace) -> String {
     svg
 }
 
-/// The place of each label: left, right, base line.
+/// Each label's left edge, right edge, baseline and text.
 fn labels(svg: &str) -> Vec<(f64, f64, f64, String)> {
     let number = |text: &str, name: &str| -> f64 {
         let at = text.find(&format!(" {name}=\"")).unwrap() + name.len() + 3;
@@ -37,7 +37,7 @@ fn count(trace: &Trace, of: impl Fn(&What) -> bool) -> usize {
     trace.steps.iter().filter(|s| of(&s.what)).count()
 }
 
-/// Draws a run, and checks that all of it is there and no two labels stand upon each other.
+/// Draws a run, and checks that the diagram is complete and no labels overlap.
 pub fn check(name: &str, trace: &Trace) {
     let svg = picture(name, trace);
     let sends = count(trace, |w| matches!(w, What::Send { .. } | What::Duplicate { .. }));
@@ -111,7 +111,7 @@ fn an_empty_run_is_drawn() {
     assert!(svg.ends_with("</svg>\n"));
 }
 
-/// Under speculative durability: which records rest on which, and what was given up.
+/// Under speculative durability, the diagram shows dependencies between records, and rollbacks.
 #[test]
 fn what_rests_on_what_is_drawn() {
     let name = |instance| NodeName { role: "node".into(), instance, partition: None };

@@ -1,5 +1,5 @@
-//! Runs to draw: a world that behaves like two-phase commit, without being it. It makes up facts, but sends and loses
-//! messages, flushes, crashes and restarts in a believable order.
+//! Synthetic traces that imitate two-phase commit. The facts are made up, but sends, losses, fsyncs, crashes and
+//! restarts come in a plausible order.
 
 use anabranch_core::value::Value;
 use anabranch_verifier::trace::{
@@ -7,7 +7,7 @@ use anabranch_verifier::trace::{
 };
 use std::collections::BTreeMap;
 
-/// What is to happen at a time; equal times in order of planning.
+/// A scheduled event. Events with equal times happen in the order in which they were scheduled.
 enum Plan {
     Ask(usize),
     Arrive(u64),
@@ -21,7 +21,7 @@ enum Plan {
     Violation,
 }
 
-/// The world.
+/// Builds a synthetic trace.
 pub struct World {
     trace: Trace,
     plans: BTreeMap<(u64, u64), Plan>,
@@ -214,7 +214,7 @@ impl World {
             .unwrap_or(0)
     }
 
-    /// A log record, then its flush, then what waited for it.
+    /// Appends a WAL record and fsyncs it, and then sends `out`.
     fn durable(&mut self, node: usize, fact: Fact, out: Vec<(Peer, Fact)>) {
         self.records[node] += 1;
         let record = self.records[node];
@@ -339,7 +339,7 @@ pub fn large() -> Trace {
     world.run()
 }
 
-/// Three nodes; a participant crashes amid a flush, the network is cut and heals, and an invariant breaks.
+/// Three nodes. A participant crashes during an fsync, the network is partitioned and heals, and an invariant breaks.
 pub fn faulty() -> Trace {
     let mut world = World::new(2, 1, 5);
     let txn = "#0.8f3a88d21111".to_owned();
@@ -355,7 +355,7 @@ pub fn faulty() -> Trace {
     world.plan(9000, Plan::Fire(0, Fact::new("nag", [txn.clone(), "participant.1".into()])));
     world.plan(11000, Plan::Violation);
     let mut trace = world.run();
-    // One message twice.
+    // Duplicate one message.
     let at = trace.steps.iter().rposition(|s| matches!(s.what, What::Deliver { .. })).unwrap();
     let What::Deliver { message } = trace.steps[at].what else { panic!("it arrives") };
     let time_us = trace.steps[at].time_us;

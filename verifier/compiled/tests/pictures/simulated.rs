@@ -1,4 +1,4 @@
-//! Runs of compiled nodes, told and drawn.
+//! Prints and draws simulated runs of compiled nodes.
 
 use super::diagram::check;
 use anabranch_core::node::Layout;

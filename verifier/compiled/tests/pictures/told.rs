@@ -1,9 +1,9 @@
-//! Accounts.
+//! Tests of printed traces.
 
 use super::runs;
 use anabranch_verifier::trace::{Detail, Trace};
 
-/// The account up to a line that contains a text.
+/// The lines before the first one that contains `end`.
 fn until(account: &str, end: &str) -> String {
     let lines: Vec<&str> = account.lines().collect();
     let at = lines.iter().position(|l| l.contains(end)).unwrap_or(lines.len());
@@ -56,7 +56,7 @@ fn everything_is_more() {
     assert_eq!(fewer, few.lines().collect::<Vec<_>>(), "what the short account says, the long one says, too");
 }
 
-/// Messages to many are one line; sixty messages stay within three hundred lines.
+/// A broadcast takes one line, so sixty messages stay below five hundred lines.
 #[test]
 fn a_large_run_is_short() {
     let told = runs::large().tell(Detail::Changes);
