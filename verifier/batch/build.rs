@@ -61,10 +61,10 @@ fn main() {
     }
     let (faults, places) = (number("ANABRANCH_BATCH_FAULTS", 0), number("ANABRANCH_BATCH_PLACES", 3));
     let mut faulty = String::new();
-    let planted =
+    let mutate =
         |(module, seed, text): (String, u64, String)| candidate(module, seed, text, places as usize);
     let faulty_ones =
-        written.into_iter().filter(|(module, ..)| BUSY.contains(&module.as_str())).filter_map(planted);
+        written.into_iter().filter(|(module, ..)| BUSY.contains(&module.as_str())).filter_map(mutate);
     for Candidate { module, seed, text, name, code, kinds, .. } in
         faulty_ones.chain(chosen(faults as usize, places as usize))
     {
@@ -115,11 +115,11 @@ struct Candidate {
     name: String,
     code: String,
     kinds: Vec<&'static str>,
-    lively: usize,
+    activity: usize,
 }
 
 /// Scores how active a program is in a few runs: how many relations gain rows and lose rows.
-fn lively(seed: u64, text: &str) -> usize {
+fn activity(seed: u64, text: &str) -> usize {
     let Ok(program) = Program::new(text) else { return 0 };
     let (mut had, mut lost, mut rest) = (BTreeSet::new(), BTreeSet::new(), 0);
     for round in 0..3 {
@@ -141,8 +141,8 @@ fn lively(seed: u64, text: &str) -> usize {
 fn candidate(module: String, seed: u64, text: String, places: usize) -> Option<Candidate> {
     let (name, code) = code(&text).ok()?;
     let (code, kinds) = misprints::plant(&code, places, &mut Dice::part(seed, 4));
-    let lively = lively(seed, &text);
-    Some(Candidate { module: format!("faulty_{module}"), seed, text, name, code, kinds, lively })
+    let activity = activity(seed, &text);
+    Some(Candidate { module: format!("faulty_{module}"), seed, text, name, code, kinds, activity })
 }
 
 /// Greedily chooses `count` random mutants, so that each adds the most new kinds of bugs for its code size.
@@ -165,7 +165,7 @@ fn chosen(count: usize, places: usize) -> Vec<Candidate> {
             kinds.difference(&covered).count()
         };
         // Prefer new kinds per code size, among active programs. Once all kinds are covered, prefer activity.
-        let worth = |c: &Candidate| (1 + 100 * adds(c)) * c.lively * 1000 / c.code.len();
+        let worth = |c: &Candidate| (1 + 100 * adds(c)) * c.activity * 1000 / c.code.len();
         let best = (0..pool.len()).max_by_key(|&i| worth(&pool[i])).expect("it is not empty");
         let best = pool.swap_remove(best);
         covered.extend(best.kinds.iter().copied());

@@ -169,17 +169,17 @@ fn executor_and_interpreter_agree() {
 }
 
 #[test]
-fn planted_faults_are_noticed() {
+fn injected_bugs_are_detected() {
     let options = Options { programs: 3000, seed: 1, ..Options::default() };
-    let planted = plant(Fault::ALL, &options);
-    let missed: Vec<Fault> = planted.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
+    let results = plant(Fault::ALL, &options);
+    let missed: Vec<Fault> = results.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
     assert!(missed.is_empty(), "not noticed: {missed:?}");
 }
 
 /// `v(0, ..)` holds because of `kv.next(0)`, which the state machine retracts before the recursive stratum of `t` and
 /// `v` begins. That stratum must derive nothing from the retracted row.
 #[test]
-fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
+fn a_recursive_stratum_does_not_see_retracted_rows() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;
         at node {
             table t(x: u64, y: u64);
@@ -201,7 +201,7 @@ fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
 
 /// Every new id derives another one within the tick. Both evaluators must abort the tick, and report why.
 #[test]
-fn a_tick_without_end_is_broken_off_by_both() {
+fn both_engines_abort_an_endless_tick() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;
         at node { table t(id: Id); t(unique()) <= m(_); t(unique()) <= m(_), t(id); }";
     let step = Step { arrived: vec![("m".into(), vec![Value::Int(5)])], ..Step::idle() };

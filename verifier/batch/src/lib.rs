@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 thread_local! {
     /// The active bug, and the number of times that mutated code has queried it.
-    static PLANTED: Cell<(Option<u32>, u64)> = const { Cell::new((None, 0)) };
+    static ACTIVE_BUG: Cell<(Option<u32>, u64)> = const { Cell::new((None, 0)) };
 }
 
 /// Number of queries in one run after which a mutant is assumed not to terminate.
@@ -17,14 +17,14 @@ const ENDLESS: u64 = 3_000_000;
 
 /// Selects the active bug for the programs that this thread runs.
 pub fn choose(number: Option<u32>) {
-    PLANTED.set((number, 0));
+    ACTIVE_BUG.set((number, 0));
 }
 
 /// Returns whether injected bug `number` is active. Mutated code calls this at each mutation site.
 pub fn planted(number: u32) -> bool {
-    let (chosen, asked) = PLANTED.get();
+    let (chosen, asked) = ACTIVE_BUG.get();
     assert!(asked < ENDLESS, "the faulty program does not end");
-    PLANTED.set((chosen, asked + 1));
+    ACTIVE_BUG.set((chosen, asked + 1));
     chosen == Some(number)
 }
 

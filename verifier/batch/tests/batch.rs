@@ -5,7 +5,7 @@ use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::random::Dice;
 
 #[test]
-fn compiled_programs_do_as_the_interpreter_says() {
+fn compiled_programs_match_the_interpreter() {
     let (mut ticks, mut failures) = (0, Vec::new());
     for (name, seed, text, descriptor) in anabranch_batch::PROGRAMS {
         let program = Program::new(text).unwrap_or_else(|e| panic!("{name}: {e}"));

@@ -11,12 +11,12 @@ fn compared(runtime: Runtime, seeds: u64) -> impl Iterator<Item = (&'static str,
             Tester::new(protocol(), Layout::of(&[1, 1, 1]), Default::default()).expect("it fits");
         // A crash loses requests in flight.
         tester.answers = false;
-        (*text, against_group_commit(&tester, runtime, seeds).expect("the abstract world runs it"))
+        (*text, against_group_commit(&tester, runtime, seeds).expect("the model checker runs it"))
     })
 }
 
 #[test]
-fn clients_cannot_tell() {
+fn speculation_is_invisible_to_clients() {
     let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(100);
     let [mut matched, mut undone, mut open] = [0; 3];
     for (text, came) in compared(Runtime::default(), seeds) {
@@ -25,14 +25,14 @@ fn clients_cannot_tell() {
         }
         [matched, undone, open] = [matched + came.matched, undone + came.undone, open + came.open];
     }
-    println!("{matched} histories matched, in {undone} a node went back; {open} not decided");
+    println!("{matched} histories matched, in {undone} a node rolled back; {open} not decided");
     assert!(undone > 0, "no node ever had to roll back");
-    assert!(open * 10 < matched, "too many searches came to no end");
+    assert!(open * 10 < matched, "too many searches did not finish");
 }
 
 #[test]
-fn clients_can_tell_if_nodes_forget_what_they_rest_on() {
+fn forgotten_dependencies_are_visible_to_clients() {
     let runtime = Runtime { breach: Some(Breach::Forgets), ..Runtime::default() };
-    let wrong = compared(runtime, 300).find_map(|(_, came)| came.wrong).expect("it got away");
+    let wrong = compared(runtime, 300).find_map(|(_, came)| came.wrong).expect("the bug is detected");
     assert!(wrong.contains("under group commit no client sees this history"), "{wrong}");
 }

@@ -291,7 +291,7 @@ impl Scaled {
         let rule = &self.derived.rules[rule];
         let role = &self.derived.role(rule.role).name;
         let text = format!("{} {role} {}", self.derived.name, rule_text(&self.derived, rule));
-        anabranch_verifier::draw::hash(&[Value::str(&text)], PLANTED)
+        anabranch_verifier::draw::hash(&[Value::str(&text)], MUTATION_SEED)
     }
 
     /// Compares `derived`, instead of the scaled protocol, with the original.
@@ -304,7 +304,7 @@ impl Scaled {
 }
 
 /// The base seed of all mutations.
-const PLANTED: u64 = 2024;
+const MUTATION_SEED: u64 = 2024;
 
 /// Returns the mutants that the equivalence check does not detect with its default options, each with the reason. In
 /// the file, one line names the protocol and the mutation, and the next, indented line gives the reason.

@@ -1,12 +1,12 @@
-//! Tests of the `planted` command.
+//! Tests of the `command` command.
 
 #[cfg(unix)]
 #[test]
-fn planted_ends_quietly_when_its_reader_has_gone() {
+fn the_command_exits_quietly_on_a_closed_pipe() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     // With no mutants, the command prints only its summary line.
-    let mut planted = std::process::Command::new(env!("CARGO_BIN_EXE_planted"));
-    let out = planted.args(["--faults", "0"]).stdout(writer).output().unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_planted"));
+    let out = command.args(["--faults", "0"]).stdout(writer).output().unwrap();
     assert_eq!(out.status.code(), Some(141), "{}", String::from_utf8_lossy(&out.stderr));
 }

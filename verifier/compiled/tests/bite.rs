@@ -63,7 +63,7 @@ impl Case {
         let report = campaign(&make, &workload, &self.options(seeds), &|_| {}).unwrap();
         let events = report.events;
         let failure =
-            report.failure.unwrap_or_else(|| panic!("{} got away: {events} events", self.protocol.name()));
+            report.failure.unwrap_or_else(|| panic!("{} was not detected: {events} events", self.protocol.name()));
         let (plan, violation) = failure.smallest();
         let shrunk = failure.shrunk.as_ref().expect("it was shrunk");
         let file = Counterexample::new(&tester, plan, violation);
@@ -132,7 +132,7 @@ fn a_coordinator_that_forgets_too_soon() {
 }
 
 #[test]
-fn a_participant_that_votes_before_its_log_is_stable() {
+fn a_participant_that_votes_before_its_wal_is_durable() {
     let runtime = Runtime { releases_early: true, ..Runtime::default() };
     let shipped = anabranch_protocols::two_pc::two_pc::protocol();
     let case = Case { checks: vec![atomic()], runtime, ..Case::of(shipped, &[1, 3]) };
@@ -140,7 +140,7 @@ fn a_participant_that_votes_before_its_log_is_stable() {
 }
 
 #[test]
-fn a_log_that_loses_a_stable_record() {
+fn a_wal_that_loses_a_durable_record() {
     let runtime = Runtime { loses_a_record: true, ..Runtime::default() };
     let shipped = anabranch_protocols::two_pc::two_pc::protocol();
     let case = Case { checks: vec![atomic()], runtime, ..Case::of(shipped, &[1, 3]) };
@@ -158,7 +158,7 @@ fn a_duplicate_delivered_twice() {
 
 /// The node sends one copy; the language permits two.
 #[test]
-fn a_book_that_counts_what_may_come_again() {
+fn a_receiver_that_counts_duplicate_messages() {
     let faults = Faults::none();
     Case { faults: faults.clone(), ..Case::of(tally::tally_once::protocol(), &[1, 1]) }.passes(60);
     let case = Case { faults, ..Case::of(tally::tally::protocol(), &[1, 1]) };
@@ -214,7 +214,7 @@ fn an_acceptor_that_forgets_its_promise_alone_in_all_orders() {
 }
 
 #[test]
-fn a_lock_whose_store_believes_whoever_writes() {
+fn a_lock_whose_store_ignores_fencing_tokens() {
     let right = Case::of(lock::lock::protocol(), &[1, 3, 1]);
     right.passes(100);
     let case = Case::of(lock::lock_unfenced::protocol(), &[1, 3, 1]);

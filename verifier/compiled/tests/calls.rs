@@ -70,7 +70,7 @@ mod trusting {
 }
 
 #[test]
-fn what_is_asked_for_again_is_done() {
+fn a_retried_call_eventually_succeeds() {
     let report = run(patient::patient::protocol(), Faults::all());
     assert!(report.pass(), "{report}\n{:?}\n{:?}", report.vacuous, report.failure);
 }
@@ -82,7 +82,7 @@ fn one_call_is_not_enough() {
 
 /// Without faults, `trusting` is correct unless the function's model returns an error.
 #[test]
-fn models_are_asked() {
+fn function_models_are_used() {
     let charge = || Function::new("charge", |_, (_, _): (Id, u64)| async move { Ok::<bool, String>(true) });
     let open = charge().model(|_: (Id, u64)| Ok(true));
     let report = run(equip(trusting::trusting::protocol(), [open]), Faults::none());

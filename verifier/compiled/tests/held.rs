@@ -48,7 +48,7 @@ fn of(base: &str, derived: &str, crashes: u32, clients: &[&[(&str, &[i128])]]) -
 }
 
 #[test]
-fn what_was_answered_has_been_taken() {
+fn an_acknowledged_write_is_visible() {
     let script: &[&[(&str, &[i128])]] = &[&[("set", &[1]), ("get", &[])]];
     for crashes in [0, 1] {
         let compared = exhaustive(&pair(", held", crashes, script), Budget::default()).expect("worlds");
@@ -61,7 +61,7 @@ fn what_was_answered_has_been_taken() {
 
 /// The precondition `first-tick`: a response of the first tick does not wait for messages of a later tick.
 #[test]
-fn what_crosses_later_is_not_waited_for() {
+fn responses_do_not_wait_for_later_ticks() {
     let base = WHOLE.replace("heard(x) <= set", "heard(x) <+ set");
     let late = "event soon(x: u64); soon(x) <+ set(_, x); heard(x) @ me <~ soon(x);";
     let derived = parts(", held").replace("heard(x) @ me <~ set(_, x);", late);
@@ -72,7 +72,7 @@ fn what_crosses_later_is_not_waited_for() {
 
 /// The precondition `kept`: a crash can lose a forwarded message, while the durable writes of the same tick survive.
 #[test]
-fn what_feeds_may_keep_nothing() {
+fn a_held_part_must_not_have_durable_state() {
     let kept = "request was() -> () at c;
         at c { durable table seen(x: u64); seen(x) <= set(_, x); reply was(r) <~ was(r), seen(_);";
     let at = |text: &str| text.replace("var top", "durable var top").replacen("at c {", kept, 1);

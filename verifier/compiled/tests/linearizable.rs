@@ -126,8 +126,8 @@ fn a_proposer_that_is_cut_off_deposes_nobody() {
         let since = trace.steps.iter().filter(|step| step.time_us > 1_000_000);
         since.filter(|step| matches!(&step.what, What::Send { fact, .. } if fact.relation == name)).count()
     };
-    assert!(sent("canvass") > 0, "one misses the leader");
-    assert_eq!(sent("phase1a"), 0, "and does not stand");
+    assert!(sent("canvass") > 0, "a proposer misses the leader");
+    assert_eq!(sent("phase1a"), 0, "but it starts no election");
 }
 
 /// Runs two proposers, three acceptors and three replicas under `faults`, with a command every `think_us`. Every
@@ -167,7 +167,7 @@ fn a_ballot_leads_though_phase_1_takes_seconds() {
 }
 
 #[test]
-fn leaders_stop_giving_way_if_long_commands_take_seconds() {
+fn leaders_stop_stepping_down_if_long_commands_take_seconds() {
     let slow =
         |node| Fault { at_us: 900_000, what: FaultKind::Disk { node, by_us: 2_700_000, for_us: 45_000_000 } };
     let ballots = sent_under([2, 3, 4].map(slow).into(), 14, 1_000_000, "phase1a");
@@ -212,7 +212,7 @@ fn a_replica_that_catches_up_executes_few_slots_in_a_tick() {
 /// The leader reaches no majority of acceptors, or no replica. The other proposer still hears it, and reaches all
 /// nodes.
 #[test]
-fn a_leader_that_reaches_no_majority_gives_way() {
+fn a_leader_that_reaches_no_majority_steps_down() {
     for others in [vec![2, 3], vec![5, 6, 7]] {
         let silence = |proposer| {
             let (from, to) = (vec![proposer], others.clone());
@@ -348,7 +348,7 @@ fn scaled(layout: &[u32], params: &[(&str, i128)]) -> Result<Tester, Vec<String>
 }
 
 #[test]
-fn the_scaled_form_changes_members_among_all_faults() {
+fn the_scaled_protocol_changes_members_under_all_faults() {
     let make = || scaled(&[2, 4, 4], &[("keep", 6), ("acceptors", 3), ("replicas", 3), ("fewest", 3)]);
     let tester = make().unwrap();
     let shape = Shape { faults: Faults::all().with(Kind::Replace, 1.0), ..options(0).shape };
@@ -358,7 +358,7 @@ fn the_scaled_form_changes_members_among_all_faults() {
 
 /// One partition of `acceptor.1` is unreachable while its arbiter runs. Removing `acceptor.2` would leave no quorum.
 #[test]
-fn an_acceptor_is_not_there_without_all_its_partitions() {
+fn an_acceptor_needs_all_its_partitions() {
     let tester = scaled(&[1, 3, 3], &[]).unwrap();
     let (commands, leaving) = (commands(), Value::List([Value::Addr(1, 2)].into()));
     let generator = move |dice: &mut Dice, number: u32| match number {
@@ -379,7 +379,7 @@ fn an_acceptor_is_not_there_without_all_its_partitions() {
     assert_eq!(outcome.violation, None);
     let ends: Vec<_> =
         outcome.calls.iter().map(|call| (matches!(call.end, End::Ok(_)), call.ended_us < long)).collect();
-    assert_eq!(ends, [(false, true), (true, true)], "the wish is refused, and the command answered");
+    assert_eq!(ends, [(false, true), (true, true)], "the membership change is refused, and the command answered");
 }
 
 /// If the acceptor became a member before it had recovered, one more lost disk would leave two of four permanently.
@@ -411,7 +411,7 @@ fn members_change_among_all_faults() {
         &commands_and_members(&of_five(shipped).unwrap()),
         &Options { shape, compare: 0, ..asked_or(10) },
     );
-    println!("{report}\n{} wishes granted", GRANTED.load(Ordering::Relaxed));
+    println!("{report}\n{} membership changes succeeded", GRANTED.load(Ordering::Relaxed));
 }
 
 /// A single replica whose messages to itself are not delivered, so that it executes only slot 0.

@@ -190,7 +190,7 @@ fn crashes_lose_nothing_and_repeat_nothing() {
 }
 
 #[test]
-fn without_the_word_something_is_lost() {
+fn without_logged_messages_are_lost() {
     let report = run(careless::protocol(), Faults::all(), 50);
     let failure = report.failure.expect("something is lost");
     assert_eq!(failure.smallest().1.property, "all_worked");

@@ -75,7 +75,7 @@ mod queue {
 
 /// `ack` needs the job and the token from a `lease` response, and the queue from that request.
 #[test]
-fn requests_use_what_earlier_answers_gave() {
+fn requests_use_values_from_earlier_responses() {
     let report = run(queue::queue::protocol(), &[3], 40, shape(Faults::none()));
     passes(&report);
     assert!(report.untried.iter().all(|what| !what.contains("`ack`")), "{:?}", report.untried);
@@ -193,7 +193,7 @@ mod leader {
 
 /// `eventually` must hold after the faults. A leader that existed only before them does not count.
 #[test]
-fn a_state_from_before_the_faults_does_not_content_eventually() {
+fn a_state_from_before_the_faults_does_not_satisfy_eventually() {
     let calm = run(leader::leader::protocol(), &[2], 20, shape(Faults::none()));
     passes(&calm);
     let report = run(leader::leader::protocol(), &[1], 100, shape(Faults::none().with(Kind::Crash, 2.0)));
@@ -301,7 +301,7 @@ mod empty {
 /// A property that was never exercised makes a campaign vacuous. A partly exercised property and an unused rule are
 /// only reported. The default faults omit the kinds that need messages.
 #[test]
-fn a_verdict_that_rests_on_nothing_is_vacuous() {
+fn an_unexercised_property_is_vacuous() {
     let report = run(empty::empty::protocol(), &[1], 60, shape(Faults::all()));
     assert_eq!(report.vacuous, ["`never large` reads `lost(x) at _`: no such row ever existed"], "{report}");
     assert_eq!(report.left_out, ["reorder: no rule sends a message"]);
@@ -351,7 +351,7 @@ mod lapse {
 
 /// A campaign evaluates properties after every fourth macro-step, and may not do so again before the run ends.
 #[test]
-fn what_holds_in_time_counts_however_late_it_is_seen() {
+fn a_deadline_is_met_even_if_evaluated_late() {
     let protocol = lapse::lapse::protocol();
     let tester = Tester::new(protocol, Layout::of(&[1]), Default::default()).unwrap();
     let workload = Workload::random(protocol, tester.layout.clone());
@@ -462,7 +462,7 @@ mod verdicts {
 /// Properties that hold for one macro-step or after a long time, a flag that stays unset, and a response after a
 /// computed delay.
 #[test]
-fn what_is_right_passes() {
+fn correct_protocols_pass() {
     use verdicts::{blink, flag, poll, ttl};
     for protocol in [blink::protocol(), ttl::protocol(), flag::protocol(), poll::protocol()] {
         passes(&run(protocol, &[1], 50, shape(Faults::all())));
@@ -472,7 +472,7 @@ fn what_is_right_passes() {
 /// A missed deadline beside a property with a longer one, a violation in the initial state, and reordered messages to
 /// self.
 #[test]
-fn what_is_wrong_does_not() {
+fn incorrect_protocols_fail() {
     use verdicts::{late, noleader, selforder};
     let wrong = [
         (late::protocol(), "quick"),
@@ -574,7 +574,7 @@ fn forgets(mistake: i128, compare: u64) -> Report {
 
 /// Every request sent after the faults gets a response, so only the request that the crash lost shows the bug.
 #[test]
-fn a_request_that_is_repeated_is_owed_an_answer_across_a_crash() {
+fn a_retried_request_needs_a_response_across_a_crash() {
     fails(&forgets(1, 0), "answered");
     let right = forgets(0, 10);
     passes(&right);
@@ -650,7 +650,7 @@ fn nothing_left_to_do_does_not_count_before_the_work_has_begun() {
 }
 
 #[test]
-fn checks_and_properties_that_met_nothing_are_named() {
+fn unexercised_checks_and_properties_are_reported() {
     use anabranch_verifier::sim::kv::{Linearizable, Store};
     let protocol = chores::chores::protocol();
     let make = || {
@@ -748,7 +748,7 @@ mod expiring {
 }
 
 #[test]
-fn timers_have_their_time_after_the_last_answer() {
+fn timers_can_fire_after_the_last_response() {
     let busy = Shape { requests: 400, ..shape(Faults::none()) };
     fails(&run(expiring::expiring::protocol(), &[1], 12, busy), "some_kept");
 }

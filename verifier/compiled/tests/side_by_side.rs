@@ -295,13 +295,13 @@ fn microbenchmarks() {
 }
 
 #[test]
-fn what_has_no_value() {
+fn arithmetic_errors() {
     compare(arithmetic::calculations::protocol(), &[2], 60, 50, &["gap"]);
 }
 
 /// The violation names the rule.
 #[test]
-fn what_has_no_value_is_a_violation() {
+fn an_arithmetic_error_is_a_violation() {
     let protocol = arithmetic::calculations::protocol();
     let tester = Tester::new(protocol, Layout::of(&[2]), Default::default()).expect("its own text");
     let workload = Workload::random(tester.protocol, tester.layout.clone());
@@ -314,7 +314,7 @@ fn what_has_no_value_is_a_violation() {
 }
 
 #[test]
-fn mixes_that_no_tick_shows_are_no_violation() {
+fn errors_in_intermediate_states_are_no_violation() {
     let tester =
         Tester::new(mixes::halfway::protocol(), Layout::of(&[1]), Default::default()).expect("its own text");
     let workload = Workload::random(tester.protocol, tester.layout.clone());

@@ -90,7 +90,7 @@ fn properties_see_all_nodes_at_one_moment() {
 }
 
 #[test]
-fn ids_go_where_the_ids_went_that_they_were_drawn_for() {
+fn derived_ids_inherit_their_route() {
     let make = || Tester::new(mints::protocol(), Layout::of(&[1]), Default::default());
     let workload = Workload::random(mints::protocol(), make().unwrap().layout);
     let shape = Shape { clients: 3, requests: 12, faults: Faults::none(), ..Shape::default() };
@@ -146,7 +146,7 @@ fn a_counterexample_keeps_which_requests_may_wait() {
 }
 
 #[test]
-fn equal_seeds_give_equal_hashes_and_others_others() {
+fn only_equal_seeds_give_equal_hashes() {
     let tester = tester().unwrap();
     let workload = workload(&tester);
     let shape = shape(Faults::all());

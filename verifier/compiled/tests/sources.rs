@@ -72,20 +72,20 @@ fn every_protocol_runs_from_its_source() {
 
 /// A sample of the `planted` command: mutants of small protocols, most of which clients can observe.
 #[test]
-fn planted_faults_are_found() {
+fn injected_bugs_are_found() {
     let all = Scaled::checked_in();
     let argued = argued();
     let small = Scaled::order(&all).into_iter().map(|(scaled, rule)| (&all[scaled], rule));
     let small = small.filter(|(scaled, _)| scaled.derived.rules.len() < 25);
     let (mut found, mut missed) = (0, Vec::new());
-    for (scaled, planted) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.planted(rule)?))).take(6)
+    for (scaled, mutant) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.planted(rule)?))).take(6)
     {
         let wanted = Wanted { budget: 60_000, ..Wanted::default() };
-        let checked = scaled.compare(&planted.protocol, &wanted).expect("a comparison");
+        let checked = scaled.compare(&mutant.protocol, &wanted).expect("a comparison");
         match checked.judgement() {
             Judgement::Different => found += 1,
-            _ if argued.contains_key(&planted.what) => {}
-            _ => missed.push(planted.what),
+            _ if argued.contains_key(&mutant.what) => {}
+            _ => missed.push(mutant.what),
         }
     }
     assert!(found > missed.len(), "{found} found, but not {missed:?}");
@@ -204,7 +204,7 @@ fn a_timer_overtakes_a_message_in_a_named_list() {
 }
 
 #[test]
-fn pairs_that_two_clients_never_asked_are_told() {
+fn untested_concurrent_pairs_are_reported() {
     let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
     for scripts in [Some(1), None] {
         let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
@@ -271,7 +271,7 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
 
 /// The comparison continues with an arbitrary value, and reports the expression.
 #[test]
-fn what_would_panic_is_named() {
+fn panicking_expressions_are_reported() {
     let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
         at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
     let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");

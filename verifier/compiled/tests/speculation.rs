@@ -73,19 +73,19 @@ fn passes(tester: fn() -> Result<Tester, Vec<String>>, seeds: u64) {
     let shape = shape(faults, Runtime::default());
     let happened: Vec<_> = outcomes(tester, &shape, 50).map(|o| (o.undone, o.cut_off)).collect();
     assert!(happened.iter().any(|(undone, _)| *undone > 0), "no node ever had to roll back");
-    assert!(happened.iter().any(|(_, cut_off)| *cut_off > 0), "no node was ever cut off");
+    assert!(happened.iter().any(|(_, cut_off)| *cut_off > 0), "no node was ever fenced");
     let workload = Workload::random(tester().unwrap().protocol, tester().unwrap().layout);
     must_pass(&tester, &workload, &Options { seeds, compare: 50, shape, ..Options::default() });
 }
 
 #[test]
-fn what_was_committed_stays_so() {
+fn commits_are_never_rolled_back() {
     passes(commits, 300);
 }
 
 /// The parts, including the arbiter, share fate, and have streams and held outputs.
 #[test]
-fn what_a_scaled_form_has_committed_stays_so() {
+fn commits_of_a_scaled_protocol_are_never_rolled_back() {
     let scaled = || {
         let protocol = anabranch_protocols::two_pc::two_pc_ender::two_pc_ender::protocol();
         let mut layout = Layout::of(&[1, 2, 1, 1, 1]);
@@ -97,16 +97,16 @@ fn what_a_scaled_form_has_committed_stays_so() {
 }
 
 #[test]
-fn what_survives_fits_together() {
+fn surviving_states_are_consistent() {
     passes(numbers, 300);
 }
 
 #[test]
-fn clients_are_told_what_they_could_be_told_under_group_commit() {
+fn histories_are_possible_under_group_commit() {
     for protocol in [anabranch_protocols::two_pc::two_pc::protocol(), numbers::protocol()] {
         let tester = Tester::new(protocol, Layout::of(&[1, 2]), Default::default()).expect("it fits");
         let came =
-            against_group_commit(&tester, Runtime::default(), 100).expect("the abstract world runs it");
+            against_group_commit(&tester, Runtime::default(), 100).expect("the model checker runs it");
         println!("{}: {came:?}", protocol.name());
         assert!(came.wrong.is_none() && came.undone > 0, "{came:?}");
     }
@@ -134,10 +134,10 @@ fn equal_seeds_give_equal_runs() {
 #[test]
 fn a_runtime_that_breaks_a_rule_is_caught() {
     let runtimes = [
-        ("calls records stable too early", Runtime { releases_early: true, ..Runtime::default() }),
-        ("lacks its last stable record", Runtime { loses_a_record: true, ..Runtime::default() }),
+        ("reports records as durable too early", Runtime { releases_early: true, ..Runtime::default() }),
+        ("lacks its last durable record", Runtime { loses_a_record: true, ..Runtime::default() }),
         ("hides what it has lost", Runtime { hides_losses: true, ..Runtime::default() }),
-        ("forgets what its state rests on", Runtime { breach: Some(Breach::Forgets), ..Runtime::default() }),
+        ("forgets its dependencies", Runtime { breach: Some(Breach::Forgets), ..Runtime::default() }),
     ];
     let faults = Faults::none().with(Kind::Power, 3.0).with(Kind::Disk, 2.0).with(Kind::Partition, 2.0);
     let mut escaped = Vec::new();
@@ -154,5 +154,5 @@ fn a_runtime_that_breaks_a_rule_is_caught() {
         };
         println!("{fault}: {found} after {runs} runs, {:.1} s", began.elapsed().as_secs_f64());
     }
-    assert!(escaped.is_empty(), "a node that {} got away", escaped.join(", and one that "));
+    assert!(escaped.is_empty(), "a node that {} was not detected", escaped.join(", and one that "));
 }

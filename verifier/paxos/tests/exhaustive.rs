@@ -98,7 +98,7 @@ impl Case {
     fn shows(&self, mistake: Mistake) {
         let params = [("mistake".to_string(), Value::Int(mistake as i128))].into();
         let found = self.search(multi_paxos::protocol(), params);
-        println!("{mistake:?}: `{}`", found.unwrap_or_else(|| panic!("{mistake:?} got away")));
+        println!("{mistake:?}: `{}`", found.unwrap_or_else(|| panic!("{mistake:?} was not detected")));
     }
 }
 
@@ -134,7 +134,7 @@ fn replicas_execute_in_one_order() {
 }
 
 #[test]
-fn a_read_sees_what_was_answered() {
+fn a_read_sees_acknowledged_writes() {
     let case = Case { clients: vec![vec![put(1, "a"), read(0)]], ..Case::duel(1, 2) };
     case.passes();
     case.shows(Mistake::UnconfirmedRead);

@@ -21,8 +21,8 @@ type Script = fn(u64) -> Vec<(u64, FaultKind)>;
 
 /// Runs two proposers, three replicas, and five acceptors of which three vote. The workload is designed to expose
 /// `sought`, whether or not that bug is injected.
-fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
-    let (mistake, grows) = (if planted { sought as u64 } else { 0 }, sought == Mistake::TwoChangesAtOnce);
+fn run(sought: Mistake, injected: bool, script: Script, seed: u64) -> Outcome {
+    let (mistake, grows) = (if injected { sought as u64 } else { 0 }, sought == Mistake::TwoChangesAtOnce);
     let protocol = multi_paxos::protocol();
     let params = [("mistake", mistake), ("acceptors", 3), ("keep", 6)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n.into()))).into();
@@ -61,7 +61,7 @@ fn run(sought: Mistake, planted: bool, script: Script, seed: u64) -> Outcome {
 /// Finds a run that detects the bug. Returns the violated property and its message.
 fn noticed(mistake: Mistake, script: Script) -> (String, String) {
     let caught = (0..60).find_map(|seed| Some((seed, run(mistake, true, script, seed).violation?)));
-    let (seed, violation) = caught.unwrap_or_else(|| panic!("{mistake:?} got away"));
+    let (seed, violation) = caught.unwrap_or_else(|| panic!("{mistake:?} was not detected"));
     println!("{mistake:?}: `{}` in run {seed}", violation.property);
     assert!(["linearizable", "disagree", "broken"].contains(&violation.property.as_str()), "{violation}");
     assert_eq!(run(mistake, false, script, seed).violation, None, "the same run without the mistake");
@@ -91,7 +91,7 @@ fn minority(_: u64) -> Vec<(u64, FaultKind)> {
 }
 
 #[test]
-fn a_leader_that_does_not_propose_again_what_he_finds() {
+fn a_leader_that_does_not_repropose_accepted_values() {
     // Only one replica knows the latest chosen values.
     noticed(Mistake::NoReproposal, |_| {
         vec![(300, apart(&[P[0], R[0]], &R[1..], 2000)), (600, dead(P[0], 2000))]
@@ -124,7 +124,7 @@ fn execution_out_of_order() {
 }
 
 #[test]
-fn an_image_without_the_records_of_clients() {
+fn a_snapshot_without_session_records() {
     // A client gets no responses and retries its command, while a replica misses the command and skips it by a
     // snapshot.
     noticed(Mistake::NoRecordsInImage, |_| {
@@ -138,7 +138,7 @@ fn an_image_without_the_records_of_clients() {
 }
 
 #[test]
-fn an_image_that_lacks_a_key() {
+fn a_snapshot_that_lacks_a_key() {
     // A replica misses so much that it needs a snapshot.
     let (property, text) =
         noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);

@@ -48,7 +48,7 @@ pub fn check_with<M: Model>(
     model: &M,
     history: &History,
     budget: Budget,
-    planted: Option<Planted>,
+    bug: Option<Planted>,
 ) -> Verdict {
     let mut ops = match operations(history) {
         Ok(ops) => ops,
@@ -56,16 +56,16 @@ pub fn check_with<M: Model>(
     };
     ops.retain(|op| match op.outcome {
         Outcome::Failed => false,
-        Outcome::Unknown => planted != Some(Planted::InfoIsFail),
+        Outcome::Unknown => bug != Some(Planted::InfoIsFail),
         Outcome::Ok(_) => true,
     });
     let mut left = budget.steps;
     let mut undecided = None;
-    for (key, part) in split(model, ops, planted) {
-        match search(model, &part, &mut left, planted) {
+    for (key, part) in split(model, ops, bug) {
+        match search(model, &part, &mut left, bug) {
             Found::Order => {}
             Found::Nothing(stuck) => {
-                let small = weaken(model, &part, stuck.event, planted);
+                let small = weaken(model, &part, stuck.event, bug);
                 return Verdict::Violated(explain(model, key.as_ref(), &part, &small, &stuck));
             }
             Found::OutOfBudget => {
@@ -83,8 +83,8 @@ pub fn check_with<M: Model>(
 
 type Part = (Option<Value>, Vec<Operation>);
 
-fn split<M: Model>(model: &M, ops: Vec<Operation>, planted: Option<Planted>) -> Vec<Part> {
-    let key = |op: &Operation| match planted {
+fn split<M: Model>(model: &M, ops: Vec<Operation>, bug: Option<Planted>) -> Vec<Part> {
+    let key = |op: &Operation| match bug {
         Some(Planted::SplitByArguments) => Some(op.args.clone()),
         _ => model.key(&op.f, &op.args),
     };
@@ -99,7 +99,7 @@ fn split<M: Model>(model: &M, ops: Vec<Operation>, planted: Option<Planted>) -> 
 
 /// Minimizes a violation: drops responses as long as no order explains the remaining ones. An operation whose response
 /// is dropped stays in the history, with an unknown outcome.
-fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, planted: Option<Planted>) -> Vec<Operation> {
+fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, bug: Option<Planted>) -> Vec<Operation> {
     let forget = |op: &mut Operation| (op.outcome, op.completed) = (Outcome::Unknown, None);
     let mut ops: Vec<Operation> = part.iter().filter(|op| op.invoked < last).cloned().collect();
     // Operations invoked after `last` are irrelevant. The latest responses are the most likely to be part of the
@@ -111,7 +111,7 @@ fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, planted: Option<
         let mut fewer = ops.clone();
         forget(&mut fewer[i]);
         let mut steps = 20_000;
-        if let Found::Nothing(_) = search(model, &fewer, &mut steps, planted) {
+        if let Found::Nothing(_) = search(model, &fewer, &mut steps, bug) {
             ops = fewer;
         }
     }

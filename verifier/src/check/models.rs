@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_swap_may_ask_for_an_absent_key() {
+    fn cas_can_expect_an_absent_key() {
         let swap = |state: &Value, old: Value| {
             Builtin::Map.apply(state, "cas", &Value::tuple([Value::Int(0), old, Value::Int(7)]))
         };

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_history_is_refused() {
+    fn invalid_histories_are_rejected() {
         let sample = json::write(&sample());
         let lines: Vec<&str> = sample.lines().collect();
         let check = |picked: &[usize], problem: &str| {

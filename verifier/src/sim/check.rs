@@ -37,7 +37,7 @@ pub trait Check {
 }
 
 /// A node that is fenced within this time after a request was sent may have lost that request.
-const UNDER_WAY_US: u64 = 1_000_000;
+const IN_FLIGHT_US: u64 = 1_000_000;
 
 /// The finished run, as passed to checks.
 pub struct RunEnd<'a> {
@@ -360,7 +360,7 @@ impl<'p> Checks<'p> {
             let late = calls.iter().find(|call| {
                 let waited =
                     call.ended_us - call.invoked_us.max(plan.calm_us).max(self.back_us).min(call.ended_us);
-                let hit = |at: &u64| (call.invoked_us..call.invoked_us + UNDER_WAY_US).contains(at);
+                let hit = |at: &u64| (call.invoked_us..call.invoked_us + IN_FLIGHT_US).contains(at);
                 let ended = matches!(call.end, CallEnd::Unknown(_) | CallEnd::Fail(_));
                 let request = self.shapes.request(call.tag);
                 let owed = self.answers.contains(&request.name);

@@ -639,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn several_disks_are_lost_only_if_that_is_asked_for() {
+    fn several_disks_are_lost_only_on_request() {
         let span = Span { us: 1_000_000, longest_us: 1_500_000, slow: false };
         let most = |asked: &str| {
             let dense = Faults::parse(asked).unwrap().missing(&Tally::default(), 20.0);

@@ -187,12 +187,12 @@ impl Home {
 const TRUE_CLOCK: (u64, u64, i64) = (0, BEGIN_MS * 1000, 0);
 
 /// The simulator's hooks into a node's round.
-struct Eye<'w, 'a> {
+struct Observer<'w, 'a> {
     world: &'w mut World<'a>,
     node: u32,
 }
 
-impl Onlooker for Eye<'_, '_> {
+impl Onlooker for Observer<'_, '_> {
     fn messages<'b>(&mut self, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         self.world.taken_now(self.node, from, messages)
     }
@@ -502,7 +502,7 @@ impl World<'_> {
         self.may_read(node, &mut life);
         let clock_ms = self.homes[node as usize].clock_us(now) / 1000;
         let before = life.outside.rounds;
-        let result = life.round(Duration::from_micros(now), clock_ms, &mut Eye { world: self, node });
+        let result = life.round(Duration::from_micros(now), clock_ms, &mut Observer { world: self, node });
         let (rounds, record) = (life.outside.rounds, life.outside.records.next() - 1);
         let told = std::mem::take(&mut life.outside.told);
         let called = std::mem::take(&mut life.outside.called);

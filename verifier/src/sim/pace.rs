@@ -136,7 +136,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn computed_durations_are_told_from_params() {
+    fn computed_durations_are_estimated_from_params() {
         for (delay, ms) in [
             ("mercy * 3", 6000),
             ("3 * mercy + mercy / 2", 7000),

@@ -75,7 +75,7 @@ fn a_choice_tells_nothing_apart() {
 /// A message lost in a crash shows if nothing resends it. A crash before the only `begin` would stall the original,
 /// too.
 #[test]
-fn a_missing_repair_is_missed() {
+fn a_missing_retry_is_a_difference() {
     use anabranch_core::value::Value;
     use anabranch_verifier::world::{Call, Scope, System};
     let again = "store(r) @ p <~ again(r), peer(p);";
@@ -145,7 +145,7 @@ fn calls_are_answered_alike_and_tell_their_arguments() {
 
 /// A response needs more timer firings than any small scope has, and the timer never stops.
 #[test]
-fn what_takes_many_firings_is_compared_in_long_runs() {
+fn late_responses_are_compared_in_long_runs() {
     use check::Judgement;
     let text = "protocol p; role node; request get() -> (n: u64) at node, resend;
         at node { var beats(n: u64) = 0; timer beat every 50ms; beats(n + 1) <+ beat(), beats(n);
@@ -243,7 +243,7 @@ fn a_long_list_is_cut_down_to_what_differs() {
 
 /// The original, too, may be read before its copy has arrived.
 #[test]
-fn a_change_that_never_arrives_is_told_from_a_late_one() {
+fn a_lost_change_differs_from_a_late_one() {
     let text = "protocol p; role front; role back; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
         message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
@@ -280,7 +280,7 @@ fn a_timer_may_have_another_name() {
 }
 
 #[test]
-fn a_named_list_is_compared_at_rest_and_params_are_told() {
+fn a_named_list_is_compared_at_rest_and_params_are_reported() {
     let text = "protocol p; role front; role back; param most: u64 = 20; request add(k: u64) -> () at front; request has(k: u64) -> (yes: bool) at back;
         message copy(k: u64) to back; at front { copy(k) @ b <~ add(_, k), back(b); reply add(r) <~ add(r, _); }
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
@@ -327,7 +327,7 @@ fn long_lists_have_restarts() {
 
 /// A single run shows only one of two permitted responses, and only the case in which `forget` took effect.
 #[test]
-fn what_the_language_leaves_open_is_no_difference_at_rest() {
+fn nondeterminism_is_no_difference_at_rest() {
     let twice = "protocol p; role node; request ask() -> (n: u64) at node; at node { reply ask(r, 1) <~ ask(r); reply ask(r, 2) <~ ask(r); }";
     let forgets = "protocol p; role node; request set(k: u64) -> () at node; request has(k: u64) -> (yes: bool) at node;
         at node { table kv(k: u64 => v: bool); kv(k, true) <+ set(_, k); forget kv(j, _) <- set(_, k), kv(j, _), if j != k; reply set(r) <~ set(r, _);
@@ -404,7 +404,7 @@ fn instances_that_talk_are_compared_with_several() {
 
 /// Generated values differ between protocols whose ticks have different facts. That is not a difference.
 #[test]
-fn what_is_chosen_or_drawn_tells_nothing_apart() {
+fn chosen_and_generated_values_are_no_difference() {
     use check::{Judgement, Wanted, of_sources};
     let compared = |base: &str, derived: &str| {
         let program = |answer: &str, first: &str| {
@@ -477,7 +477,7 @@ fn a_node_that_stops_in_any_run_is_a_difference() {
 }
 
 #[test]
-fn what_could_not_be_run_is_named() {
+fn uninterpreted_expressions_are_reported() {
     let text = "protocol p; role node; request get(xs: Vec<u64>) -> (n: u64) at node;
         at node { reply get(r, (0..1_000_000u64).count() as u64) <~ get(r, _); }";
     let same = against_changed(text, "p;", "q;", 5000);

@@ -64,7 +64,7 @@ const BROKEN: &[(&str, &str, &str, u32, usize)] = &[
 ];
 
 #[test]
-fn mistakes_are_found() {
+fn bugs_are_found() {
     for (what, from, to, crashes, longest) in BROKEN {
         let text = TWO_PC.replace(from, to);
         assert_ne!(text, TWO_PC, "{what}");
@@ -186,7 +186,7 @@ fn calls(system: &System, seed: u64) -> Vec<Call> {
 
 /// The first request is dropped, so only a retry gets a response.
 #[test]
-fn whoever_waits_asks_again() {
+fn a_waiting_client_retries() {
     let text = "protocol deaf; role server;
         request ask() -> (n: u64) at server, resend;
         at server {
@@ -250,7 +250,7 @@ fn firings_may_be_limited() {
 
 /// The receiver counts messages. One reading derives the alarm twice; with `once` it arrives once.
 #[test]
-fn who_counts_messages_needs_once() {
+fn counting_messages_needs_once() {
     let text = |once: &str| {
         format!(
             "protocol alarm; role sensor; role siren;

@@ -123,7 +123,7 @@ fn a_negated_atom_guards_what_follows_it() {
 
 /// An invalid property gets a diagnostic, and is not silently ignored.
 #[test]
-fn what_a_property_cannot_say_is_an_error() {
+fn invalid_properties_are_errors() {
     for (property, message) in [
         ("never x(y) <= t(y, _) at every a;", "`y` is not bound"),
         ("never x(y) <= s(y) at _, t(y, _) at every b;", "`t` is kept by `a`"),

@@ -63,7 +63,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn judge(case: &Case, planted: Option<Planted>) -> Verdict {
+fn judge(case: &Case, injected: Option<Planted>) -> Verdict {
     let (check, by_value) = match case.check.strip_suffix(" by-value") {
         Some(check) => (check, Versions::ByValue),
         None => (case.check.as_str(), Versions::Inferred),
@@ -71,7 +71,7 @@ fn judge(case: &Case, planted: Option<Planted>) -> Verdict {
     let history = &case.history;
     if let Some(model) = check.strip_prefix("linear ") {
         let model = Builtin::named(model).unwrap_or_else(|| panic!("{}: no model {model}", case.name));
-        return linear::check_with(&model, history, case.budget, planted);
+        return linear::check_with(&model, history, case.budget, injected);
     }
     if let Some(names) = check.strip_prefix("session ") {
         let named = |name: &str| Guarantee::ALL.into_iter().find(|g| g.name() == name).unwrap();
@@ -113,11 +113,11 @@ fn verdicts_are_as_argued() {
 
 /// Each injected bug changes the verdict of some case.
 #[test]
-fn planted_mistakes_are_noticed() {
+fn injected_bugs_change_a_verdict() {
     let cases = cases();
-    let planted =
+    let injected =
         [Planted::NoRealTime, Planted::InfoIsFail, Planted::SplitByArguments, Planted::MemoryWithoutState];
-    for fault in planted {
+    for fault in injected {
         let differ = |case: &&Case| judge(case, Some(fault)).word() != case.verdict;
         let noticed: Vec<&str> = cases.iter().filter(differ).map(|c| c.name.as_str()).collect();
         assert!(!noticed.is_empty(), "{fault:?} passes all cases");

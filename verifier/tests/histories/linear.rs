@@ -170,10 +170,10 @@ fn agrees_with_brute_force() {
 }
 
 #[test]
-fn planted_mistakes_disagree() {
-    let planted =
+fn injected_bugs_disagree_with_brute_force() {
+    let bugs =
         [Planted::NoRealTime, Planted::InfoIsFail, Planted::SplitByArguments, Planted::MemoryWithoutState];
-    for fault in planted {
+    for fault in bugs {
         let differ = |(model, _, history): &(Builtin, bool, History)| {
             let expected = brute_force(*model, history);
             linear::check_with(model, history, Budget::default(), Some(fault)).is_ok() != expected

@@ -112,16 +112,16 @@ fn claims(options: &Options) -> ExitCode {
 fn faults(options: &Options) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = 0;
-    for planted in plant(Fault::ALL, options) {
-        let name = format!("{:?}", planted.fault);
-        match planted.noticed {
+    for result in plant(Fault::ALL, options) {
+        let name = format!("{:?}", result.fault);
+        match result.noticed {
             Some((seed, difference)) => {
                 let difference: String = difference.chars().take(110).collect();
-                println!("{name:26} noticed in plan {:3}, seed {seed}: {difference}", planted.planted);
+                println!("{name:26} noticed in plan {:3}, seed {seed}: {difference}", result.planted);
             }
             None => {
                 missed += 1;
-                println!("{name:26} NOT NOTICED in {} plans", planted.planted);
+                println!("{name:26} NOT NOTICED in {} plans", result.planted);
             }
         }
     }

@@ -84,19 +84,19 @@ fn main() -> ExitCode {
     let (mut found, mut open, mut wrong) = (0, Vec::new(), Vec::new());
     for (number, (scaled, rule)) in places {
         let scaled = &all[scaled];
-        let Some(planted) = scaled.planted(rule) else { continue };
+        let Some(mutant) = scaled.planted(rule) else { continue };
         if list {
-            println!("{}", planted.what);
-            if !planted.now.is_empty() {
-                println!("    now {}", planted.now);
+            println!("{}", mutant.what);
+            if !mutant.now.is_empty() {
+                println!("    now {}", mutant.now);
             }
             continue;
         }
         let began = Instant::now();
-        let checked = scaled.compare(&planted.protocol, &wanted);
+        let checked = scaled.compare(&mutant.protocol, &wanted);
         let seconds = began.elapsed().as_secs_f64();
         let different = checked.as_ref().is_ok_and(|c| c.judgement() == Judgement::Different);
-        let said = match (different, argued.contains_key(&planted.what)) {
+        let said = match (different, argued.contains_key(&mutant.what)) {
             (true, false) => {
                 found += 1;
                 "found"
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
                 "NOT FOUND"
             }
         };
-        println!("{number:3} {said:9} {seconds:5.1} s  {}", planted.what);
+        println!("{number:3} {said:9} {seconds:5.1} s  {}", mutant.what);
         match checked {
             Err(what) => println!("    {what}"),
             Ok(checked) if tell => println!("{checked}"),

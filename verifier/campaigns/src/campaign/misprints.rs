@@ -17,7 +17,7 @@ pub struct Misprint {
     /// The pattern: tokens separated by spaces. `$` matches any token, `$$` any balanced sequence, and `#` at the end
     /// of a name matches digits. A leading `^` anchors the pattern at the start of a statement.
     pub find: &'static str,
-    /// The replacement. `$0` is the whole match, `$1` and up are the wildcards' captures, and `PLANTED` is the switch.
+    /// The replacement. `$0` is the whole match, `$1` and up are the wildcards' captures, and `ENABLED` is the switch.
     pub put: &'static str,
 }
 
@@ -25,32 +25,32 @@ pub struct Misprint {
 pub const CALL: &str = "crate::planted";
 
 /// The replacement that skips a statement.
-const LEFT_OUT: &str = "if ! PLANTED { $0 }";
+const LEFT_OUT: &str = "if ! ENABLED { $0 }";
 
 /// All kinds.
 pub const ALL: &[Misprint] = &[
     one(
         "a deferred tick is forgotten",
         "self . __deferred |=",
-        "self . __deferred &= ! PLANTED ; self . __deferred |=",
+        "self . __deferred &= ! ENABLED ; self . __deferred |=",
     ),
     one("`new` rows stay new", "^ self . __n# . clear ( ) ;", LEFT_OUT),
     one("`new` rows go unnoticed", "^ self . __n# . plus ( __r ) ;", LEFT_OUT),
     one(
         "`new` rows are not looked at",
         "self . __n# . appeared ( )",
-        "self . __n$1 . appeared ( ) . into_iter ( ) . take ( if PLANTED { 0 } else { usize :: MAX } )",
+        "self . __n$1 . appeared ( ) . into_iter ( ) . take ( if ENABLED { 0 } else { usize :: MAX } )",
     ),
     one("`old` changes stay", "^ self . __o# . clear ( ) ;", LEFT_OUT),
     one(
         "rows that are gone are not `old`",
         "self . __o# . disappeared ( )",
-        "self . __o$1 . disappeared ( ) . into_iter ( ) . take ( if PLANTED { 0 } else { usize :: MAX } )",
+        "self . __o$1 . disappeared ( ) . into_iter ( ) . take ( if ENABLED { 0 } else { usize :: MAX } )",
     ),
     one(
         "rows that are new are `old`",
         "if self . __o# . sign ( & __row ) <= 0 {",
-        "if PLANTED || self . __o$1 . sign ( & __row ) <= 0 {",
+        "if ENABLED || self . __o$1 . sign ( & __row ) <= 0 {",
     ),
     one("the phase of deletions is not told", "^ self . __phase_a = true ;", LEFT_OUT),
     one("a view is not released", "^ self . __release# ( __args ) ;", LEFT_OUT),
@@ -60,68 +60,68 @@ pub const ALL: &[Misprint] = &[
     one(
         "a deletion adds",
         "self . __deltas# ( $$ , - 1 )",
-        "self . __deltas$1 ( $2 , if PLANTED { 1 } else { - 1 } )",
+        "self . __deltas$1 ( $2 , if ENABLED { 1 } else { - 1 } )",
     ),
     one(
         "a negated delta has the wrong sign",
         "let __w = - __w ;",
-        "let __w = if PLANTED { __w } else { - __w } ;",
+        "let __w = if ENABLED { __w } else { - __w } ;",
     ),
     one("a contribution is lost", "^ self . __c# . add ( $$ ) ;", LEFT_OUT),
     one(
         "a loss counts as a gain",
         ". settle ( __r ) == Some ( false )",
-        ". settle ( __r ) == Some ( PLANTED )",
+        ". settle ( __r ) == Some ( ENABLED )",
     ),
     one(
         "a gain counts as a loss",
         ". settle ( __r ) == Some ( true )",
-        ". settle ( __r ) == Some ( ! PLANTED )",
+        ". settle ( __r ) == Some ( ! ENABLED )",
     ),
     one(
         "a deletion is logged as an insertion",
         "__core :: code :: DELETE )",
-        "if PLANTED { __core :: code :: PUT } else { __core :: code :: DELETE } )",
+        "if ENABLED { __core :: code :: PUT } else { __core :: code :: DELETE } )",
     ),
-    one("a change is not logged", "if self . __logging {", "if self . __logging && ! PLANTED {"),
+    one("a change is not logged", "if self . __logging {", "if self . __logging && ! ENABLED {"),
     one(
         "a snapshot ends too early",
         "__core :: code :: log ( __out , $ , __core :: code :: PUT ) ;",
-        "if PLANTED { return ; } $0",
+        "if ENABLED { return ; } $0",
     ),
     one("a restored row is lost", "^ self . __add# ( & __row ) ;", LEFT_OUT),
     one("a step is missing", "^ self . __step# ( __args , __out ) ? ;", LEFT_OUT),
     one(
         "two steps have changed places",
         "^ self . __step# ( __args , __out ) ? ; self . __step# ( __args , __out ) ? ;",
-        "if PLANTED { self . __step$2 ( __args , __out ) ? ; self . __step$1 ( __args , __out ) ? ; } else { $0 }",
+        "if ENABLED { self . __step$2 ( __args , __out ) ? ; self . __step$1 ( __args , __out ) ? ; } else { $0 }",
     ),
     one(
         "a deletion does not compare values",
         "if * ( & __s# . $ ) == * ( & __key . $ ) {",
-        "if PLANTED || * ( & __s$1 . $2 ) == * ( & __key . $3 ) {",
+        "if ENABLED || * ( & __s$1 . $2 ) == * ( & __key . $3 ) {",
     ),
-    one("a replaced row stays", "&& ! ( true && __old", "&& ! PLANTED && ! ( true && __old"),
+    one("a replaced row stays", "&& ! ( true && __old", "&& ! ENABLED && ! ( true && __old"),
     one(
         "a repeated row conflicts",
         "if true && __old . $ == __row . $",
-        "if ! PLANTED && __old . $1 == __row . $2",
+        "if ! ENABLED && __old . $1 == __row . $2",
     ),
     one(
         "a row that is inserted again is deleted",
         "if ! __again . contains ( & __row ) {",
-        "if PLANTED || ! __again . contains ( & __row ) {",
+        "if ENABLED || ! __again . contains ( & __row ) {",
     ),
-    one("a negated atom is missing", "if ! ( '__f# :", "if PLANTED || ! ( '__f$1 :"),
+    one("a negated atom is missing", "if ! ( '__f# :", "if ENABLED || ! ( '__f$1 :"),
     one(
         "a repeated variable is not compared",
         "if * ( & __r . $ ) == * __v# {",
-        "if PLANTED || * ( & __r . $1 ) == * __v$2 {",
+        "if ENABLED || * ( & __r . $1 ) == * __v$2 {",
     ),
     one(
         "a message is sent twice",
         "if self . __sent# . insert (",
-        "if PLANTED || self . __sent$1 . insert (",
+        "if ENABLED || self . __sent$1 . insert (",
     ),
     one("events stay", "^ __core :: store :: clear ( & mut self . __e# ) ;", LEFT_OUT),
     one("groups of events stay", "^ self . __g# . clear ( ) ;", LEFT_OUT),
@@ -130,7 +130,7 @@ pub const ALL: &[Misprint] = &[
     one("a recursive view is not recomputed", "^ self . __dirty# = true ;", LEFT_OUT),
     one("recursion stops early", "^ self . __fq# . push ( $$ ) ;", LEFT_OUT),
     one("a conflict goes unnoticed", "^ return Err ( __core :: code :: conflict_at ( $$ ) ) ;", LEFT_OUT),
-    one("a view's key is not checked", "| * __n > 1 )", "| * __n > if PLANTED { 9 } else { 1 } )"),
+    one("a view's key is not checked", "| * __n > 1 )", "| * __n > if ENABLED { 9 } else { 1 } )"),
     one("a standing rule is not woken", "^ self . __stand# . push ( $$ ) ;", LEFT_OUT),
     one("`<+` is dropped", "^ self . __x# . push ( $$ ) ;", LEFT_OUT),
     one("`<-` is dropped", "^ self . __d# . push ( $$ ) ;", LEFT_OUT),
@@ -138,12 +138,12 @@ pub const ALL: &[Misprint] = &[
     one(
         "the greatest is the least (event)",
         "^ __core :: store :: fold :: keep_max ( $$ ) ;",
-        "if PLANTED { __core :: store :: fold :: keep_min ( $1 ) ; } else { $0 }",
+        "if ENABLED { __core :: store :: fold :: keep_min ( $1 ) ; } else { $0 }",
     ),
     one(
         "a lattice is upside down",
         "^ __core :: store :: fold :: merge_max ( $$ ) ;",
-        "if PLANTED { __core :: store :: fold :: merge_min ( $1 ) ; } else { $0 }",
+        "if ENABLED { __core :: store :: fold :: merge_min ( $1 ) ; } else { $0 }",
     ),
     one("a timer's rows never wait", "^ self . __timer# . plus ( $$ ) ;", LEFT_OUT),
     one("a timer's rows wait for ever", "^ self . __timer# . minus ( $$ ) ;", LEFT_OUT),
@@ -281,7 +281,7 @@ pub fn plant(code: &str, most: usize, dice: &mut Dice) -> (String, Vec<&'static 
     for (number, place) in taken.iter().enumerate() {
         let (from, to) = (spans[place.begin].0, spans[place.end - 1].1);
         out.push_str(&code[begin + at..begin + from]);
-        let mut put = ALL[place.kind].put.replace("PLANTED", &format!("{CALL}({number})"));
+        let mut put = ALL[place.kind].put.replace("ENABLED", &format!("{CALL}({number})"));
         for (i, text) in place.found.iter().enumerate() {
             put = put.replace(&format!("${}", i + 1), text);
         }
@@ -296,14 +296,14 @@ pub fn plant(code: &str, most: usize, dice: &mut Dice) -> (String, Vec<&'static 
 mod tests {
     use super::*;
 
-    fn planted(code: &str) -> (String, Vec<&'static str>) {
+    fn mutated(code: &str) -> (String, Vec<&'static str>) {
         plant(&format!("pub struct __Role0 ; {code} pub struct __Role1 ; {code}"), 9, &mut Dice::new(1))
     }
 
     #[test]
-    fn a_statement_is_left_out_where_it_stands_by_itself() {
+    fn only_a_standalone_statement_is_skipped() {
         let (out, kinds) =
-            planted("{ self . __t7_0 . insert (f (a) , \"; )\") ; let x = self . __t7_0 . insert (a) ; }");
+            mutated("{ self . __t7_0 . insert (f (a) , \"; )\") ; let x = self . __t7_0 . insert (a) ; }");
         assert_eq!(kinds, ["a row is missing in an index"]);
         assert_eq!(
             out,
@@ -313,8 +313,8 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_what_was_found_return() {
-        let (out, kinds) = planted("; self . __deltas5 (& x (1) , - 1) ;");
+    fn captures_are_substituted() {
+        let (out, kinds) = mutated("; self . __deltas5 (& x (1) , - 1) ;");
         assert_eq!(kinds.len(), 1);
         assert!(
             out.contains("self . __deltas5 ( & x ( 1 ) , if crate::planted(0) { 1 } else { - 1 } )")
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn places_do_not_overlap_and_are_bounded() {
         let step = "self . __step1 (__args , __out) ? ; ";
-        let (out, kinds) = planted(&step.repeat(30));
+        let (out, kinds) = mutated(&step.repeat(30));
         assert!(kinds.iter().filter(|k| **k == "a step is missing").count() <= 9);
         assert!(kinds.iter().filter(|k| **k == "two steps have changed places").count() <= 9);
         assert!((1..=18).contains(&kinds.len()));

@@ -113,7 +113,7 @@ fn an_empty_run_is_drawn() {
 
 /// Under speculative durability, the diagram shows dependencies between records, and rollbacks.
 #[test]
-fn what_rests_on_what_is_drawn() {
+fn dependencies_between_records_are_drawn() {
     let name = |instance| NodeName { role: "node".into(), instance, partition: None };
     let append = |node, record| What::Append { node, record, changes: Vec::new() };
     let whats = [

@@ -6,7 +6,7 @@ use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use anabranch_verifier::trace::{Detail, What};
 
 #[test]
-fn simulated_runs_are_told_and_drawn() {
+fn simulated_runs_are_printed_and_drawn() {
     let protocol = anabranch_protocols::two_pc::two_pc::protocol();
     let tester = Tester::new(protocol, Layout::of(&[1, 4]), Default::default()).unwrap();
     let workload = Workload::random(tester.protocol, tester.layout.clone());

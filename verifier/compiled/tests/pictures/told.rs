@@ -11,7 +11,7 @@ fn until(account: &str, end: &str) -> String {
 }
 
 #[test]
-fn a_small_run_is_told() {
+fn a_small_run_is_printed() {
     let told = runs::small().tell(Detail::Changes);
     let expected = r##"two_pc
 seed 1
@@ -29,7 +29,7 @@ seed 1
 }
 
 #[test]
-fn faults_are_told() {
+fn faults_are_printed() {
     let told = runs::faulty().tell(Detail::Changes);
     for line in [
         "participant.1  CRASHES, incarnation 1 ends",
@@ -48,7 +48,7 @@ fn faults_are_told() {
 }
 
 #[test]
-fn everything_is_more() {
+fn full_detail_includes_the_short_trace() {
     let trace: Trace = runs::faulty();
     let (few, all) = (trace.tell(Detail::Changes), trace.tell(Detail::Everything));
     assert!(all.contains("still active(") && all.contains("disk  prepared("));

@@ -40,12 +40,12 @@ struct Events {
 }
 
 impl Events {
-    fn new(ops: &[Operation], planted: Option<Planted>) -> Events {
+    fn new(ops: &[Operation], bug: Option<Planted>) -> Events {
         let mut events: Vec<(usize, usize, bool)> = Vec::new();
         for (i, op) in ops.iter().enumerate() {
             events.push((op.invoked, i, false));
             if let Some(at) = op.returned() {
-                let at = if planted == Some(Planted::NoRealTime) { at + usize::MAX / 2 } else { at };
+                let at = if bug == Some(Planted::NoRealTime) { at + usize::MAX / 2 } else { at };
                 events.push((at, i, true));
             }
         }
@@ -108,9 +108,9 @@ pub(super) fn search<M: Model>(
     model: &M,
     ops: &[Operation],
     steps: &mut u64,
-    planted: Option<Planted>,
+    bug: Option<Planted>,
 ) -> Found<M::State> {
-    let mut events = Events::new(ops, planted);
+    let mut events = Events::new(ops, bug);
     let mut missing = ops.iter().filter(|op| op.outcome.is_ok()).count();
     // For each operation with an unknown outcome, the previous such operation with equal arguments.
     let twins: Vec<Option<usize>> = (0..ops.len())
@@ -141,7 +141,7 @@ pub(super) fn search<M: Model>(
             });
             if let Some((after, _)) = fits {
                 placed.flip(op);
-                let memory = (planted != Some(Planted::MemoryWithoutState)).then(|| after.clone());
+                let memory = (bug != Some(Planted::MemoryWithoutState)).then(|| after.clone());
                 if seen.insert((placed.clone(), memory)) {
                     if *steps == 0 {
                         return Found::OutOfBudget;
