@@ -1,4 +1,4 @@
-//! Tests of the `command` command.
+//! Tests of the `planted` command.
 
 #[cfg(unix)]
 #[test]

@@ -379,7 +379,7 @@ fn an_acceptor_needs_all_its_partitions() {
     assert_eq!(outcome.violation, None);
     let ends: Vec<_> =
         outcome.calls.iter().map(|call| (matches!(call.end, End::Ok(_)), call.ended_us < long)).collect();
-    assert_eq!(ends, [(false, true), (true, true)], "the membership change is refused, and the command answered");
+    assert_eq!(ends, [(false, true), (true, true)], "the change is refused, and the command answered");
 }
 
 /// If the acceptor became a member before it had recovered, one more lost disk would leave two of four permanently.

@@ -197,8 +197,8 @@ impl Tester {
 
     /// Whether a property is built in or declared by the protocol, and so needs no check written in Rust.
     pub(super) fn is_built_in(&self, property: &str) -> bool {
-        const OWED: &str = "answered broken fate interpreter log no-value once panic recovery repeated wire";
-        OWED.split(' ').any(|name| name == property)
+        const BUILT_IN: &str = "answered broken fate interpreter log no-value once panic recovery repeated wire";
+        BUILT_IN.split(' ').any(|name| name == property)
             || self.ir.invariants.iter().any(|own| own.name == property)
     }
 
