@@ -1,6 +1,6 @@
-//! Random programs on interpreter and plan executor, and planted faults that they must give away.
+//! Runs random programs on the interpreter and the plan executor, and checks that they expose injected bugs.
 //!
-//! Bounded by counts, not by time. Longer campaigns are run by hand: see `src/bin/campaign.rs`.
+//! The tests are bounded by counts, not by time. For longer campaigns, see `campaigns/src/bin/campaign.rs`.
 
 use anabranch_campaigns::campaign::faults::Fault;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
@@ -9,7 +9,7 @@ use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
 use anabranch_core::value::Value;
 use anabranch_verifier::engine::{ROWS, is_endless};
 
-/// Constructs that must have derived something in a campaign of this size; one that did not is not a pass.
+/// Constructs that must derive a row in a campaign of this size.
 const MUST_DERIVE: &[&str] = &[
     "!new",
     "!old",
@@ -101,7 +101,7 @@ const MUST_DERIVE: &[&str] = &[
     "view, several rules",
 ];
 
-/// Constructs whose rows must also have gone: deleted, replaced or retracted.
+/// Constructs that must also lose a row: deleted, replaced or retracted.
 const MUST_TAKE: &[&str] = &[
     "!old",
     "!r with _",
@@ -169,17 +169,17 @@ fn executor_and_interpreter_agree() {
 }
 
 #[test]
-fn planted_faults_are_noticed() {
+fn injected_bugs_are_detected() {
     let options = Options { programs: 3000, seed: 1, ..Options::default() };
-    let planted = plant(Fault::ALL, &options);
-    let missed: Vec<Fault> = planted.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
+    let results = plant(Fault::ALL, &options);
+    let missed: Vec<Fault> = results.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
     assert!(missed.is_empty(), "not noticed: {missed:?}");
 }
 
-/// Found by a campaign: `v(0, ..)` holds because of `kv.next(0)`, which the machine takes away before the recursive
-/// stratum of `t` and `v` begins. Nothing may be derived from it any more.
+/// `v(0, ..)` holds because of `kv.next(0)`, which the state machine retracts before the recursive stratum of `t` and
+/// `v` begins. That stratum must derive nothing from the retracted row.
 #[test]
-fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
+fn a_recursive_stratum_does_not_see_retracted_rows() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;
         at node {
             table t(x: u64, y: u64);
@@ -199,9 +199,9 @@ fn what_lower_strata_took_away_is_gone_in_a_recursive_stratum() {
     assert_eq!(ran.difference, None);
 }
 
-/// Every new id makes another one within the tick. Both evaluators must give up, and say why.
+/// Every new id derives another one within the tick. Both evaluators must abort the tick, and report why.
 #[test]
-fn a_tick_without_end_is_broken_off_by_both() {
+fn both_engines_abort_an_endless_tick() {
     let text = "protocol p; role node; role peer; message m(x: u64) to node;
         at node { table t(id: Id); t(unique()) <= m(_); t(unique()) <= m(_), t(id); }";
     let step = Step { arrived: vec![("m".into(), vec![Value::Int(5)])], ..Step::idle() };

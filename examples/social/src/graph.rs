@@ -1,34 +1,34 @@
-//! Who follows whom.
+//! The follower graph.
 
 use anabranch_workflows::{Ctx, Table, Tx, Workflow};
 use std::collections::BTreeSet;
 
-/// `(who, whom)`: from now on, who reads what whom posts.
+/// Takes `(follower, author)`, and subscribes the follower to the author's future posts.
 pub const FOLLOW: Workflow<(String, String), ()> = Workflow::new("follow");
-/// The contrary.
+/// Reverses [`FOLLOW`].
 pub const UNFOLLOW: Workflow<(String, String), ()> = Workflow::new("unfollow");
-/// Has this user be followed by all of these, and nobody else.
+/// Replaces a user's whole set of followers.
 pub const GATHER: Workflow<(String, BTreeSet<String>), ()> = Workflow::new("gather");
 
 const FOLLOWERS: Table<String, BTreeSet<String>> = Table::new("followers");
 
-pub(crate) async fn follow(mut ctx: Ctx, (who, whom): (String, String)) {
+pub(crate) async fn follow(mut ctx: Ctx, (follower, author): (String, String)) {
     let mut tx = ctx.begin();
-    tx.update(FOLLOWERS, whom, |followers| followers.insert(who)).await;
+    tx.update(FOLLOWERS, author, |followers| followers.insert(follower)).await;
     tx.commit().await;
 }
 
-pub(crate) async fn unfollow(mut ctx: Ctx, (who, whom): (String, String)) {
+pub(crate) async fn unfollow(mut ctx: Ctx, (follower, author): (String, String)) {
     let mut tx = ctx.begin();
-    tx.update(FOLLOWERS, whom, |followers| followers.remove(&who)).await;
+    tx.update(FOLLOWERS, author, |followers| followers.remove(&follower)).await;
     tx.commit().await;
 }
 
-pub(crate) async fn gather(mut ctx: Ctx, (whom, followers): (String, BTreeSet<String>)) {
-    ctx.put(FOLLOWERS, whom, followers).await;
+pub(crate) async fn gather(mut ctx: Ctx, (author, followers): (String, BTreeSet<String>)) {
+    ctx.put(FOLLOWERS, author, followers).await;
 }
 
-/// Who follows somebody. Nobody begins or ceases to until the transaction is over.
-pub async fn followers(tx: &mut Tx<'_>, whom: &str) -> BTreeSet<String> {
-    tx.get(FOLLOWERS, whom).await.unwrap_or_default()
+/// A user's followers. The set cannot change until the transaction ends.
+pub async fn followers(tx: &mut Tx<'_>, author: &str) -> BTreeSet<String> {
+    tx.get(FOLLOWERS, author).await.unwrap_or_default()
 }

@@ -1,11 +1,11 @@
-//! Every program of the batch, random or once compiled wrongly, compiled and interpreted side by side on random inputs.
+//! Runs every program of the batch (random or regression) compiled and interpreted, side by side, on random inputs.
 
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::random::Dice;
 
 #[test]
-fn compiled_programs_do_as_the_interpreter_says() {
+fn compiled_programs_match_the_interpreter() {
     let (mut ticks, mut failures) = (0, Vec::new());
     for (name, seed, text, descriptor) in anabranch_batch::PROGRAMS {
         let program = Program::new(text).unwrap_or_else(|e| panic!("{name}: {e}"));

@@ -1,7 +1,7 @@
-//! `held` parts: what they send waits until the part that they feed has taken what it says.
+//! `held` parts: their outputs wait until the part that they feed has processed its input from them.
 //!
-//! A small scope is compared with the undivided node exhaustively, with a crash; two-phase commit with an ender runs in the
-//! simulator with all faults. Without the word the comparison must find the difference.
+//! A small scope with a crash is compared exhaustively with the unsplit node. Without `held`, the comparison must find
+//! a difference. Two-phase commit with an `ender` part runs in the simulator under all faults.
 
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
@@ -11,7 +11,7 @@ use anabranch_verifier::sim::checks::AtomicCommit;
 use anabranch_verifier::sim::{Faults, Shape, Tester, Workload};
 use anabranch_verifier::world::{Call, Scope, System};
 
-/// What was set and answered, whoever asks afterwards reads.
+/// A `get` sees every `set` that was acknowledged before it.
 const WHOLE: &str = "protocol p; role c;
     request set(x: u64) -> () at c; request get() -> (x: u64) at c;
     at c {
@@ -48,7 +48,7 @@ fn of(base: &str, derived: &str, crashes: u32, clients: &[&[(&str, &[i128])]]) -
 }
 
 #[test]
-fn what_was_answered_has_been_taken() {
+fn an_acknowledged_write_is_visible() {
     let script: &[&[(&str, &[i128])]] = &[&[("set", &[1]), ("get", &[])]];
     for crashes in [0, 1] {
         let compared = exhaustive(&pair(", held", crashes, script), Budget::default()).expect("worlds");
@@ -59,9 +59,9 @@ fn what_was_answered_has_been_taken() {
     assert!(compared.verdict.refuted(), "{compared}");
 }
 
-/// The item `first-tick`: what crosses in a later tick is not waited for by what the first one answers.
+/// The precondition `first-tick`: a response of the first tick does not wait for messages of a later tick.
 #[test]
-fn what_crosses_later_is_not_waited_for() {
+fn responses_do_not_wait_for_later_ticks() {
     let base = WHOLE.replace("heard(x) <= set", "heard(x) <+ set");
     let late = "event soon(x: u64); soon(x) <+ set(_, x); heard(x) @ me <~ soon(x);";
     let derived = parts(", held").replace("heard(x) @ me <~ set(_, x);", late);
@@ -70,9 +70,9 @@ fn what_crosses_later_is_not_waited_for() {
     assert!(compared.verdict.refuted(), "{compared}");
 }
 
-/// The item `kept`: a unit that a crash takes is missing beside what its tick wrote durably.
+/// The precondition `kept`: a crash can lose a forwarded message, while the durable writes of the same tick survive.
 #[test]
-fn what_feeds_may_keep_nothing() {
+fn a_held_part_must_not_have_durable_state() {
     let kept = "request was() -> () at c;
         at c { durable table seen(x: u64); seen(x) <= set(_, x); reply was(r) <~ was(r), seen(_);";
     let at = |text: &str| text.replace("var top", "durable var top").replacen("at c {", kept, 1);
