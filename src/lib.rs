@@ -44,7 +44,7 @@ mod http_flags;
 mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
-#[cfg(feature = "protocols")]
+#[cfg(feature = "tools")]
 pub mod library;
 #[cfg(feature = "protocols")]
 mod log;

@@ -1,15 +1,17 @@
 //! The protocols that the installed command ships with.
 
-use anabranch::core::node::Protocol;
-use anabranch_protocols::micro::{
-    cohash, cohash_scaled, dependencies, dependencies_scaled, functional, functional_scaled, independent,
-    independent_scaled, monotone, monotone_scaled, partial, partial_scaled, state_machine,
-    state_machine_scaled,
-};
-use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
+pub(crate) mod checks;
 
 /// All protocols of the library.
-pub fn protocols() -> Vec<&'static dyn Protocol> {
+#[cfg(feature = "protocols")]
+pub fn protocols() -> Vec<&'static dyn anabranch::core::node::Protocol> {
+    use anabranch_protocols::micro::{
+        cohash, cohash_scaled, dependencies, dependencies_scaled, functional, functional_scaled, independent,
+        independent_scaled, monotone, monotone_scaled, partial, partial_scaled, state_machine,
+        state_machine_scaled,
+    };
+    use anabranch_protocols::{craq, multi_paxos, primary_backup, two_pc, voting};
+
     vec![
         two_pc::two_pc::protocol(),
         two_pc::two_pc_scaled::two_pc_scaled::protocol(),

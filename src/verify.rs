@@ -1,47 +1,34 @@
 //! `anabranch verify`: tests a protocol by deterministic simulation, by model checking, or against its original.
 
+mod report;
+mod scope;
+
 use crate::Protocols;
 use crate::args::Verify;
 use crate::deployment::named;
 use crate::exit::{CommandError, Exit, Result};
+use crate::library::checks::{usual_checks, usual_workload};
 use crate::source;
-use anabranch::core::node::{Layout, ParamInfo, Protocol};
-use anabranch::core::value::Value;
-use anabranch::deploy::{Deployment, parse_param};
-use anabranch_dsl::ir::{Protocol as Rules, RoleId};
-use anabranch_verifier::check::models::Builtin;
+use anabranch::core::node::{ParamInfo, Protocol};
+use anabranch_dsl::ir::Protocol as Rules;
 use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
 use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::explore::ENDLESS;
 use anabranch_verifier::explore::command::{Told, Wanted, asked};
-use anabranch_verifier::sim::campaign::{Failure, Options, Progress, Report, campaign};
-use anabranch_verifier::sim::checks::AtomicCommit;
+use anabranch_verifier::sim::campaign::{Options, Progress, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
-use anabranch_verifier::sim::kv::{self, Linearizable};
-use anabranch_verifier::sim::pace::longest_timer;
-use anabranch_verifier::sim::{CheckMaker, Faults, Kind, Shape, Tester, Workload};
+use anabranch_verifier::sim::{Faults, Kind, Shape, Tester};
 use anabranch_verifier::workload::Request;
 use anabranch_verifier::world::system::rules_of;
-use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
+use report::{bar, print_report, save, show, slow, to_json};
+use scope::{clients, instances, keys, limits, params, partitions, scope, set_default};
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
-
-/// The hint to print if a campaign takes long.
-fn slow(tester: &Tester) -> String {
-    let timers = longest_timer(tester.ir(), &tester.params).map_or(String::new(), |(time, name)| {
-        format!("\n  long timers (`{name}` starts at {time:?}) and long `within` bounds make runs longer: shorten them, with `--param NAME=VALUE` if they are params")
-    });
-    format!(
-        "still running\n  use fewer `--seeds` to finish sooner, or `--compare 0` to skip the slow comparison with the interpreter{timers}"
-    )
-}
 
 /// Runs the subcommand.
 pub fn run(args: &Verify, protocols: &Protocols) -> Result {
@@ -240,226 +227,8 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     })
 }
 
-/// The name of `protocol` if it belongs to the library. Empty for a user's protocol, which may have the same name.
-fn in_library(protocol: &dyn Protocol) -> &str {
-    let home = protocol.module().strip_prefix("anabranch_").and_then(|path| path.split("::").next());
-    if home.is_some_and(|home| protocol.name().starts_with(home)) { protocol.name() } else { "" }
-}
-
-/// The checks of client histories that the library's protocols get in addition to their own properties.
-pub fn usual_checks(protocol: &dyn Protocol) -> Vec<CheckMaker> {
-    match in_library(protocol) {
-        "two_pc" | "two_pc_scaled" | "two_pc_ender" => {
-            vec![AtomicCommit::maker("commit", "applied", 1, "participant")]
-        }
-        "multi_paxos" | "multi_paxos_scaled" | "multi_paxos_sharded" => {
-            vec![Linearizable::of(kv::Store, &["submit", "read"])]
-        }
-        "primary_backup" => vec![Linearizable::of(kv::Store, &["submit"])],
-        "craq" => vec![Linearizable::of(Builtin::Map, &["put", "get"])],
-        _ => Vec::new(),
-    }
-}
-
-/// The default workload: specific requests for the library's protocols, and random arguments for any other protocol.
-pub fn usual_workload(
-    protocol: &dyn Protocol,
-    layout: Arc<Layout>,
-    params: &BTreeMap<String, Value>,
-) -> Workload {
-    match in_library(protocol) {
-        "multi_paxos" | "multi_paxos_scaled" | "multi_paxos_sharded" | "primary_backup" => {
-            let reads = protocol.requests().iter().any(|request| request.name == "read");
-            Workload::of(protocol, layout, if reads { kv::commands_and_reads() } else { kv::commands() })
-        }
-        "craq" => Workload::of(protocol, layout, kv::puts_and_gets()),
-        _ => Workload::with_params(protocol, layout, params),
-    }
-}
-
-/// The layout, the params, and the [speculation settings](Shape::deployed) of the deployment file, if it has any.
-type Setting = (Layout, BTreeMap<String, Value>, Option<(u64, bool)>);
-
-fn scope(args: &Verify, protocol: &'static dyn Protocol, rules: &Rules) -> Result<Setting> {
-    if let Some(path) = &args.deployment {
-        let deployment = Deployment::load(path, protocol).map_err(|e| CommandError::usage(e.to_string()))?;
-        let (layout, speculates) = (deployment.layout(), deployment.speculates(protocol));
-        let roles =
-            (0..layout.roles.len().min(63) as u16).filter(|role| !speculates[layout.first(*role) as usize]);
-        let deployed = (roles.map(|role| 1 << role).sum(), deployment.syncs.cut_off.is_some());
-        let params = params(args, &[protocol], deployment.params)?;
-        return Ok(((*layout).clone(), params, speculates.contains(&true).then_some(deployed)));
-    }
-    let params = params(args, &[protocol], BTreeMap::new())?;
-    let mut layout = usual_layout(protocol, &instances(rules, args)?, &params);
-    let infos = protocol.role_infos();
-    let partitions = partitions(rules, args)?;
-    for (role, info) in infos.iter().enumerate() {
-        if let Some(whole) = info.whole {
-            layout.roles[role].instances = layout.roles[usize::from(whole)].instances;
-        }
-        if info.partitioned {
-            let given = if protocol.is_sharded() {
-                partitions.values().max()
-            } else {
-                partitions.get(protocol.roles()[role])
-            };
-            layout.roles[role].partitions = given.copied().unwrap_or(2);
-        }
-    }
-    // A protocol may require that a role has exactly one partition.
-    let problems = |layout: &Layout| protocol.check(layout, &params).len();
-    for role in (0..infos.len()).filter(|role| !partitions.contains_key(protocol.roles()[*role])) {
-        let mut one = layout.clone();
-        one.roles[role].partitions = 1;
-        if problems(&one) < problems(&layout) {
-            layout = one;
-        }
-    }
-    Ok((layout, params, None))
-}
-
-/// Adds the values of `--param` to `all`. Fails if a param has neither a value nor a default.
-fn params(
-    args: &Verify,
-    protocols: &[&dyn Protocol],
-    mut all: BTreeMap<String, Value>,
-) -> Result<BTreeMap<String, Value>> {
-    for given in &args.param {
-        let parsed =
-            protocols.iter().map(|protocol| parse_param(*protocol, given)).reduce(|one, other| one.or(other));
-        all.extend(parsed.transpose().map_err(|e| CommandError::usage(format!("--param: {e}")))?);
-    }
-    let mut declared = protocols.iter().flat_map(|protocol| protocol.params());
-    match declared.find(|param| param.default.is_none() && !all.contains_key(param.name)) {
-        Some(ParamInfo { name, ty, .. }) => Err(CommandError::usage(format!(
-            "the param `{name}: {ty}` has no default\n  help: set it with `--param {name}=VALUE`"
-        ))),
-        None => Ok(all),
-    }
-}
-
-/// The default layout for roles that are not in `given`: three instances per role. A role that serves requests alone
-/// gets one instance, or two if messages to other roles name its instances.
-fn usual_layout(
-    protocol: &dyn Protocol,
-    given: &BTreeMap<String, u32>,
-    params: &BTreeMap<String, Value>,
-) -> Layout {
-    let ir = rules_of(protocol, params).ok();
-    let wanted = |role: usize| match (&ir, RoleId(role as u32)) {
-        (Some(ir), role) if ir.serves_alone(role) => 1 + u32::from(ir.is_named_to_others(role)),
-        _ => 3,
-    };
-    let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));
-    let permitted = permitted.unwrap_or_default();
-    let size = |role: usize| permitted.get(protocol.roles()[role]).copied().unwrap_or_else(|| wanted(role));
-    let layout = Layout::of(&(0..protocol.roles().len()).map(size).collect::<Vec<u32>>());
-    // A `require` that calls functions cannot be solved, so try candidate layouts.
-    let with_one = |role: usize| {
-        let mut layout = layout.clone();
-        layout.roles[role].instances = 1;
-        layout
-    };
-    let free = (0..protocol.roles().len()).filter(|role| !given.contains_key(protocol.roles()[*role]));
-    let fits = |layout: &Layout| protocol.check(layout, params).is_empty();
-    [layout.clone()].into_iter().chain(free.map(with_one)).find(fits).unwrap_or(layout)
-}
-
-/// Parses `NAME=N`, as in `role=3`.
-fn number(given: &str) -> Option<(&str, u32)> {
-    let (name, n) = given.split_once('=')?;
-    Some((name.trim(), n.trim().parse().ok()?))
-}
-
-/// Parses a list of `ROLE=N`, and checks that the roles exist.
-fn numbers(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
-    let mut all = BTreeMap::new();
-    for given in given {
-        let Some((role, n)) = number(given).filter(|&(_, n)| (1..=1000).contains(&n)) else {
-            return Err(CommandError::usage(format!(
-                "`{given}` is not a valid number of nodes: `--nodes` and `--partitions` take ROLE=N, such as role=3"
-            )));
-        };
-        let roles = Vec::from_iter(rules.roles.iter().map(|role| role.name.as_str()));
-        if !roles.contains(&role) {
-            let (name, roles) = (&rules.name, roles.join(", "));
-            return Err(CommandError::usage(format!(
-                "`{name}` has no role `{role}`\n  help: the roles are {roles}"
-            )));
-        }
-        all.insert(role.to_string(), n);
-    }
-    Ok(all)
-}
-
-/// The instances per role from `--nodes`.
-fn instances(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
-    let all = numbers(rules, &args.nodes)?;
-    let mut named = rules.roles.iter().filter(|role| all.contains_key(&role.name));
-    match named.find_map(|role| Some((&role.name, &rules.role(role.part_of?).name))) {
-        Some((part, whole)) => Err(CommandError::usage(format!(
-            "`{part}` is a part of `{whole}`, so it has the same number of instances\n  help: write `--nodes {whole}=N`, or `--partitions {part}=N`"
-        ))),
-        None => Ok(all),
-    }
-}
-
-/// The partitions per role from `--partitions`.
-fn partitions(rules: &Rules, args: &Verify) -> Result<BTreeMap<String, u32>> {
-    let all = numbers(rules, &args.partitions)?;
-    match rules.roles.iter().find(|role| !role.partitioned && all.get(&role.name) > Some(&1)) {
-        Some(role) => Err(CommandError::usage(format!(
-            "`{}` is not partitioned\n  help: use `--nodes` to give it more instances",
-            role.name
-        ))),
-        None => Ok(all),
-    }
-}
-
-/// The number of clients for `--exhaustive` or `--against`, if given. Each client needs at least one request.
-fn clients(args: &Verify) -> Result<Option<usize>> {
-    let requests = if args.ask.is_empty() { args.requests } else { Some(args.ask.len() as u32) };
-    match args.clients.zip(requests).filter(|(clients, requests)| clients > requests) {
-        Some((clients, n)) => Err(CommandError::usage(format!(
-            "{clients} clients need at least one request each, but the number of requests is {n}"
-        ))),
-        None => Ok(args.clients.map(|n| n as usize)),
-    }
-}
-
-/// Parses `--firings`: the maximum number of rows that fire per timer, as in `election=2`. `_` means all other timers.
-fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String, u32>> {
-    let wrong = |given: &String| {
-        format!("`{given}` is not a valid number of firings: write TIMER=N, such as timer=2")
-    };
-    let limit = |(timer, n): (&str, u32)| (timer.to_string(), n);
-    let named = given.iter().map(|g| number(g).map(limit).ok_or_else(|| CommandError::usage(wrong(g))));
-    let mut named = named.collect::<Result<BTreeMap<_, _>>>()?;
-    let others = named.remove("_").into_iter();
-    let others = others.flat_map(|n| timers(rules).into_iter().map(move |timer| (timer, n)));
-    Ok(others.chain(named).collect())
-}
-
-/// The keys that divide the protocol, from the rewriter. Deliveries with different keys commute.
-fn keys(protocol: &Rules) -> anabranch_verifier::explore::keys::Keys {
-    anabranch_rewriter::analysis::apart::apart(protocol).unwrap_or_default()
-}
-
 fn compiled_rules(protocol: &dyn Protocol) -> Result<Rules> {
     rules_of(protocol, &BTreeMap::new()).map_err(CommandError::usage)
-}
-
-/// Makes the value of a `--param` the default of that param. Returns whether `rules` has a param of that name.
-fn set_default(rules: &mut Rules, given: &str) -> Result<bool> {
-    let (name, text) = given.split_once('=').map_or(("", ""), |(name, text)| (name.trim(), text.trim()));
-    let Some(at) = rules.params.iter().position(|param| param.name == name) else { return Ok(false) };
-    // A string value needs no quotes.
-    let (param, mut values) = (&rules.params[at], text.parse().into_iter().chain([text.into()]));
-    let value = values.find_map(|value| source::constant(rules, param, &value));
-    let wrong = || CommandError::usage(format!("--param: `{text}` cannot be read as `{}`", param.ty.0));
-    rules.params[at].default = Some(value.ok_or_else(wrong)?);
-    Ok(true)
 }
 
 /// Model-checks or compares protocols from source files, without compiling them.
@@ -625,114 +394,4 @@ fn now_and_then(mut text: impl FnMut() -> Option<String> + Send + 'static) -> st
         }
     });
     working
-}
-
-fn bar(args: &Verify) -> ProgressBar {
-    if args.json || !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {msg}, {eta} to go");
-    ProgressBar::new(args.seeds.unwrap_or(1000)).with_style(style.expect("the template is well-formed"))
-}
-
-fn show(bar: &ProgressBar, progress: &Progress<'_>) {
-    match progress {
-        Progress::Ran { done, messages, elapsed, .. } if done.is_multiple_of(16) => {
-            let rate = *messages as f64 / elapsed.as_secs_f64().max(1e-3) / 1e3;
-            bar.set_message(format!("{rate:.0} thousand messages/s"));
-            bar.set_position(*done);
-        }
-        Progress::Smaller(run) => {
-            let (requests, faults) = (run.plan.requests(), run.plan.faults.len());
-            bar.set_message(format!(
-                "shrinking: {requests} requests, {faults} faults, {} messages",
-                run.messages
-            ));
-        }
-        Progress::Ran { .. } | Progress::Found(_) => {}
-    }
-}
-
-fn save(dir: &Path, tester: &Tester, failure: &Failure) -> Result<PathBuf> {
-    Counterexample::save(dir, tester, failure).map_err(|e| {
-        CommandError::failure(format!("a counterexample cannot be written to {}: {e}", dir.display()))
-    })
-}
-
-fn print_report(report: &Report, saved: Option<&Path>) {
-    println!("{report}");
-    for name in report.held.intersection(&report.sometimes) {
-        println!("held in some run: {name}");
-    }
-    for left in &report.left_out {
-        println!("left out: {left}");
-    }
-    const SHOWN: usize = 12;
-    for what in report.untried.iter().take(SHOWN) {
-        println!("not tried: {what}");
-    }
-    if report.untried.len() > SHOWN {
-        println!("not tried: {} more items; `--json` lists them all", report.untried.len() - SHOWN);
-    }
-    if report
-        .untried
-        .iter()
-        .any(|what| !what.starts_with("no message went from ") && !what.ends_with("`--param`"))
-    {
-        println!(
-            "  help: to reach rules that need specific request values, give `--arg NAME=VALUE` once per value\n  help: to try a crash at every tick, use `--exhaustive --crashes 1` (without speculation)"
-        );
-    }
-    for reason in &report.vacuous {
-        println!("vacuous: {reason}");
-    }
-    if let (Some(failure), Some(path)) = (&report.failure, saved) {
-        println!("\nviolated: {failure}");
-        // The installed command does not contain the protocols of a user's crate.
-        let command = if cfg!(feature = "protocols") { "anabranch" } else { "cargo anabranch" };
-        println!("\ncounterexample saved; replay it with\n  {command} replay {}", path.display());
-    } else if report.pass() {
-        println!("no violation found");
-    }
-}
-
-fn to_json(protocol: &dyn Protocol, report: &Report, saved: Option<&Path>) -> serde_json::Value {
-    let [ok, fail, unknown] = report.requests;
-    let failure = report.failure.as_ref().map(|failure| {
-        let (plan, violation) = failure.smallest();
-        json!({
-            "seed": failure.seed,
-            "property": violation.property,
-            "says": violation.text,
-            "events": failure.events,
-            "requests": plan.requests(),
-            "faults": plan.faults.len(),
-            "nodes": plan.layout.nodes(),
-            "file": saved.map(|path| path.display().to_string()),
-        })
-    });
-    json!({
-        "protocol": protocol.name(),
-        "verdict": match () {
-            () if report.failure.is_some() => "violated",
-            () if !report.vacuous.is_empty() => "vacuous",
-            () => "no violation found",
-        },
-        "passed": report.passed,
-        "messages": report.messages,
-        "ticks": report.ticks,
-        "compared": report.compared,
-        "virtual_s": report.span_us as f64 / 1e6,
-        "requests": { "answered": ok, "failed": fail, "unknown": unknown },
-        "faults_in_a_run": report.fault_counts.range(),
-        "answered_in_a_run": report.answered.range(),
-        "faults": report.faults.0.iter().map(|(k, n)| (k.name(), *n)).collect::<BTreeMap<_, _>>(),
-        "sometimes_held": report.held,
-        "left_out": report.left_out,
-        "not_tried": report.untried,
-        "vacuous": report.vacuous,
-        "elapsed_s": report.elapsed.as_secs_f64(),
-        "messages_per_s": report.rate(),
-        "failure": failure,
-    })
 }

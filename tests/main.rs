@@ -1,6 +1,7 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod against;
+mod alarms;
 mod cli;
 mod deploy;
 mod durability;

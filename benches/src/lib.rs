@@ -2,7 +2,6 @@
 //!
 //! - [`measure`]: closed-loop load, latency, CPU time per operation, and ratios. `anabranch bench` is built on it.
 //! - [`baseline`]: two-phase commit without the DSL.
-//! - [`votes`]: several implementations of vote counting.
 //!
 //! Measurements that take too long for a test are binaries. `docs/performance.md` shows their figures.
 
@@ -11,4 +10,3 @@ pub use anabranch_measure as measure;
 pub mod baseline;
 pub mod on_runtime;
 pub mod protocols;
-pub mod votes;

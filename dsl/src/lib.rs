@@ -11,13 +11,17 @@
 
 pub mod graph;
 
+#[doc(hidden)]
 pub use anabranch_codegen as codegen;
 pub use anabranch_lang::{
-    Files, Outcome, diag, expand, ir, keys, parse_file, parse_file_with, parse_protocol, parse_protocol_with,
-    parse_str, plan, reparse, with_modules,
+    Files, Outcome, diag, ir, parse_file, parse_file_with, parse_protocol, parse_protocol_with, parse_str,
+    reparse, with_modules,
 };
+#[doc(hidden)]
+pub use anabranch_lang::{expand, keys, plan};
 
 /// Checks of a resolved protocol.
+#[doc(hidden)]
 pub mod check {
     pub use anabranch_lang::check::*;
 
@@ -61,6 +65,7 @@ pub mod fmt {
 }
 
 /// Names for generated relations, roles and variables.
+#[doc(hidden)]
 pub mod fresh {
     pub use anabranch_lang::fresh::*;
     pub use anabranch_lang::names::is_name;
@@ -73,6 +78,7 @@ pub mod print {
 }
 
 /// Name resolution and type inference.
+#[doc(hidden)]
 pub mod resolve {
     pub use anabranch_lang::expr as vars;
     pub use anabranch_lang::ir::number_leaves;
@@ -87,12 +93,14 @@ pub mod resolve {
 }
 
 /// Dependencies within a tick, and stratification.
+#[doc(hidden)]
 pub mod strata {
     pub use anabranch_lang::ir::query::{has_aggregate, head_exprs, head_exprs_mut};
     pub use anabranch_lang::strata::*;
 }
 
 /// The parser.
+#[doc(hidden)]
 pub mod syntax {
     pub use anabranch_lang::driver::{
         Outcome, parse_protocol, parse_protocol_with, parse_str, parse_str_with, reparse, with_modules,

@@ -31,13 +31,16 @@
 // `Against` is a large error type, but is built only once.
 #![allow(clippy::result_large_err)]
 
+#[doc(hidden)]
 pub mod analysis;
 pub mod asymmetric;
 pub mod carry;
 pub mod cohash;
 mod cut;
+#[doc(hidden)]
 pub mod cuts;
 mod decouple;
+#[doc(hidden)]
 pub mod dependencies;
 pub mod echo;
 pub mod explain;
@@ -45,12 +48,14 @@ pub mod functional;
 pub mod hoist;
 pub mod in_order;
 pub mod independent;
+#[doc(hidden)]
 pub mod keys;
 pub mod monotone;
 pub mod naming;
 mod obligations;
 pub mod partial;
 pub mod plan;
+#[doc(hidden)]
 pub mod routing;
 pub mod shard;
 pub mod split;

@@ -53,9 +53,11 @@ pub mod deploy;
 mod driver;
 pub mod embed;
 pub mod json;
+#[doc(hidden)]
 pub mod kept;
 pub mod launch;
 mod linger;
+#[doc(hidden)]
 pub mod logs;
 pub mod members;
 pub mod metrics;

@@ -244,7 +244,7 @@ impl<'a> Survey<'a> {
             let name = self.deployment.node_name(other);
             let Some(stats) = self.stats(other) else { return Some(format!("{name} does not respond")) };
             if let Some(alarm) = stats.alarms.first() {
-                return Some(format!("{name} raises an alarm: {alarm}"));
+                return Some(format!("{name} raises an alarm: {}", crate::metrics::displayed(alarm)));
             }
             let well = self.works(other, node) && self.writes(other);
             (!well).then(|| format!("{name} cannot write to its disk, or does not reach the others"))

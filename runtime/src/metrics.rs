@@ -2,6 +2,9 @@
 //!
 //! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
 
+mod alarms;
+
+pub use alarms::displayed;
 pub use anabranch_core::host::Counters;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Write as _};
@@ -174,7 +177,7 @@ impl NodeStats {
         if self.hangs() {
             return Err("its disk hangs".into());
         }
-        self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
+        self.alarms.first().map_or(Ok(()), |why| Err(displayed(why)))
     }
 
     /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.
@@ -222,10 +225,9 @@ impl NodeStats {
                 );
             }
         }
-        self.alarms
-            .iter()
-            .chain(&self.warnings)
-            .for_each(|why| say(&format!("cleared \"{why}\""), why.clone()));
+        for why in self.alarms.iter().chain(&self.warnings).map(|raised| displayed(raised)) {
+            say(&format!("cleared \"{why}\""), why);
+        }
         if self.in_doubt {
             let text = "its program broke its own rules in a state that may be rolled back: the node stalls \
                  until the nodes that it depends on confirm that state or roll it back";
@@ -236,6 +238,12 @@ impl NodeStats {
                  speculative nodes wait for it: add it again";
             say(name, format!("{name}, {text} (`anabranch replace`, `anabranch member add`)"));
         }
+        self.peer_problems(&mut say);
+        self.backpressure_problem(disk.waiting_bytes, &mut say);
+        troubles
+    }
+
+    fn peer_problems(&self, say: &mut impl FnMut(&str, String)) {
         // Without the arbiter no WAL commits, so do not blame the peers' disks.
         let away = |peer: &PeerStats| !peer.connected || peer.silent_ms >= SLOW_MS;
         let unvouched = self.peers.iter().any(|peer| peer.arbiter && away(peer));
@@ -270,6 +278,9 @@ impl NodeStats {
                 );
             }
         }
+    }
+
+    fn backpressure_problem(&self, unsynced: u64, say: &mut impl FnMut(&str, String)) {
         let slowest = self.peers.iter().filter(|peer| peer.connected).max_by_key(|peer| peer.queued_bytes);
         let queued = slowest.map_or(0, |peer| peer.queued_bytes);
         match (self.pressed, slowest, self.peers.iter().find(|peer| peer.pressed)) {
@@ -278,7 +289,7 @@ impl NodeStats {
                      check which node is unreachable or has a slow disk";
                 say(REQUESTS, text.into());
             }
-            (true, Some(peer), _) if queued > disk.waiting_bytes => {
+            (true, Some(peer), _) if queued > unsynced => {
                 let alike = self.peers.iter().filter(|peer| peer.connected && 2 * peer.queued_bytes > queued);
                 let alike: Vec<&str> = alike.map(|peer| &*peer.node).collect();
                 let (name, bytes) = (&peer.node, size(queued));
@@ -292,7 +303,7 @@ impl NodeStats {
                 say(REQUESTS, format!("no requests are accepted (backpressure), since {why}"));
             }
             (true, ..) => {
-                let bytes = size(disk.waiting_bytes);
+                let bytes = size(unsynced);
                 say(
                     REQUESTS,
                     format!(
@@ -312,7 +323,6 @@ impl NodeStats {
             }
             (false, _, None) => {}
         }
-        troubles
     }
 
     /// The statistics in the Prometheus text format.

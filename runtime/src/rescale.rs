@@ -146,8 +146,7 @@ pub fn rescale(
     after.roles[usize::from(number)].partitions = partitions;
     // The addresses belong to the old nodes.
     after.roles.iter_mut().for_each(|r| r.addresses.clear());
-    let (staging, before) =
-        (deployment.data_dir.join(store::RESCALING), deployment.data_dir.join("before-rescaling"));
+    let (staging, before) = (deployment.data_dir.join(store::RESCALING), deployment.data_dir.join(BEFORE));
     if staging.exists() {
         return Err(RescaleError::Leftover(staging));
     }
@@ -162,25 +161,7 @@ pub fn rescale(
         nodes.iter().filter_map(|&node| layout.seat(NodeIndex(node))).collect()
     };
 
-    // Data directories are renamed: a link would lose its connection to its disk, and a mount point would fail halfway.
-    let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
-    for (either, left) in [(deployment, seats(&left)), (&after, Vec::new())] {
-        let layout = either.layout();
-        let seats = (0..layout.nodes()).filter_map(|i| layout.seat(NodeIndex(i)));
-        let mut folders =
-            seats.filter(|seat| seat.role == number).chain(left).map(|seat| either.node_dir(seat));
-        let apart = |folder: &PathBuf| {
-            folder.symlink_metadata().is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
-        };
-        if let Some(folder) = folders.find(apart) {
-            return Err(RescaleError::Impossible(vec![format!(
-                "{} is a link or a mount point, and cannot be swapped for a new directory\n  \
-                 help: copy it into `data_dir`, rescale there, and move the new data directories to their \
-                 disks; nothing was changed",
-                folder.display()
-            )]));
-        }
-    }
+    check_renamable(deployment, &after, number, seats(&left))?;
 
     // Read everything before writing anything, and hold the WALs' locks meanwhile.
     let mut old = Vec::new();
@@ -195,23 +176,8 @@ pub fn rescale(
         old.push((seat, recovered, log));
     }
     let (mut mine, mut others) = (Vec::new(), Vec::new());
-    let tables = protocol.tables();
     for (seat, recovered, log) in old {
-        let concerns =
-            |(_, kept, have): &Outbox<'_>| kept.role == seat.role && [kept.role, have.role].contains(&number);
-        let sent: Vec<Outbox<'_>> = outboxes(&tables).filter(concerns).collect();
-        if !sent.is_empty() {
-            let node = node(protocol, deployment, seat, Some(recovered.clone()))?;
-            let has_rows = |table: &str| node.rows(table).is_some_and(|rows| !rows.is_empty());
-            let keeps =
-                |(_, kept, _): &&Outbox<'_>| has_rows(kept.name) || has_rows(&beside(kept, "self_own"));
-            if let Some((message, ..)) = sent.iter().find(keeps) {
-                return Err(RescaleError::UnderWay {
-                    message: message.to_string(),
-                    node: deployment.seat_name(seat),
-                });
-            }
-        }
+        check_outboxes(protocol, deployment, number, seat, &recovered)?;
         // Check every role: the new directories do not remember the peers' incarnations.
         if store::may_lose(protocol, deployment, seat) {
             let judged = store::judge(deployment, seat, Extent::of(&recovered.ends));
@@ -261,14 +227,7 @@ pub fn rescale(
             let instance = format!("{role}.{}", seat.instance);
             return Err(RescaleError::Disagree { table: table.to_string(), instance });
         }
-        let image = fresh.image();
-        let failed = |e: &dyn fmt::Display| RescaleError::Write(name.clone(), e.to_string());
-        let mut disk = FsDisk::open(&staging.join(&name)).map_err(|e| failed(&e))?;
-        let identity = store::identity(protocol, &after, *seat);
-        claim(&mut disk, &identity, least.saturating_sub(1), false).map_err(|e| failed(&e))?;
-        let opened = Log::open(disk, &identity, LogOptions::default());
-        let (_, mut log) = opened.map_err(|e| RescaleError::Open(name.clone(), Box::new(e.into())))?;
-        log.snapshot(0, &image).and_then(|()| log.close()).map_err(|e: LogError| failed(&e))?;
+        stage(protocol, &after, *seat, fresh.as_ref(), least, &staging)?;
     }
     for (seat, log) in others {
         // To a node that shares their fate, the new directories would look as if they had been replaced without it.
@@ -284,23 +243,8 @@ pub fn rescale(
     for (seat, _, log) in mine {
         log.close().map_err(|e| write(seat, &e))?;
     }
-    std::fs::create_dir_all(&before).map_err(io)?;
-    for seat in retired {
-        let name = deployment.seat_name(seat);
-        std::fs::rename(deployment.data_dir.join(&name), before.join(&name)).map_err(io)?;
-    }
-    for (_, (seat, _)) in records {
-        let name = after.seat_name(*seat);
-        // A leftover from an earlier configuration that had this partition.
-        let found = deployment.data_dir.join(&name);
-        if found.exists() {
-            std::fs::rename(found, before.join(format!("{name}.older"))).map_err(io)?;
-        }
-        std::fs::rename(staging.join(&name), deployment.data_dir.join(&name)).map_err(io)?;
-        if let Some(file) = after.directory_file(*seat).filter(|_| !reseated.changes().is_empty()) {
-            file.keep(&reseated).map_err(io)?;
-        }
-    }
+    let staged = records.iter().map(|(_, (seat, _))| *seat).collect();
+    swap(deployment, retired, &after, staged, &reseated).map_err(io)?;
     begun.set_size(&after.roles[usize::from(number)]).map_err(io)?;
     // No node starts while the staging directory exists.
     std::fs::remove_dir(&staging).map_err(io)?;
@@ -308,6 +252,112 @@ pub fn rescale(
         sync(folder).map_err(io)?;
     }
     Ok(rescaled)
+}
+
+/// The directory in `data_dir` that receives the old data directories.
+const BEFORE: &str = "before-rescaling";
+
+/// Fails if a data directory of `role`, or of a node that has `left`, cannot be renamed.
+fn check_renamable(
+    deployment: &Deployment,
+    after: &Deployment,
+    role: u16,
+    left: Vec<Seat>,
+) -> Result<(), RescaleError> {
+    // Data directories are renamed: a link would lose its connection to its disk, and a mount point would fail halfway.
+    let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
+    for (either, left) in [(deployment, left), (after, Vec::new())] {
+        let layout = either.layout();
+        let seats = (0..layout.nodes()).filter_map(|i| layout.seat(NodeIndex(i)));
+        let mut folders =
+            seats.filter(|seat| seat.role == role).chain(left).map(|seat| either.node_dir(seat));
+        let apart = |folder: &PathBuf| {
+            folder.symlink_metadata().is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
+        };
+        if let Some(folder) = folders.find(apart) {
+            return Err(RescaleError::Impossible(vec![format!(
+                "{} is a link or a mount point, and cannot be swapped for a new directory\n  \
+                 help: copy it into `data_dir`, rescale there, and move the new data directories to their \
+                 disks; nothing was changed",
+                folder.display()
+            )]));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the node in `seat` has undelivered durable messages from or to `role`.
+fn check_outboxes(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    role: u16,
+    seat: Seat,
+    recovered: &Recovered,
+) -> Result<(), RescaleError> {
+    let tables = protocol.tables();
+    let concerns =
+        |(_, kept, have): &Outbox<'_>| kept.role == seat.role && [kept.role, have.role].contains(&role);
+    let sent: Vec<Outbox<'_>> = outboxes(&tables).filter(concerns).collect();
+    if !sent.is_empty() {
+        let node = node(protocol, deployment, seat, Some(recovered.clone()))?;
+        let has_rows = |table: &str| node.rows(table).is_some_and(|rows| !rows.is_empty());
+        let keeps = |(_, kept, _): &&Outbox<'_>| has_rows(kept.name) || has_rows(&beside(kept, "self_own"));
+        if let Some((message, ..)) = sent.iter().find(keeps) {
+            return Err(RescaleError::UnderWay {
+                message: message.to_string(),
+                node: deployment.seat_name(seat),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Writes `node` to a new data directory in `staging`, whose incarnations start at `least`.
+fn stage(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: Seat,
+    node: &dyn Node,
+    least: u64,
+    staging: &Path,
+) -> Result<(), RescaleError> {
+    let name = deployment.seat_name(seat);
+    let failed = |e: &dyn fmt::Display| RescaleError::Write(name.clone(), e.to_string());
+    let mut disk = FsDisk::open(&staging.join(&name)).map_err(|e| failed(&e))?;
+    let identity = store::identity(protocol, deployment, seat);
+    claim(&mut disk, &identity, least.saturating_sub(1), false).map_err(|e| failed(&e))?;
+    let opened = Log::open(disk, &identity, LogOptions::default());
+    let (_, mut log) = opened.map_err(|e| RescaleError::Open(name.clone(), Box::new(e.into())))?;
+    log.snapshot(0, &node.image()).and_then(|()| log.close()).map_err(|e: LogError| failed(&e))
+}
+
+/// Moves the `retired` data directories aside, and the `staged` ones into place.
+fn swap(
+    deployment: &Deployment,
+    retired: Vec<Seat>,
+    after: &Deployment,
+    staged: Vec<Seat>,
+    reseated: &Directory,
+) -> std::io::Result<()> {
+    let (staging, before) = (deployment.data_dir.join(store::RESCALING), &deployment.data_dir.join(BEFORE));
+    std::fs::create_dir_all(before)?;
+    for seat in retired {
+        let name = deployment.seat_name(seat);
+        std::fs::rename(deployment.data_dir.join(&name), before.join(&name))?;
+    }
+    for seat in staged {
+        let name = after.seat_name(seat);
+        // A leftover from an earlier configuration that had this partition.
+        let found = deployment.data_dir.join(&name);
+        if found.exists() {
+            std::fs::rename(found, before.join(format!("{name}.older")))?;
+        }
+        std::fs::rename(staging.join(&name), deployment.data_dir.join(&name))?;
+        if let Some(file) = after.directory_file(seat).filter(|_| !reseated.changes().is_empty()) {
+            file.keep(reseated)?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails if only some nodes have their data directories in this `data_dir`. Opening the others would create them empty.

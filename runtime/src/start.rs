@@ -10,7 +10,7 @@ use crate::transport::channel::{Security, TlsError};
 use anabranch_core::data::StableHasher;
 use anabranch_core::host::{Config, STRANGERS, Speculates};
 use anabranch_core::log::{Catalog, RebuildError};
-use anabranch_core::node::{Ids, Layout, NodeIndex, Protocol, Seat, Setup};
+use anabranch_core::node::{Ids, Layout, Node, NodeIndex, Protocol, Seat, Setup};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::hello::Who;
 use std::hash::{BuildHasher, RandomState};
@@ -209,28 +209,11 @@ pub(crate) fn driver(
         ids: Ids::Counted { name: StableHasher::of_text(5, &name) as u16 },
     };
     let mut node = protocol.node(setup);
-    let nodes = deployment.speculates(protocol.as_ref());
-    let own = nodes[layout.index(seat).0 as usize];
-    let mut speculates = None;
-    if let Some(store) = &mut opened {
-        let recovered = store.recover(protocol.as_ref(), seat, node.as_mut(), own).map_err(failed)?;
-        let partitions = layout.roles[usize::from(seat.role)].partitions;
-        store.check_routing(protocol.as_ref(), seat, partitions, node.as_ref()).map_err(failed)?;
-        // Fail if a record depends on a node that no longer speculates, since that node cannot confirm it.
-        let records = recovered.iter().flat_map(|(past, _)| &past.records);
-        if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {
-            return Err(failed(StoreError::Rebuild(RebuildError::Uncertain)));
-        }
-        let Syncs { every, cut_off, .. } = deployment.syncs;
-        speculates = recovered.map(|(past, ends)| Speculates {
-            nodes,
-            ends,
-            past: Some(past),
-            every,
-            cut_off,
-            breach: None,
-        });
-    }
+    let speculates = match &mut opened {
+        Some(store) => recover(protocol.as_ref(), deployment, seat, store, node.as_mut()).map_err(failed)?,
+        None => None,
+    };
+    let own = deployment.speculates(protocol.as_ref())[layout.index(seat).0 as usize];
     if opened.is_none() {
         node.without_log();
     }
@@ -296,6 +279,35 @@ pub(crate) fn driver(
     let set = loop_to_wake.set(driver.remote());
     assert!(set.is_ok(), "one loop per log");
     Ok(driver)
+}
+
+/// Recovers `node` from its WAL. Returns the settings of speculation, if the node speculates.
+fn recover(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: Seat,
+    store: &mut Store,
+    node: &mut dyn Node,
+) -> Result<Option<Speculates>, StoreError> {
+    let (layout, nodes) = (deployment.layout(), deployment.speculates(protocol));
+    let own = nodes[layout.index(seat).0 as usize];
+    let recovered = store.recover(protocol, seat, node, own)?;
+    let partitions = layout.roles[usize::from(seat.role)].partitions;
+    store.check_routing(protocol, seat, partitions, node)?;
+    // Fail if a record depends on a node that no longer speculates, since that node cannot confirm it.
+    let records = recovered.iter().flat_map(|(past, _)| &past.records);
+    if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {
+        return Err(StoreError::Rebuild(RebuildError::Uncertain));
+    }
+    let Syncs { every, cut_off, .. } = deployment.syncs;
+    Ok(recovered.map(|(past, ends)| Speculates {
+        nodes,
+        ends,
+        past: Some(past),
+        every,
+        cut_off,
+        breach: None,
+    }))
 }
 
 /// Raises the limit of open files to its maximum, and returns how many clients may connect. Descriptors are reserved

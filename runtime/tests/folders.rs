@@ -6,7 +6,7 @@ use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
 use anabranch::replace::{ReplaceError, replace};
 use anabranch::{StartError, StoreError};
-use std::path::PathBuf;
+use anabranch_test_support::TempDir;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -91,18 +91,11 @@ mod rerouted {
     }
 }
 
-/// A temporary directory, removed on drop.
-struct Folder(PathBuf);
+/// A temporary data directory.
+struct Folder(TempDir);
 impl Folder {
     fn new(name: &str) -> Folder {
-        let path = std::env::temp_dir().join(format!("anabranch-folders-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        Folder(path)
-    }
-}
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        Folder(TempDir::new(&format!("folders-{name}")))
     }
 }
 

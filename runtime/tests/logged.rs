@@ -8,6 +8,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::launch::{Cluster, LaunchOptions, child};
+use anabranch_test_support::fresh_path;
 use libtest_mimic::{Arguments, Trial};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,8 +103,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 fn launch(protocol: &Arc<dyn Protocol>, name: &str) -> (Cluster, PathBuf) {
-    let folder = std::env::temp_dir().join(format!("anabranch-logged-{name}-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = fresh_path(&format!("logged-{name}"));
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder);
     let options = LaunchOptions::this_program(&["node"]).expect("this program");
     let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).expect("launch");

@@ -13,6 +13,7 @@ use anabranch::deploy::{Deployment, Durability};
 use anabranch::launch::{Cluster, Event, LaunchOptions, Progress, Supervised, child};
 use anabranch_core::node::{NodeIndex, Protocol, instance_of};
 use anabranch_core::value::Value;
+use anabranch_test_support::TempDir;
 use libtest_mimic::{Arguments, Trial};
 use mock::{ASK, Echo, Keeper, Mock, Relay};
 use std::collections::BTreeMap;
@@ -234,8 +235,7 @@ fn a_node_that_cannot_start_is_tried_again() {
 /// discards that write.
 fn others_go_on_without_a_stopped_node() {
     const BACK: NodeIndex = NodeIndex(2);
-    let folder = std::env::temp_dir().join(format!("anabranch-stopped-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("stopped");
     let mut deployment = Deployment::local(relays().as_ref(), &[2, 1]).durable_in(&folder);
     deployment.durability = Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(1));
@@ -300,7 +300,6 @@ fn others_go_on_without_a_stopped_node() {
     });
     assert!(noted(1) && noted(3) && noted(last.into()));
     assert!(nodes.stop(Duration::from_secs(10)).iter().all(|ended| ended.orderly));
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 fn nodes_are_seen_over_http() {
@@ -378,8 +377,7 @@ fn a_port_in_use_is_named() {
 
 /// A limit on file sizes simulates a full disk.
 fn a_full_disk_stops_the_node_and_loses_nothing() {
-    let folder = std::env::temp_dir().join(format!("anabranch-full-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("full");
     let protocol = keeper();
     let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder);
     let program = std::env::current_exe().expect("this program");
@@ -417,7 +415,6 @@ fn a_full_disk_stops_the_node_and_loses_nothing() {
         assert!(rows.contains(&Value::tuple([Value::Int(n.into())])), "{n} was answered and is lost");
     }
     cluster.stop(Duration::from_secs(10));
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 /// Whether a process runs (and is no zombie).

@@ -9,6 +9,7 @@ use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
+use anabranch_test_support::TempDir;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -244,8 +245,7 @@ fn deployment_files_are_checked() {
 #[test]
 fn rows_move_when_the_number_of_partitions_changes() {
     use anabranch::rescale::{RescaleError, rescale};
-    let folder = std::env::temp_dir().join(format!("anabranch-rescale-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("rescale");
     let before = deployment(2, 2).durable_in(&folder);
     let cluster = LocalCluster::start(protocol(), before.clone()).expect("start");
     let copy = folder.join("copy");
@@ -344,14 +344,12 @@ fn rows_move_when_the_number_of_partitions_changes() {
         }
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 #[test]
 fn new_partitions_have_joined_or_left_with_their_instance() {
     use anabranch::rescale::rescale;
-    let folder = std::env::temp_dir().join(format!("anabranch-reseat-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("reseat");
     LocalCluster::start(protocol(), deployment(1, 2).durable_in(&folder)).expect("start").stop();
     std::fs::write(folder.join("worker.0.0/superseded"), "").unwrap();
     let mut after = deployment(1, 3).durable_in(&folder);
@@ -375,7 +373,6 @@ fn new_partitions_have_joined_or_left_with_their_instance() {
     let workers: Vec<&str> = present.iter().filter_map(|name| name.strip_prefix("worker.")).collect();
     assert_eq!(workers, ["1.0", "1.1", "1.2", "2.0", "2.1", "2.2"]);
     assert!(!folder.join("worker.0.1").exists(), "its rows lie by the old number");
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 /// The arbiter's name may change with the partitions, and a node may leave an arbiter only when nothing is left to
@@ -383,8 +380,7 @@ fn new_partitions_have_joined_or_left_with_their_instance() {
 #[test]
 fn rows_move_only_if_none_can_have_been_fenced() {
     use anabranch::rescale::rescale;
-    let folder = std::env::temp_dir().join(format!("anabranch-cut-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("cut");
     let mut cutting = deployment(2, 2).durable_in(&folder);
     cutting.durability = anabranch::deploy::Durability::Speculative;
     cutting.syncs.cut_off = Some(Duration::from_secs(60));
@@ -402,14 +398,12 @@ fn rows_move_only_if_none_can_have_been_fenced() {
     cluster.stop();
     rescale(works::protocol(), &cutting, "worker", 3).expect("rescaled");
     start(&deployment(2, 3).durable_in(&folder)).stop();
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 #[test]
 fn tables_without_routing_are_not_guessed_about() {
     use anabranch::rescale::rescale;
-    let folder = std::env::temp_dir().join(format!("anabranch-unrouted-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("unrouted");
     let deployment =
         Deployment::local(unrouted::protocol(), &[1]).with_partitions("store", 2).durable_in(&folder);
     // Empty tables need no routing.
@@ -427,7 +421,6 @@ fn tables_without_routing_are_not_guessed_about() {
         error.to_string().starts_with("`kept` does not say which partition its rows belong to"),
         "{error}"
     );
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 #[test]
@@ -496,8 +489,7 @@ fn renumbered_nodes_generate_no_duplicate_ids() {
 fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
-    let folder = std::env::temp_dir().join(format!("anabranch-numbers-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("numbers");
     let with = |counters| Deployment {
         durability: anabranch::deploy::Durability::Speculative,
         ..deployment(counters, 2).durable_in(&folder)
@@ -520,7 +512,6 @@ fn nodes_keep_their_numbers_while_a_wal_depends_on_others() {
         assert!(error.contains("depend on changes that other nodes may have lost"), "{error}");
     }
     start(2).expect("as before");
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 /// A version of `works` that cannot read the workers' data directories.
@@ -545,7 +536,7 @@ mod unfit {
 fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
     use anabranch::core::log::{Catalog, Identity, Log, Note, push_note};
     use anabranch::core::session::points::Point;
-    let folder = std::env::temp_dir().join(format!("anabranch-cut-numbers-{}", std::process::id()));
+    let folder = TempDir::new("cut-numbers");
     let with = |counters| {
         let mut cutting = deployment(counters, 2).durable_in(&folder);
         cutting.durability = anabranch::deploy::Durability::Speculative;
@@ -582,5 +573,4 @@ fn nodes_keep_their_numbers_while_a_log_may_be_cut() {
             assert!(error.contains("depend on changes that other nodes may have lost"), "{error}");
         }
     }
-    let _ = std::fs::remove_dir_all(&folder);
 }

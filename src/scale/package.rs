@@ -284,8 +284,8 @@ fn origin(dependency: &Json, to: &Path) -> Table {
 fn sibling(runtime: &Json, main: Main, to: &Path) -> Table {
     let mut runtime = runtime.clone();
     if let Some(path) = runtime["path"].as_str() {
-        let directory = if main == Main::Worker { "worker" } else { "" };
-        runtime["path"] = Path::new(path).with_file_name(directory).display().to_string().into();
+        let directory = if main == Main::Worker { "src/scale/anabranch-scale-worker" } else { "" };
+        runtime["path"] = Path::new(path).with_file_name("").join(directory).display().to_string().into();
     }
     let mut declared = origin(&runtime, to);
     declared.insert("default-features".into(), false.into());

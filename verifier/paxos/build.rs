@@ -29,9 +29,9 @@ const EDITS: &[(&str, &str)] = &[
     ("give(r, n, 0, 1, state, m)", "give(r, n, 0, 1, damaged(&state, mistake), m)"),
     ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, mistake)"),
     (
-        "// Whoever reads must",
+        "confirm(b, n, r, q) @ a <~",
         "confirmed(q, b, n, a) @ r <~ inquire(r, q), running(b), next(b, n), acceptor(a), if Mistake::UnconfirmedRead.is(mistake);
-         // Whoever reads must",
+         confirm(b, n, r, q) @ a <~",
     ),
 ];
 

@@ -29,30 +29,39 @@
 //! # Ok::<(), String>(())
 //! ```
 //!
-//! Below these modules are three engines behind [`engine`]: the reference interpreter [`interp`], the plan executor
-//! [`exec`], and [`compiled`] nodes. [`eval`] evaluates Rust expressions for the first two without rustc.
+//! Below these modules are three engines behind `engine`: the reference interpreter `interp`, the plan executor
+//! `exec`, and `compiled` nodes. [`eval`] evaluates Rust expressions for the first two without rustc.
 
 // Syntax trees hold spans, so neither they nor engines can leave their thread. `Arc` only avoids a lifetime parameter.
 #![allow(clippy::arc_with_non_send_sync)]
 
 pub mod check;
+#[doc(hidden)]
 pub mod compiled;
 pub mod diagram;
+#[doc(hidden)]
 pub mod draw;
 mod durations;
+#[doc(hidden)]
 pub mod engine;
 pub mod equivalence;
 pub mod eval;
+#[doc(hidden)]
 pub mod exec;
 pub mod explore;
 pub mod history;
+#[doc(hidden)]
 pub mod interp;
 mod machines;
+#[doc(hidden)]
 pub mod property;
 pub mod random;
+#[doc(hidden)]
 pub mod routing;
 pub mod sim;
 pub mod trace;
 pub mod validation;
+#[doc(hidden)]
 pub mod workload;
+#[doc(hidden)]
 pub mod world;

@@ -6,8 +6,8 @@
 use super::coordinator::Coordinator;
 use super::drive::Clients;
 use super::participant::Participant;
+use super::run;
 use super::wire::Message;
-use super::{Loop, run};
 use crate::measure::{NodeProcess, Recorder, Target};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Error, Read, Result, Write};
@@ -33,20 +33,19 @@ pub fn maybe_node() {
 }
 
 fn node(args: &[String]) -> Result<()> {
-    let usage = || Error::other(format!("usage: {NODE} mio|tokio coordinator ADDRESS… | participant NUMBER"));
-    let [kind, role, rest @ ..] = args else { return Err(usage()) };
-    let kind = if kind == "mio" { Loop::Mio } else { Loop::Tokio };
+    let usage = || Error::other(format!("usage: {NODE} coordinator ADDRESS… | participant NUMBER"));
+    let [role, rest @ ..] = args else { return Err(usage()) };
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
     match role.as_str() {
         "coordinator" => {
             let made: Vec<TcpStream> = rest.iter().map(TcpStream::connect).collect::<Result<_>>()?;
-            run(kind, &mut Coordinator::new(made.len()), made, Some(listener))
+            run(&mut Coordinator::new(made.len()), made, Some(listener))
         }
         "participant" => {
             let me = rest.first().and_then(|n| n.parse().ok()).ok_or_else(usage)?;
-            run(kind, &mut Participant::new(me), Vec::new(), Some(listener))
+            run(&mut Participant::new(me), Vec::new(), Some(listener))
         }
         _ => Err(usage()),
     }
@@ -54,7 +53,6 @@ fn node(args: &[String]) -> Result<()> {
 
 /// A running baseline: one coordinator, some participants.
 pub struct Cluster {
-    kind: Loop,
     nodes: Vec<(NodeProcess, SocketAddr, Child)>,
     /// Connections that keep the nodes alive between runs, and query their counters.
     control: Vec<TcpStream>,
@@ -62,8 +60,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the processes and connects to them.
-    pub fn start(kind: Loop, participants: usize) -> Result<Cluster> {
-        let mut cluster = Cluster { kind, nodes: Vec::new(), control: Vec::new() };
+    pub fn start(participants: usize) -> Result<Cluster> {
+        let mut cluster = Cluster { nodes: Vec::new(), control: Vec::new() };
         for p in 0..participants {
             cluster.spawn(format!("participant.{p}"), &["participant".into(), p.to_string()])?;
         }
@@ -80,7 +78,6 @@ impl Cluster {
     fn spawn(&mut self, name: String, args: &[String]) -> Result<()> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(NODE)
-            .arg(self.kind.name())
             .args(args)
             .stdout(Stdio::piped())
             .stdin(Stdio::null())
@@ -115,7 +112,7 @@ impl Cluster {
 
 impl Target for Cluster {
     fn name(&self) -> String {
-        format!("by hand ({})", self.kind.name())
+        "by hand (tokio)".into()
     }
 
     fn nodes(&self) -> Vec<NodeProcess> {
@@ -124,7 +121,7 @@ impl Target for Cluster {
 
     fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
         let stream = TcpStream::connect(self.nodes[0].1)?;
-        run(self.kind, &mut Clients::new(recorder), vec![stream], None)
+        run(&mut Clients::new(recorder), vec![stream], None)
     }
 
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {

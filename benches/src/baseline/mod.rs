@@ -10,10 +10,11 @@
 pub mod cluster;
 pub mod coordinator;
 pub mod drive;
-pub mod mio_loop;
 pub mod participant;
-pub mod tokio_loop;
+mod tokio_loop;
 pub mod wire;
+
+pub use tokio_loop::run;
 
 use std::time::{Duration, Instant};
 
@@ -34,36 +35,4 @@ pub trait Logic {
 pub struct Out {
     /// Bytes that the next write carries.
     pub to: Vec<Vec<u8>>,
-}
-
-/// Which event loop drives a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Loop {
-    /// `mio::Poll`.
-    Mio,
-    /// tokio's current-thread runtime.
-    Tokio,
-}
-
-impl Loop {
-    /// Its name on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Loop::Mio => "mio",
-            Loop::Tokio => "tokio",
-        }
-    }
-}
-
-/// Runs a node until its logic has finished.
-pub fn run(
-    kind: Loop,
-    logic: &mut impl Logic,
-    made: Vec<std::net::TcpStream>,
-    listener: Option<std::net::TcpListener>,
-) -> std::io::Result<()> {
-    match kind {
-        Loop::Mio => mio_loop::run(logic, made, listener),
-        Loop::Tokio => tokio_loop::run(logic, made, listener),
-    }
 }

@@ -3,7 +3,7 @@
 //!
 //! | Target | Runs |
 //! |---|---|
-//! | `tokio`, `mio` | the baseline on that event loop |
+//! | `tokio` | the baseline |
 //! | `node` | the rules in plain Rust, on Anabranch's runtime |
 //! | `dsl` | the compiled protocol, without durability |
 //! | `durable` | `dsl` with group commit, and its WALs under `--data` |
@@ -14,14 +14,14 @@
 //! first target with the first number of clients, and prints every node's resident memory after `N` transactions.
 
 use anabranch::deploy::{Deployment, Durability};
-use anabranch_benches::baseline::{Loop, cluster};
+use anabranch_benches::baseline::cluster;
 use anabranch_benches::measure::deployed::{self, Deployed};
 use anabranch_benches::measure::{Plan, Report, Target, interleave, interleave::measure};
 use anabranch_benches::protocols;
 use std::io::{Error, Result};
 use std::time::Duration;
 
-const USAGE: &str = "usage: compare_2pc [--targets tokio,mio,node,dsl,durable,speculative,arbiter] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--json FILE]";
+const USAGE: &str = "usage: compare_2pc [--targets tokio,node,dsl,durable,speculative,arbiter] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--json FILE]";
 
 fn main() -> Result<()> {
     cluster::maybe_node();
@@ -129,8 +129,7 @@ fn target(name: &str, data: &std::path::Path, participants: u32, delay: Duration
         Ok(Box::new(Deployed::launch(name, protocol, deployment)?))
     };
     match name {
-        "tokio" => Ok(Box::new(cluster::Cluster::start(Loop::Tokio, participants as usize)?)),
-        "mio" => Ok(Box::new(cluster::Cluster::start(Loop::Mio, participants as usize)?)),
+        "tokio" => Ok(Box::new(cluster::Cluster::start(participants as usize)?)),
         "node" => compiled("node by hand", "two_pc_by_hand"),
         "dsl" | "durable" | "speculative" | "arbiter" => compiled(name, "two_pc"),
         _ => Err(Error::other(format!("no target is called `{name}`; {USAGE}"))),

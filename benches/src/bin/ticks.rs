@@ -9,9 +9,9 @@ use anabranch::core::node::{Answer, Layout, Node, NodeIndex, Outbox, Protocol, R
 use anabranch::core::node::{RoleInfo, partition_of};
 use anabranch::core::wire::Reader;
 use anabranch_benches::protocols;
-use anabranch_benches::votes::timing::thread_cpu;
 use anabranch_measure::{Shape, Workload};
 use anabranch_multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
+use nix::time::ClockId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -180,4 +180,9 @@ fn step(Seated { node, requests, inbox, out, .. }: &mut Seated, workload: &Workl
         }
     }
     unreachable!("macro-steps end")
+}
+
+/// The CPU time of the calling thread.
+fn thread_cpu() -> std::time::Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("every thread has this clock").into()
 }

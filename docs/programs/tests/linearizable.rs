@@ -11,24 +11,24 @@ use anabranch_verifier::sim::kv::Linearizable;
 use anabranch_verifier::sim::{Tester, Workload};
 use theatre::seats;
 
-/// A theatre that serves one guest after the other.
+/// A sequential model of the theatre.
 #[derive(Clone)]
 struct OneByOne;
 
 impl Model for OneByOne {
-    /// Who has a seat, if anybody has.
+    /// The seat's holder, if any.
     type State = Option<Value>;
 
     fn initial(&self) -> Option<Value> {
         None
     }
 
-    /// Seats have nothing to do with each other.
+    /// Seats are independent.
     fn key(&self, _request: &str, args: &Value) -> Option<Value> {
         args.columns().first().cloned()
     }
 
-    /// `book(seat, guest) -> (yours: bool)`: who has the seat afterwards, and the answer.
+    /// `book(seat, guest) -> (yours: bool)`: the seat's new holder, and the response.
     fn apply(&self, state: &Option<Value>, _request: &str, args: &Value) -> Option<(Option<Value>, Value)> {
         let [_seat, guest] = args.columns() else { return None };
         let holder = state.as_ref().unwrap_or(guest);

@@ -11,32 +11,45 @@
 
 pub mod diag;
 
+#[doc(hidden)]
 pub mod components;
+#[doc(hidden)]
 pub mod names;
+#[doc(hidden)]
 pub mod token;
 
+#[doc(hidden)]
 pub mod expr;
+#[doc(hidden)]
 pub mod layout;
 
 pub mod ir;
 
 pub mod print;
+#[doc(hidden)]
 pub mod syntax;
 
+#[doc(hidden)]
 pub mod resolve;
 
+#[doc(hidden)]
 pub mod strata;
 
+#[doc(hidden)]
 pub mod keys;
 
+#[doc(hidden)]
 pub mod check;
 
 pub mod driver;
+#[doc(hidden)]
 pub mod fresh;
 
+#[doc(hidden)]
 pub mod expand;
 pub mod file;
 pub mod fmt;
+#[doc(hidden)]
 pub mod plan;
 
 pub use driver::{Outcome, parse_protocol, parse_protocol_with, parse_str, reparse, with_modules};

@@ -5,12 +5,12 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch_craq::craq::{self, Client};
+use anabranch_test_support::TempDir;
 use std::sync::Arc;
 
 #[test]
 fn one_of_three_is_enough() {
-    let folder = std::env::temp_dir().join(format!("anabranch-craq-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("craq");
     let protocol: Arc<dyn Protocol> = Arc::new(craq::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 3]).durable_in(&folder);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -33,5 +33,4 @@ fn one_of_three_is_enough() {
         assert_eq!(client.get(key).await, Ok(Some(value(3))));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
 }

@@ -9,15 +9,20 @@
 //! module.
 
 pub mod backup;
+#[doc(hidden)]
 pub mod commands;
 mod decimal;
 pub mod edge;
 mod glob;
 pub mod kv;
 mod named;
+#[doc(hidden)]
 pub mod resp;
+#[doc(hidden)]
 pub mod session;
+#[doc(hidden)]
 pub mod slot;
+#[doc(hidden)]
 pub mod sorted;
 
 /// MultiPaxos over this crate's state machine.

@@ -11,17 +11,8 @@ use anabranch::{Bytes, Data, Req};
 use anabranch_kv::commands::Op;
 use anabranch_kv::kv::{Command, KvStore, Unit};
 use anabranch_kv::sorted::{Place, Sorted};
+use anabranch_test_support::Rng;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A seeded random number generator.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % n
-    }
-}
 
 fn batch(now: u64, commands: &[(Op, &[&str])]) -> Command {
     let mut unit = Unit::default();

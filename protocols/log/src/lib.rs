@@ -21,6 +21,7 @@ pub mod disk;
 pub mod groups;
 pub mod log_sharded;
 pub mod rules;
+#[doc(hidden)]
 pub mod steps;
 
 pub use client::{Batch, LogError, Logs, Page, Tail, Writer, batch_bytes};

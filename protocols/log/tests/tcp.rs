@@ -6,14 +6,14 @@ use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch_log::groups::{Consumer, log_of, results};
 use anabranch_log::{LogError, Logs, log};
+use anabranch_test_support::fresh_path;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 const LEADERS: u32 = 3;
 
 fn cluster(name: &str) -> (LocalCluster, PathBuf) {
-    let folder = std::env::temp_dir().join(format!("anabranch-log-{name}-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = fresh_path(&format!("log-{name}"));
     let protocol: Arc<dyn Protocol> = Arc::new(log::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[LEADERS, 3]).durable_in(&folder);
     (LocalCluster::start(protocol, deployment).expect("start"), folder)

@@ -638,7 +638,7 @@ anabranch::protocol! {
             leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
 
         // --- Reads: name the read index ---
-        // Whoever reads must first execute all slots below the leader's next free slot `n`. That is enough if no higher
+        // A reading replica must first execute all slots below the leader's next free slot `n`. That is enough if no higher
         // ballot leads, which the acceptors confirm directly to the replica.
         confirm(b, n, r, q) @ a <~ inquire(r, q), running(b), next(b, n), acceptor(a);
 

@@ -6,12 +6,12 @@ use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch_primary_backup::kv::{Command, Outcome};
 use anabranch_primary_backup::primary_backup::{self, Client};
+use anabranch_test_support::TempDir;
 use std::sync::Arc;
 
 #[test]
 fn one_of_three_is_enough() {
-    let folder = std::env::temp_dir().join(format!("anabranch-primary-backup-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("primary-backup");
     let protocol: Arc<dyn Protocol> = Arc::new(primary_backup::protocol());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 3]).durable_in(&folder);
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
@@ -36,5 +36,4 @@ fn one_of_three_is_enough() {
         assert_eq!(get().await, Ok(Outcome::Value(Some(value(3)))));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
 }

@@ -20,14 +20,19 @@
 //!
 //! [`versions`] describes what is in storage, and [`storage`] what an engine must provide.
 
+#[doc(hidden)]
 pub mod anomalies;
+#[doc(hidden)]
 pub mod check;
 pub mod client;
+#[doc(hidden)]
 pub mod curves;
 pub mod http;
+#[doc(hidden)]
 pub mod overhead;
 pub mod service;
 pub mod storage;
+#[doc(hidden)]
 pub mod versions;
 
 use anabranch::Data;

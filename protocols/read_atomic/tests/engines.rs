@@ -15,6 +15,7 @@ use anabranch_read_atomic::service::{Service, connect};
 use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Patient, Storage};
 use anabranch_read_atomic::versions::Versions;
 use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
+use anabranch_test_support::TempDir;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -33,7 +34,7 @@ mod s3;
 #[path = "servers/mod.rs"]
 mod servers;
 
-use servers::{Durable, Folder, Redis};
+use servers::{Durable, Redis};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
@@ -214,7 +215,7 @@ fn memory() {
 
 #[test]
 fn one_file() {
-    let folder = Folder::new("file");
+    let folder = TempDir::create("file");
     all(&format!("file:{}", folder.path().join("all.redb").display()));
 }
 
@@ -222,7 +223,7 @@ fn one_file() {
 #[cfg(unix)]
 #[test]
 fn a_replaced_file_rejects_writes() {
-    let folder = Folder::new("replaced");
+    let folder = TempDir::create("replaced");
     let path = folder.path().join("all.redb");
     let storage = connect(&format!("file:{}", path.display())).expect("opened");
     let write = || runtime().block_on(storage.write(vec![("a".into(), Bytes::from("1"))]));

@@ -23,6 +23,7 @@ use anabranch::launch::{Cluster, LaunchOptions, child};
 use anabranch::{Bytes, Data};
 use anabranch_read_atomic::client::{Client, Error};
 use anabranch_read_atomic::service::processes;
+use anabranch_test_support::Rng;
 use servers::{Durable, Postgres, Redis};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,30 +50,17 @@ fn test() {
     if !args.iter().any(|arg| arg == "--postgres")
         && let Some(server) = Redis::start("kill")
     {
-        run(server, rounds, Random(seed));
+        run(server, rounds, Rng(seed));
     }
     if cfg!(feature = "postgres")
         && let Some(server) = Postgres::start("kill")
     {
-        run(server, rounds, Random(seed));
+        run(server, rounds, Rng(seed));
     }
 }
 
 fn protocol(url: &str) -> Arc<dyn Protocol> {
     Arc::new(processes(Some(url.to_string())))
-}
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
-    }
 }
 
 /// The state shared by the clients.
@@ -193,7 +181,7 @@ fn settle(deployment: &Deployment, known: &Known, round: u64) {
     });
 }
 
-fn run(mut server: impl Durable, rounds: u64, mut random: Random) {
+fn run(mut server: impl Durable, rounds: u64, mut random: Rng) {
     let url = server.url();
     let protocol = protocol(&url);
     let mut deployment = Deployment::local(protocol.as_ref(), &[SHIMS, 1]);

@@ -23,6 +23,8 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::launch::{Cluster, LaunchOptions, child};
+use anabranch_test_support::Rng;
+use anabranch_test_support::TempDir;
 use anabranch_two_pc::two_pc;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -54,11 +56,9 @@ fn test() {
             continue;
         }
         println!("{name}:");
-        let folder = std::env::temp_dir().join(format!("anabranch-kill-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
+        let folder = TempDir::new("kill");
         Harness::new(&folder, durability, seed).run(rounds);
         // A failure skips this, so the data stays for debugging.
-        let _ = std::fs::remove_dir_all(&folder);
     }
 }
 
@@ -71,26 +71,13 @@ fn next() -> Arc<dyn Protocol> {
     Arc::new(newer::two_pc::protocol())
 }
 
-/// SplitMix64. All choices come from one seed, although the timing still varies.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (x ^ (x >> 31)) % n
-    }
-}
-
 struct Harness {
     cluster: Cluster,
     /// The version that each node runs.
     versions: Vec<Arc<dyn Protocol>>,
     client: LoadClient,
     events: PathBuf,
-    random: Random,
+    random: Rng,
     commit: u16,
     next: u64,
     /// How each transaction ended for its client: committed, aborted, or unknown.
@@ -117,7 +104,7 @@ impl Harness {
             versions: vec![protocol.clone(); 1 + PARTICIPANTS as usize],
             client,
             events: folder.join("events"),
-            random: Random(seed),
+            random: Rng(seed),
             commit: protocol.requests()[0].tag,
             next: 0,
             outcomes: BTreeMap::new(),

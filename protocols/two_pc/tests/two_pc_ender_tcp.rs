@@ -9,6 +9,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::observe::{Observer, Told};
+use anabranch_test_support::TempDir;
 use anabranch_two_pc::two_pc_ender::two_pc_ender::{self, Client};
 use anabranch_two_pc::two_pc_scaled::two_pc_scaled;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,8 +94,7 @@ fn it_answers_and_the_coordinator_carries_less() {
 
 #[test]
 fn parts_crash_and_nothing_is_lost() {
-    let folder = std::env::temp_dir().join(format!("anabranch-ender-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("ender");
     let protocol: Arc<dyn Protocol> = Arc::new(two_pc_ender::protocol());
     let deployment = deployment(protocol.as_ref(), 300).durable_in(&folder);
     let told: Arc<Mutex<BTreeMap<Value, BTreeSet<u32>>>> = Arc::default();
@@ -156,14 +156,12 @@ fn parts_crash_and_nothing_is_lost() {
     });
     println!("{ended} ended, {} answered committed", committed.len());
     stop(cluster);
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 /// The new partitions have lower incarnation numbers than the coordinator.
 #[test]
 fn streams_flow_after_a_rescale() {
-    let folder = std::env::temp_dir().join(format!("anabranch-ender-rescaled-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("ender-rescaled");
     let protocol: Arc<dyn Protocol> = Arc::new(two_pc_ender::protocol());
     let serve = |deployment| {
         let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
@@ -177,5 +175,4 @@ fn streams_flow_after_a_rescale() {
     serve(deployment.clone());
     anabranch::rescale::rescale(protocol.as_ref(), &deployment, "ender", 3).expect("rescaled");
     serve(deployment.with_partitions("ender", 3));
-    let _ = std::fs::remove_dir_all(&folder);
 }

@@ -9,6 +9,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
 use anabranch::observe::{Observer, Told};
+use anabranch_test_support::TempDir;
 use anabranch_two_pc::two_pc::{self, Client};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -89,8 +90,7 @@ fn a_dead_coordinator_leaves_it_unknown() {
 
 #[test]
 fn applied_events_are_delivered_again_after_a_restart() {
-    let folder = std::env::temp_dir().join(format!("anabranch-two-pc-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("two-pc");
     let protocol = protocol();
     let deployment = patient(protocol.as_ref(), 2).durable_in(&folder);
     let told: Arc<Mutex<Vec<(u32, Value)>>> = Arc::default();
@@ -126,5 +126,4 @@ fn applied_events_are_delivered_again_after_a_restart() {
         assert_eq!(client.commit(payload("two")).await, Ok(true));
     });
     cluster.stop();
-    let _ = std::fs::remove_dir_all(&folder);
 }

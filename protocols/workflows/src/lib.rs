@@ -41,9 +41,11 @@ mod failure;
 pub mod http;
 mod replay;
 #[path = "workflows.rs"]
+#[doc(hidden)]
 pub mod rules;
 mod service;
 mod signature;
+#[doc(hidden)]
 pub mod step;
 mod text;
 mod tx;

@@ -3,6 +3,7 @@
 mod browser;
 
 use anabranch::json::Json;
+use anabranch_test_support::fresh_path;
 use anabranch_workflows::{Ctx, Definition, Signal, Table, Workflow, Workflows, http};
 use browser::Browser;
 use serde_json::{Value, json};
@@ -26,8 +27,7 @@ async fn order(mut ctx: Ctx, (_, cents): (String, u64)) -> Option<u64> {
 
 /// Runs a test against a server with a temporary data directory.
 fn served<T: Future<Output = ()>>(name: &str, functions: Vec<Definition>, test: impl FnOnce(Server) -> T) {
-    let folder = std::env::temp_dir().join(format!("anabranch-workflows-{name}-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = fresh_path(&format!("workflows-{name}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
         let workflows = Workflows::open(&folder, functions).await.unwrap_or_else(|error| panic!("{error}"));
@@ -259,7 +259,7 @@ fn a_person_sees_and_answers_runs_on_the_page() {
         }
         server.json("PUT /call/fragile/bad", json!("<b id=bold>")).await;
         let url = format!("http://{}/", server.0);
-        let folder = std::env::temp_dir().join(format!("anabranch-browser-{}", std::process::id()));
+        let folder = fresh_path("browser");
         let own = folder.clone();
         let seen = tokio::task::spawn_blocking(move || {
             let mut page = Browser::open(&program, &own, &url);

@@ -3,6 +3,7 @@
 //!
 //! `ANABRANCH_ORDERS=200 cargo test -p anabranch-workflows killed::` kills it about 200 times. The default is 20.
 
+use anabranch_test_support::TempDir;
 use anabranch_workflows::{Ctx, Signal, Table, Workflow, Workflows};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -91,8 +92,7 @@ fn orders_are_paid_once_by_a_program_that_is_killed() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         return runtime.block_on(program(folder.as_ref()));
     }
-    let folder = std::env::temp_dir().join(format!("anabranch-workflows-killed-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("workflows-killed");
     for name in ["charged", "refunded"] {
         std::fs::create_dir_all(folder.join(name)).expect("a folder");
     }
@@ -102,7 +102,7 @@ fn orders_are_paid_once_by_a_program_that_is_killed() {
         let before = files("charged") + files("refunded");
         let mut child = Command::new(std::env::current_exe().expect("this program"))
             .args(["--exact", "killed::orders_are_paid_once_by_a_program_that_is_killed", "--nocapture"])
-            .env(FOLDER, &folder)
+            .env(FOLDER, folder.path())
             .stdout(Stdio::null())
             .spawn()
             .expect("a process");
@@ -126,5 +126,4 @@ fn orders_are_paid_once_by_a_program_that_is_killed() {
         "after {killed} kills"
     );
     println!("killed {killed} times");
-    let _ = std::fs::remove_dir_all(&folder);
 }

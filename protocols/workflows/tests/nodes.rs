@@ -17,6 +17,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions, child};
+use anabranch_test_support::TempDir;
 use anabranch_verifier::random::Dice;
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows, protocol};
 use serde_json::json;
@@ -156,12 +157,10 @@ fn test() {
     let args: Vec<String> = std::env::args().collect();
     let option =
         |name: &str| args.iter().position(|arg| arg == name).and_then(|i| args.get(i + 1)?.parse().ok());
-    let folder = std::env::temp_dir().join(format!("anabranch-workflows-kill-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("workflows-kill");
     std::fs::create_dir_all(folder.join("paid")).expect("a folder");
     run(&folder, option("--rounds").unwrap_or(5), Dice::new(option("--seed").unwrap_or(1)));
     // After a failure, the directory is kept for debugging.
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 #[derive(Default)]

@@ -21,7 +21,7 @@ const APPROVED: Signal<bool> = Signal::new("approved");
 const STOCK: Table<String, i64> = Table::new("stock"); // private: only this module changes it
 
 async fn order(mut ctx: Ctx, (item, cents): (String, u64)) -> String {
-    // Whoever cancels the order now waits until both is done. A transaction that is dropped has written nothing.
+    // A cancellation waits until both steps are done. A dropped transaction writes nothing.
     let paid = ctx.uninterrupted(async |ctx| {
         let mut tx = ctx.begin();
         let left = tx.get(STOCK, &item).await.filter(|left| *left > 0)?;

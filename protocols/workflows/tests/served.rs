@@ -8,10 +8,10 @@ use anabranch::embed::LocalCluster;
 use anabranch::replace::replace;
 use anabranch::rescale::{RescaleError, rescale};
 use anabranch::{Data, kept};
+use anabranch_test_support::TempDir;
 use anabranch_workflows::step::{Place, State};
 use anabranch_workflows::{Ctx, Definition, NoResult, Refused, Signal, Table, Workflow, Workflows};
 use std::future::{pending, ready};
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,23 +27,15 @@ async fn look(mut ctx: Ctx, what: String) -> i64 {
     ctx.get(SEEN, what).await.unwrap_or(0)
 }
 
-/// A temporary directory, removed on drop.
-struct Folder(PathBuf);
+/// A temporary data directory.
+struct Folder(TempDir);
 
 impl Folder {
     fn new(name: &str) -> Folder {
-        let path = std::env::temp_dir().join(format!("anabranch-workflows-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        Folder(path)
+        Folder(TempDir::new(&format!("workflows-{name}")))
     }
     async fn open(&self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
         Workflows::open(&self.0, definitions).await.unwrap_or_else(|error| panic!("{error}"))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use anabranch_read_atomic::client::{Client, Id};
 use anabranch_read_atomic::service::{CACHE, Service, connect};
+use anabranch_test_support::TempDir;
 use anabranch_workflows::{Ctx, Workflow, Workflows};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,8 +18,7 @@ async fn number(store: &Client, key: &str) -> Result<i64, String> {
 /// The step writes both accounts, and is then interrupted. Its retry finds the commit, and must not add again.
 #[test]
 fn rows_that_others_read_are_written_once() {
-    let folder = std::env::temp_dir().join(format!("anabranch-workflows-shared-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let folder = TempDir::new("workflows-shared");
     std::fs::create_dir_all(&folder).expect("a folder");
     let storage = connect(&format!("file:{}", folder.join("rows.redb").display())).expect("storage");
     let service = Service::start(storage, 1, CACHE).expect("shims");
@@ -55,5 +55,4 @@ fn rows_that_others_read_are_written_once() {
         workflows.close();
     });
     drop(service);
-    let _ = std::fs::remove_dir_all(&folder);
 }

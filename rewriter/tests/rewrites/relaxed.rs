@@ -127,7 +127,11 @@ fn arithmetic_is_hoisted_where_a_plan_needs_it() {
 
 #[test]
 fn the_senders_of_raft_move() {
-    accepted(&case("raft.rs"), &case("raft.plan.toml"), "hoist.unconditional");
+    accepted(
+        include_str!("../../../verifier/testdata/programs/raft.rs"),
+        &case("raft.plan.toml"),
+        "hoist.unconditional",
+    );
 }
 
 #[test]

@@ -7,16 +7,21 @@ pub mod code;
 pub mod data;
 #[doc(hidden)]
 pub mod describe;
+#[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
 pub mod host;
 pub mod id;
+#[doc(hidden)]
 pub mod log;
 pub mod machine;
 pub mod node;
 #[doc(hidden)]
 pub mod saved;
+#[doc(hidden)]
 pub mod session;
 pub mod sessions;
+#[doc(hidden)]
 pub mod store;
 pub mod value;
 pub mod wire;

@@ -436,7 +436,7 @@ mod tests {
     /// original.
     #[test]
     fn a_restored_snapshot_deduplicates_identically() {
-        let mut rng = crate::store::tests::Dice::new(5);
+        let mut rng = anabranch_test_support::Rng(5);
         let (mut m, mut now) = (Sessions::<Adder>::default(), 1 << 50);
         let (mut done, mut refused) = (Vec::new(), 0);
         for slot in 0..3000 {

@@ -4,8 +4,9 @@
 //! They check that committed responses are never lost, that the surviving state is consistent, and that each injected
 //! bug is detected.
 
-#[allow(dead_code)]
 use crate::town;
+#[allow(dead_code)]
+use anabranch_test_support::Rng;
 
 use anabranch_core::host::Breach;
 use anabranch_core::node::{NodeIndex, instance_of};
@@ -34,19 +35,6 @@ enum Fault {
     /// A restarted node announces that it lost nothing.
     Hides,
     Breaks(Breach),
-}
-
-/// SplitMix64.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (x ^ (x >> 31)) % n
-    }
 }
 
 struct World {

@@ -1,11 +1,11 @@
 //! Tests of WAL recovery. For any crash point and disk fault, recovery must find a prefix of the written records that
 //! includes all those reported as durable. Corrupted data must never be accepted.
 
-use anabranch_core::data::StableHasher;
 use anabranch_core::disk::{Crash, Disk, SimDisk};
 use anabranch_core::log::{
     Identity, Log, LogError, LogOptions, OpenError, Recovered, claim, incarnation, is_new,
 };
+use anabranch_test_support::Rng;
 
 fn identity() -> Identity {
     let node = "participant.2".into();
@@ -20,18 +20,6 @@ const SMALL: LogOptions = LogOptions { segment_bytes: 300, reserve_bytes: 0 };
 /// Random options that preallocate nothing, about one record, or several.
 fn reserving(rng: &mut Rng) -> LogOptions {
     LogOptions { reserve_bytes: [0, 50, 400][rng.below(3) as usize], ..SMALL }
-}
-
-/// A seeded random number generator.
-struct Rng(StableHasher);
-impl Rng {
-    fn new(seed: u64) -> Rng {
-        Rng(StableHasher::new(seed))
-    }
-    fn below(&mut self, n: u64) -> u64 {
-        self.0.word(n);
-        self.0.finish() % n
-    }
 }
 
 type State = Vec<(u64, Vec<u8>)>;
@@ -163,7 +151,7 @@ fn live(disk: &SimDisk, model: &mut Model, rng: &mut Rng) -> Result<(), String> 
 
 fn lives(seed: u64) -> Model {
     let disk = SimDisk::new();
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng(seed);
     let mut model = Model::default();
     for _ in 0..6 {
         match rng.below(3) {
@@ -196,7 +184,7 @@ fn every_crash_leaves_a_prefix_with_all_durable_records() {
 /// A log with several segments and perhaps a snapshot.
 fn written(seed: u64, mark: bool, close: bool) -> (SimDisk, State, usize) {
     let disk = SimDisk::new();
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng(seed);
     let options = reserving(&mut rng);
     let (_, mut log) = Log::open(disk.clone(), &identity(), options).expect("a new log");
     let mut history = State::new();
@@ -231,7 +219,7 @@ fn a_flipped_bit_is_reported_or_harmless() {
     let (mut refused, mut harmless) = (0, 0);
     for seed in 0..4000 {
         let (disk, history, provable) = written(seed, seed % 2 == 0, seed % 3 == 0);
-        let mut rng = Rng::new(seed ^ 77);
+        let mut rng = Rng(seed ^ 77);
         let sizes = disk.sizes();
         let (name, size) = &sizes[rng.below(sizes.len() as u64) as usize];
         if *size == 0 {
@@ -496,7 +484,7 @@ fn records_cached_after_a_failed_sync_are_rewritten() {
 fn a_full_disk_stops_the_log_and_loses_nothing_stable() {
     for room in 0..400 {
         let disk = SimDisk::new();
-        let options = reserving(&mut Rng::new(room as u64));
+        let options = reserving(&mut Rng(room as u64));
         let (_, mut log) = Log::open(disk.clone(), &identity(), options).expect("a new log");
         let used: usize = disk.sizes().iter().map(|(_, size)| size).sum();
         disk.limit(Some(used + room));

@@ -1,21 +1,13 @@
 //! A randomized test of two endpoints with broken connections, crashes, held frames and eviction. Messages between two
 //! live incarnations must arrive exactly once and in order.
 
-use anabranch_core::data::StableHasher;
 use anabranch_core::session::frame::{self, Kind};
 use anabranch_core::session::hello::Refusal;
 use anabranch_core::session::stream::{Accept, Stream};
 use anabranch_core::session::{Fate, attach};
+use anabranch_test_support::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-
-struct Rng(StableHasher);
-impl Rng {
-    fn below(&mut self, n: usize) -> usize {
-        self.0.word(n as u64);
-        (self.0.finish() % n as u64) as usize
-    }
-}
 
 /// One side, in one incarnation.
 struct Side {
@@ -285,20 +277,20 @@ impl World {
 }
 
 fn run(seed: u64) -> Tally {
-    let mut rng = Rng(StableHasher::new(seed));
+    let mut rng = Rng(seed);
     let mut world = World::new();
-    let calm = rng.below(3) == 0;
+    let calm = rng.index(3) == 0;
     for _ in 0..200 {
         world.clock += 1;
-        let side = rng.below(2);
-        match rng.below(40) {
+        let side = rng.index(2);
+        match rng.index(40) {
             0..12 => world.send(side),
             12..20 => world.release(side),
-            20..26 => world.write(side, rng.below(200)),
+            20..26 => world.write(side, rng.index(200)),
             26..32 => world.read(side),
             32..34 => world.beat(side),
             34..36 => world.disconnect(),
-            36..38 => world.connect(rng.below(4)),
+            36..38 => world.connect(rng.index(4)),
             38 if !calm => world.crash(side),
             39 if !calm => world.give_up(side),
             _ => {}

@@ -4,28 +4,12 @@ use anabranch_core::data::Bytes;
 use anabranch_core::machine::Machine;
 use anabranch_core::store::machine::{Runner, Unfed};
 use anabranch_core::store::{Aggregated, EventGroups, Map, One};
+use anabranch_test_support::Rng;
 use std::collections::BTreeMap;
-
-/// Random numbers (SplitMix64).
-struct Rng(u64);
-
-impl Rng {
-    fn new(seed: u64) -> Rng {
-        Rng(seed)
-    }
-    /// A number below `n`.
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (x ^ (x >> 31)) % n
-    }
-}
 
 #[test]
 fn one_behaves_as_a_map_with_one_key() {
-    let mut rng = Rng::new(5);
+    let mut rng = Rng(5);
     let (mut one, mut twin) = (One::<(u64, bool)>::default(), Map::<(), (u64, bool)>::default());
     for _ in 0..5000 {
         let row = (rng.below(4), rng.below(2) == 0);
@@ -53,7 +37,7 @@ fn one_behaves_as_a_map_with_one_key() {
 
 #[test]
 fn groups_keep_what_was_added_in_order_of_first_contribution() {
-    let mut rng = Rng::new(6);
+    let mut rng = Rng(6);
     let mut groups = EventGroups::<(u64, u64), Vec<u64>>::default();
     // A tick's groups are cleared before the next, however many there are.
     for tick in 0..300 {
@@ -80,7 +64,7 @@ fn groups_keep_what_was_added_in_order_of_first_contribution() {
 /// Compares grouped sums under additions and retractions with a naive model.
 #[test]
 fn settling_gives_the_difference_and_nothing_else() {
-    let mut rng = Rng::new(7);
+    let mut rng = Rng(7);
     let mut sums = Aggregated::<u64, i64, i64>::default();
     let mut members: Vec<(u64, i64)> = Vec::new();
     let mut shown: BTreeMap<u64, i64> = BTreeMap::new();
@@ -162,7 +146,7 @@ fn command(n: u64) -> u8 {
 #[test]
 fn slots_come_once_and_in_order_however_they_are_fed() {
     for seed in 0..200 {
-        let mut rng = Rng::new(seed);
+        let mut rng = Rng(seed);
         let mut runner = Runner::<History>::default();
         let (mut done, mut fed) = (0, std::collections::BTreeSet::new());
         for _ in 0..40 {
@@ -203,7 +187,7 @@ fn slots_come_once_and_in_order_however_they_are_fed() {
 
 #[test]
 fn slots_far_ahead_wait_too() {
-    let mut rng = Rng::new(5);
+    let mut rng = Rng(5);
     let mut runner = Runner::<History>::default();
     let mut slots: Vec<u64> = (0..15_000).collect();
     for i in (1..slots.len()).rev() {

@@ -2,27 +2,20 @@
 
 use super::*;
 use anabranch_core::disk::{DiskErrorKind, SimDisk};
-use std::path::PathBuf;
+use anabranch_test_support::TempDir;
 
 fn identity() -> Identity {
     Identity { protocol: "test".into(), node: "a.1".into(), ..Identity::default() }
 }
 
-/// A temporary directory, removed on drop.
-struct Folder(PathBuf);
+/// A temporary data directory.
+struct Folder(TempDir);
 impl Folder {
     fn new(name: &str) -> Folder {
-        let path = std::env::temp_dir().join(format!("anabranch-storage-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        Folder(path)
+        Folder(TempDir::new(&format!("storage-{name}")))
     }
     fn open(&self) -> Result<(Recovered, Wal), OpenError> {
         open(open_disk(&self.0)?)
-    }
-}
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -171,7 +164,7 @@ fn a_large_group_is_written_without_a_sync_call() {
 /// This happens when a volume is mounted late, or a copy is renamed into place.
 #[test]
 fn a_directory_that_replaces_an_open_one_stays_untouched() {
-    let path = std::env::temp_dir().join(format!("anabranch-swapped-{}", std::process::id()));
+    let path = TempDir::new("swapped");
     let aside = path.with_extension("aside");
     let mut disk = FsDisk::open(&path).expect("a folder");
     disk.create("log").and_then(|()| disk.create("old")).expect("room");
@@ -185,7 +178,7 @@ fn a_directory_that_replaces_an_open_one_stays_untouched() {
     let files = std::fs::read_dir(&path).expect("it is there").flatten();
     let texts: Vec<_> = files.map(|file| std::fs::read_to_string(file.path()).expect("text")).collect();
     assert_eq!(texts, ["right", "right"]);
-    [path, aside].iter().for_each(|folder| std::fs::remove_dir_all(folder).expect("removed"));
+    std::fs::remove_dir_all(aside).expect("removed");
 }
 
 #[test]

@@ -10,33 +10,16 @@ use crate::observe::{Observer, Told};
 use crate::{Exit, StartError};
 use anabranch_core::node::NodeIndex;
 use anabranch_core::value::Value;
+use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A temporary directory, removed on drop.
-pub struct Folder(pub PathBuf);
-
-impl Folder {
-    pub fn new(name: &str) -> Folder {
-        let path = std::env::temp_dir().join(format!("anabranch-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        Folder(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 #[test]
 fn acknowledged_writes_survive_crashes() {
-    let folder = Folder::new("answered");
+    let folder = TempDir::new("answered");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(folder.path());
     // Make snapshots and WAL truncation happen during the test.
     deployment.limits.snapshot_bytes = 20_000;
     let heard = Arc::new(Mutex::new(BTreeSet::new()));
@@ -113,17 +96,17 @@ fn number(row: Value) -> u64 {
 /// All machines restart after a power failure, and one has not mounted the volume with its `data_dir`.
 #[test]
 fn an_empty_folder_is_noticed_though_all_were_restarted() {
-    let folder = Folder::new("unmounted");
+    let folder = TempDir::new("unmounted");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[2]).durable_in(folder.path());
     let mut cluster = LocalCluster::start(protocol, deployment).expect("start");
-    while !folder.0.join("server.0/met").exists() {
+    while !folder.join("server.0/met").exists() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let nodes = [NodeIndex(0), NodeIndex(1)];
     nodes.into_iter().for_each(|node| _ = cluster.crash(node));
-    std::fs::remove_dir_all(folder.0.join("server.1")).expect("removed");
-    std::fs::remove_file(folder.0.join("nodes")).expect("removed");
+    std::fs::remove_dir_all(folder.join("server.1")).expect("removed");
+    std::fs::remove_file(folder.join("nodes")).expect("removed");
     nodes.into_iter().for_each(|node| cluster.restart(node).expect("nothing on its machine tells"));
     let began = std::time::Instant::now();
     while !cluster.ended(NodeIndex(1)) {
@@ -133,16 +116,16 @@ fn an_empty_folder_is_noticed_though_all_were_restarted() {
     assert!(matches!(cluster.crash(NodeIndex(1)), Some(Exit::Superseded { .. })));
     // A node also refuses to start if its file `met` is damaged.
     cluster.crash(NodeIndex(0));
-    std::fs::write(folder.0.join("server.0/met"), "").expect("written");
+    std::fs::write(folder.join("server.0/met"), "").expect("written");
     let error = cluster.restart(NodeIndex(0)).expect_err("it is refused");
     assert!(error.to_string().contains("met is damaged"), "{error}");
 }
 
 #[test]
 fn another_deployments_folder_is_refused() {
-    let folder = Folder::new("foreign");
+    let folder = TempDir::new("foreign");
     let protocol = Mock::new(Keeper::default(), &["server"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(folder.path());
     LocalCluster::start(protocol.clone(), deployment.clone()).expect("start").stop();
     match LocalCluster::start(protocol, Deployment { name: "other".into(), ..deployment }) {
         Err(StartError::Store { node, .. }) => assert_eq!(node, "server.0"),

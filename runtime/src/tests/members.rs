@@ -7,6 +7,7 @@ use crate::driver::Exit;
 use crate::embed::LocalCluster;
 use crate::members::{Change, ChangeError, Survey};
 use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_test_support::TempDir;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -82,7 +83,7 @@ fn a_node_joins_and_leaves_a_running_deployment() {
 #[test]
 fn data_dir_persists_moves() {
     let (_, mut deployment) = spare();
-    let folder = std::env::temp_dir().join(format!("anabranch-members-{}", std::process::id()));
+    let folder = TempDir::new("members");
     std::fs::create_dir_all(&folder).expect("folder");
     let free = TcpListener::bind("127.0.0.1:0").expect("bind").local_addr().expect("address");
     let mut known = deployment.directory().expect("only the file");
@@ -111,7 +112,6 @@ fn data_dir_persists_moves() {
         std::fs::write(folder.join("back.1.directory"), damaged).expect("written");
         assert_eq!(deployment.directory().expect("the others are whole"), known);
     }
-    std::fs::remove_dir_all(&folder).expect("removed");
 }
 
 #[test]
@@ -127,9 +127,9 @@ fn no_node_moves_within_reach_of_others_unencrypted() {
 /// Otherwise no response would be released, and no node could drop `cut_off` afterwards.
 #[test]
 fn no_node_begins_to_follow_an_arbiter_that_has_left() {
-    let folder = super::durable::Folder::new("no-arbiter");
+    let folder = anabranch_test_support::TempDir::new("no-arbiter");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(&folder.0);
+    let deployment = Deployment::local(protocol.as_ref(), &[2, 1]).durable_in(folder.path());
     let cluster = LocalCluster::start(protocol.clone(), deployment.clone()).expect("cluster");
     change(protocol.as_ref(), cluster.deployment(), NodeIndex(0), Change::Remove, TIMEOUT).expect("leaves");
     until("a file says so", || deployment.directory().is_ok_and(|known| known.is_absent(0)));
@@ -147,9 +147,9 @@ fn no_node_begins_to_follow_an_arbiter_that_has_left() {
 /// Without the arbiter, the leaving node's last changes cannot commit.
 #[test]
 fn a_pending_removal_is_not_reported_as_done() {
-    let folder = super::durable::Folder::new("pending");
+    let folder = anabranch_test_support::TempDir::new("pending");
     let protocol: Arc<dyn Protocol> = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[3, 1]).durable_in(folder.path());
     deployment.durability = crate::deploy::Durability::Speculative;
     deployment.syncs.cut_off = Some(Duration::from_secs(600));
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");

@@ -1,7 +1,6 @@
 //! Power failures: the disk keeps an arbitrary part of the unsynced writes. Still, no write is lost that a response, a
 //! message or a durable event depended on.
 
-use super::durable::Folder;
 use super::mock::*;
 use crate::client::{LoadClient, LoadOptions};
 use crate::control::Control;
@@ -13,6 +12,7 @@ use anabranch_core::disk::Crash;
 use anabranch_core::id::Req;
 use anabranch_core::node::{NodeIndex, Seat};
 use anabranch_core::value::Value;
+use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -63,8 +63,8 @@ fn number(row: &Value) -> u64 {
 #[test]
 fn released_outputs_survive_power_failures() {
     let protocol = Mock::new(Kept::default(), &["keeper", "mirror"]).shared();
-    let folder = Folder::new("power");
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let folder = TempDir::new("power");
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     deployment.limits.snapshot_bytes = 6_000;
     let disk = simulated::mount(&deployment.node_dir(Seat { role: 0, instance: 0, partition: 0 }));
     simulated::mount(&deployment.node_dir(Seat { role: 1, instance: 0, partition: 0 }));

@@ -1,6 +1,5 @@
 //! Speculative durability over TCP: a surviving node rolls back when a peer has lost writes that it depends on.
 
-use super::durable::Folder;
 use super::mock::*;
 use crate::client::{CallError, Client, LoadClient, LoadOptions};
 use crate::control::Control;
@@ -11,6 +10,7 @@ use anabranch_core::data::Bytes;
 use anabranch_core::disk::Crash;
 use anabranch_core::node::{NodeIndex, Seat};
 use anabranch_core::value::Value;
+use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 fn survivors_roll_back_and_keep_acknowledged_writes() {
     const FRONT: NodeIndex = NodeIndex(0);
     const BACK: NodeIndex = NodeIndex(1);
-    let folder = Folder::new("speculation");
+    let folder = TempDir::new("speculation");
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     deployment.durability = Durability::Speculative;
     deployment.limits.snapshot_bytes = 20_000;
     let disk = simulated::mount(&deployment.node_dir(Seat { role: 0, instance: 0, partition: 0 }));
@@ -79,9 +79,9 @@ fn survivors_roll_back_and_keep_acknowledged_writes() {
 /// A client sends several requests in sequence, and waits once.
 #[test]
 fn a_barrier_covers_all_that_was_answered() {
-    let folder = Folder::new("barrier");
+    let folder = TempDir::new("barrier");
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
-    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     deployment.durability = Durability::Speculative;
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
@@ -136,8 +136,8 @@ fn an_arbiter_is_left_only_when_nothing_is_to_be_decided() {
     const BACK: NodeIndex = NodeIndex(1);
     let protocol = Mock::new(Relay::default(), &["front", "back"]).shared();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-    let folder = Folder::new("arbiter");
-    let plain = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(&folder.0);
+    let folder = TempDir::new("arbiter");
+    let plain = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     let mut cutting = Deployment { durability: Durability::Speculative, ..plain.clone() };
     cutting.syncs.cut_off = Some(Duration::from_millis(500));
     let start = |deployment: &Deployment| LocalCluster::start(protocol.clone(), deployment.clone());

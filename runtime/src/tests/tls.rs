@@ -1,7 +1,6 @@
 //! Deployments with TLS: which certificates are accepted, with which rights, and the errors for all others.
 
 use super::calls::runtime;
-use super::durable::Folder;
 use super::links::Relay;
 use super::mock::*;
 use crate::client::{Client, LoadClient, LoadOptions};
@@ -15,6 +14,7 @@ use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::frame::{self, Header, Kind};
 use anabranch_core::session::hello::{self, Hello, Refusal, Who};
 use anabranch_core::session::version::Version;
+use anabranch_test_support::TempDir;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -87,13 +87,13 @@ fn ask(protocol: &dyn Protocol, deployment: &Deployment, requests: u64, size: us
 
 #[test]
 fn nodes_and_clients_talk_encrypted() {
-    let (folder, protocol) = (Folder::new("encrypted"), relay());
+    let (folder, protocol) = (TempDir::new("encrypted"), relay());
     let deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
     let (ours, next) = (Authority::new("ours"), Authority::new("next"));
-    let deployment = ours.encrypt(deployment, &folder.0);
+    let deployment = ours.encrypt(deployment, folder.path());
     // Trust two authorities at once, as during a rotation.
-    std::fs::write(folder.0.join("authority.pem"), format!("{}{}", ours.pem, next.pem)).expect("write");
-    next.certify(&folder.0, "client", "client", 4000);
+    std::fs::write(folder.join("authority.pem"), format!("{}{}", ours.pem, next.pem)).expect("write");
+    next.certify(folder.path(), "client", "client", 4000);
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     ask(protocol.as_ref(), cluster.deployment(), 2_000, 50);
     // More than sockets and buffers hold.
@@ -178,10 +178,10 @@ fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, w
 
 #[test]
 fn a_certificate_gives_the_rights_of_its_holder() {
-    let (folder, protocol, ours) = (Folder::new("rights"), relay(), Authority::new("ours"));
-    let deployment = ours.encrypt(Deployment::local(protocol.as_ref(), &[1, 2]), &folder.0);
-    ours.certify(&folder.0, "old", "client", 2001);
-    Authority::new("theirs").certify(&folder.0, "strange", "client", 4000);
+    let (folder, protocol, ours) = (TempDir::new("rights"), relay(), Authority::new("ours"));
+    let deployment = ours.encrypt(Deployment::local(protocol.as_ref(), &[1, 2]), folder.path());
+    ours.certify(folder.path(), "old", "client", 2001);
+    Authority::new("theirs").certify(folder.path(), "strange", "client", 4000);
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let deployment = cluster.deployment();
     let cases = [
@@ -215,9 +215,9 @@ fn told(protocol: &dyn Protocol, deployment: &Deployment) -> String {
 
 #[test]
 fn wrong_certificate_files_are_explained() {
-    let (folder, protocol, ours) = (Folder::new("files"), relay(), Authority::new("ours"));
+    let (folder, protocol, ours) = (TempDir::new("files"), relay(), Authority::new("ours"));
     let plain = Deployment::local(protocol.as_ref(), &[1, 1]);
-    let encrypted = ours.encrypt(plain.clone(), &folder.0.join("ours"));
+    let encrypted = ours.encrypt(plain.clone(), &folder.join("ours"));
     let plain = LocalCluster::start(protocol.clone(), plain).expect("start");
     let encrypted = LocalCluster::start(protocol.clone(), encrypted).expect("start");
     let told = |deployment: &Deployment| told(protocol.as_ref(), deployment);
@@ -236,10 +236,10 @@ fn wrong_certificate_files_are_explained() {
     deployment.set_addresses(&swapped);
     check(told(&deployment), "is that of back.0.anabranch, not of front.0.anabranch: check the addresses");
 
-    deployment = Authority::new("theirs").encrypt(encrypted.deployment().clone(), &folder.0.join("theirs"));
+    deployment = Authority::new("theirs").encrypt(encrypted.deployment().clone(), &folder.join("theirs"));
     check(told(&deployment), "the certificate is of another authority");
 
-    let own = folder.0.join("own");
+    let own = folder.join("own");
     deployment = ours.encrypt(encrypted.deployment().clone(), &own);
     ours.certify(&own, "operator", "operator", 2001);
     check(told(&deployment), "operator.pem: the certificate has expired: run `anabranch certify` again");
@@ -261,14 +261,14 @@ fn wrong_certificate_files_are_explained() {
 
 #[test]
 fn nodes_of_two_authorities_do_not_meet_and_say_so() {
-    let (folder, protocol) = (Folder::new("authorities"), relay());
+    let (folder, protocol) = (TempDir::new("authorities"), relay());
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]);
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("bind"));
     let addresses = listeners.each_ref().map(|l| l.local_addr().expect("address")).to_vec();
     deployment.set_addresses(&addresses);
     let mut nodes = Vec::new();
     for (listener, (node, name)) in listeners.into_iter().zip([(0, "ours"), (1, "theirs")]) {
-        let own = Authority::new(name).encrypt(deployment.clone(), &folder.0.join(name));
+        let own = Authority::new(name).encrypt(deployment.clone(), &folder.join(name));
         let seat = own.layout().seat(NodeIndex(node)).expect("a seat");
         let driver =
             start::driver(&protocol, &own, seat, listener, addresses.clone(), 1, true, None).expect("driver");

@@ -8,7 +8,6 @@ use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::Call;
 
 const PBFT: &str = include_str!("../../testdata/comparison/pbft.rs");
-const PBFT_BROKEN: &str = include_str!("../../testdata/comparison/pbft_broken.rs");
 const TRIM: &str = include_str!("../../testdata/comparison/trim.anabranch");
 const TRIM_BROKEN: &str = include_str!("../../testdata/comparison/trim_broken.rs");
 const LOCKOUT: &str = include_str!("../../testdata/comparison/lockout.anabranch");
@@ -137,7 +136,11 @@ fn constants_are_crossed_up_to_a_hundred_and_larger_ones_are_named() {
 #[test]
 #[ignore = "slow; CI runs it"]
 fn concurrent_clients_are_compared_in_random_runs() {
-    let wrong = compare(PBFT, PBFT_BROKEN, &budget(QUICK));
+    // Executes in order of arrival, not by `seq`.
+    let ordered = &PBFT[PBFT.find("table queue").unwrap()..PBFT.rfind("result(req").unwrap()];
+    let unordered = "event run(choose(req)) <= decided(_, _, req, _);
+        on run(req), decided(seq, c, req, op), done(_, v) { done(seq, op) <+;";
+    let wrong = compare(PBFT, &changed(PBFT, ordered, unordered), &budget(QUICK));
     assert_verdict(&wrong, Judgement::Different, "client.1 asks invoke(");
     assert!(matches!(wrong.evidence, Evidence::Sample(_)), "{wrong}");
     // Executes in order, without the message to itself.

@@ -4,6 +4,7 @@ use anabranch_core::id::Req;
 use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
+use anabranch_test_support::Rng;
 use anabranch_verifier::engine::difference;
 use anabranch_verifier::engine::{Engine, Facts, Input, Row};
 use anabranch_verifier::eval::Closed;
@@ -12,20 +13,7 @@ use anabranch_verifier::interp::Interp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A small RNG (SplitMix64).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % n
-    }
-}
-
-fn value(ty: &str, protocol: &Protocol, dice: &mut Dice) -> Value {
+fn value(ty: &str, protocol: &Protocol, dice: &mut Rng) -> Value {
     match ty {
         "bool" => Value::Bool(dice.below(2) == 0),
         "Req" => Value::Req(Req { session: 1, number: dice.below(1 << 40) }),
@@ -50,7 +38,7 @@ fn compare(text: &str, seeds: u64) {
     let defaults = closed.defaults();
     let role = RoleId(0);
     for seed in 0..seeds {
-        let mut dice = Dice(seed);
+        let mut dice = Rng(seed);
         let setup = Setup {
             ids: Ids::Hashed,
             ..Setup::first(
@@ -114,7 +102,7 @@ fn exec_plan(protocol: &Protocol) -> String {
     anabranch_lang::plan::lower(protocol, RoleId(0)).to_string()
 }
 
-fn arrivals(protocol: &Protocol, role: RoleId, dice: &mut Dice) -> Facts {
+fn arrivals(protocol: &Protocol, role: RoleId, dice: &mut Rng) -> Facts {
     let mut facts = Facts::new();
     for (i, relation) in protocol.relations.iter().enumerate() {
         if relation.role != Some(role) {

@@ -1,23 +1,11 @@
 //! The linearizability checker against brute force: all subsets of the unknown operations, all permutations.
 
 use anabranch_core::value::Value;
+use anabranch_test_support::Rng;
 use anabranch_verifier::check::linear::{self, Planted};
 use anabranch_verifier::check::models::{Builtin, Whole};
 use anabranch_verifier::check::{Budget, Model, Verdict};
 use anabranch_verifier::history::{History, Kind, Operation, Outcome, Recorder};
-
-/// A small RNG of our own, so that the histories do not change with a library's version.
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (self.0 >> 33) % n
-    }
-    pub fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-}
 
 fn request(rng: &mut Rng, model: Builtin) -> (&'static str, Value) {
     let int = |n: u64| Value::Int(n.into());

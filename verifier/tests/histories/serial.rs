@@ -1,7 +1,7 @@
 //! The checkers of transactions against brute force: all permutations.
 
-use super::linear::Rng;
 use anabranch_core::value::Value;
+use anabranch_test_support::Rng;
 use anabranch_verifier::check::Verdict;
 use anabranch_verifier::check::atomic::{Versions, read_atomic};
 use anabranch_verifier::check::serial::{self, Promise};

@@ -1,7 +1,7 @@
 //! Runs the nodes of `benches/peers/hydro`, under the load generator of the hand-written baseline.
 
 use anabranch_benches::baseline::drive::Clients;
-use anabranch_benches::baseline::{self, Logic, Loop, Out};
+use anabranch_benches::baseline::{self, Logic, Out};
 use anabranch_measure::{NodeProcess, Recorder, Target};
 use std::io::{BufRead, BufReader, Error, Result};
 use std::net::TcpStream;
@@ -49,7 +49,7 @@ impl Target for Hydro {
     fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
         let deadline = Instant::now() + recorder.warm_up + recorder.duration + TIMEOUT;
         let mut load = WithDeadline { clients: Clients::new(recorder), deadline };
-        baseline::run(Loop::Mio, &mut load, vec![self.connection.try_clone()?], None)?;
+        baseline::run(&mut load, vec![self.connection.try_clone()?], None)?;
         if load.clients.finished() {
             Ok(())
         } else {

@@ -6,7 +6,6 @@ use crate::Context;
 use crate::findings::thousands;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
-use anabranch_benches::baseline::Loop;
 use anabranch_benches::baseline::cluster::Cluster;
 use anabranch_benches::on_runtime::ByHand;
 use anabranch_measure::gain::Spread;
@@ -18,7 +17,7 @@ use std::sync::Arc;
 
 pub fn against_handwritten(context: &mut Context<'_>) -> Result<()> {
     let mut targets: [Box<dyn Target>; 3] = [
-        Box::new(Cluster::start(Loop::Tokio, 3)?),
+        Box::new(Cluster::start(3)?),
         launch("by hand (Anabranch's runtime)", Arc::new(ByHand))?,
         launch("Anabranch", Arc::new(two_pc::protocol()))?,
     ];

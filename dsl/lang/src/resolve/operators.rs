@@ -124,7 +124,7 @@ pub fn suits(
         }
     }
     match (head.op, &relation.kind) {
-        (Op::Send, Message) if head.to.is_none() => Err(Diagnostic::error("receiver", head.span, format!("say to whom `{name}` is sent"))
+        (Op::Send, Message) if head.to.is_none() => Err(Diagnostic::error("receiver", head.span, format!("`{name}` needs a receiver"))
             .help(format!("`{name}(..) @ p <~ ..`, where p is an address of `{}`", role_names[relation.role.map_or(0, |r| r.index())]))),
         (Op::Send, Message) => Ok(()),
         (Op::Send, Request(_)) => error(format!("`{name}` is a request of a client; it is answered with `reply`, `refuse` or `redirect`")),

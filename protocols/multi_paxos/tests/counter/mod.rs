@@ -7,6 +7,7 @@ use anabranch::client::CallError;
 use anabranch::embed::LocalCluster;
 use anabranch_multi_paxos::kv::{Command, Outcome};
 use anabranch_multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
+use anabranch_test_support::fresh_path;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,9 +43,7 @@ pub fn runtime() -> tokio::runtime::Runtime {
 }
 
 pub fn folder(name: &str) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("anabranch-paxos-{name}-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
-    folder
+    fresh_path(&format!("paxos-{name}"))
 }
 
 pub fn number(n: u64) -> Bytes {

@@ -1,13 +1,14 @@
 //! Certificates for servers that tests start.
 
-use super::servers::{Folder, hand_over};
+use super::servers::hand_over;
+use anabranch_test_support::TempDir;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
 /// A directory with the authority `ca.pem`, an unrelated authority `stranger.pem`, and two certificates signed by
 /// `ca.pem`: `server.pem` for 127.0.0.1 and `holder.pem` for a client, each with its `.key`.
-pub struct Certificates(Folder);
+pub struct Certificates(TempDir);
 
 fn named(name: &str, hosts: Vec<String>) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::new(hosts).expect("valid names");
@@ -17,7 +18,7 @@ fn named(name: &str, hosts: Vec<String>) -> (CertificateParams, KeyPair) {
 
 impl Certificates {
     pub fn new(name: &str) -> Certificates {
-        let all = Certificates(Folder::new(name));
+        let all = Certificates(TempDir::create(name));
         let [_, issuer] = ["stranger", "ca"].map(|name| {
             let (mut params, key) = named(name, Vec::new());
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,11 +1,12 @@
 //! The S3 engine against a real MinIO.
 
 use super::s3::{self, awkward_keys, commit_awkward_keys};
-use super::servers::{Folder, Minio};
+use super::servers::Minio;
 use super::{all_over, assert_warnings, bytes, runtime};
 use anabranch::Bytes;
 use anabranch_read_atomic::storage::{OWN, S3, Storage};
 use anabranch_read_atomic::versions::Versions;
+use anabranch_test_support::TempDir;
 use std::sync::Arc;
 
 fn open(server: &Minio, place: &str) -> Arc<S3> {
@@ -68,7 +69,7 @@ fn session_tokens_profiles_and_processes_give_credentials() {
     assert_eq!(reads(&with(&variables)), Ok(vec![None]));
     assert!(reads(&with(&variables[..2])).is_err_and(|why| why.contains("InvalidTokenId")));
 
-    let home = Folder::new("minio-home");
+    let home = TempDir::create("minio-home");
     let write = |file: &str, text: String| std::fs::write(home.path().join(file), text).expect("written");
     let path = home.path().to_str().expect("text");
     std::fs::create_dir(home.path().join(".aws")).expect("created");

@@ -1,11 +1,11 @@
 //! Tests the S3 engine against a mock, for what MinIO cannot show: Amazon's names, clock skew, and credentials for
 //! roles.
 
-use super::servers::Folder;
 use super::{all_over, bytes, runtime};
 use anabranch_read_atomic::http::decoded;
 use anabranch_read_atomic::storage::{Memory, OWN, S3, Storage};
 use anabranch_read_atomic::versions::Versions;
+use anabranch_test_support::TempDir;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, StatusCode};
@@ -112,7 +112,7 @@ fn a_wrong_clock_does_not_matter() {
 
 #[test]
 fn credentials_of_roles_are_found_and_renewed() {
-    let folder = Folder::new("web-identity");
+    let folder = TempDir::create("web-identity");
     let token = folder.path().join("token");
     std::fs::write(&token, "signed").expect("written");
     for source in ["instance", "container", "web"] {

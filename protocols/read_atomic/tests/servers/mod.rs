@@ -3,32 +3,11 @@
 
 #![allow(dead_code, reason = "each test program uses some of this")]
 
+use anabranch_test_support::TempDir;
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-
-/// A temporary directory, removed on drop. A server that uses it must be dropped first.
-pub struct Folder(PathBuf);
-
-impl Folder {
-    pub fn new(name: &str) -> Folder {
-        let folder = std::env::temp_dir().join(format!("read-atomic-{}-{name}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&folder);
-        std::fs::create_dir_all(&folder).expect("a folder");
-        Folder(folder)
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 /// A process that is killed on drop.
 pub struct Server(Child);
@@ -91,7 +70,7 @@ pub struct Redis {
     pub port: u16,
     options: Vec<String>,
     running: Option<Server>,
-    folder: Folder,
+    folder: TempDir,
 }
 
 impl Redis {
@@ -105,7 +84,7 @@ impl Redis {
         let options = options.iter().map(ToString::to_string).collect();
         let program = program(&["/usr/bin/redis-server".into(), "/usr/local/bin/redis-server".into()])?;
         let mut redis =
-            Redis { program, port: free_port(), options, running: None, folder: Folder::new(name) };
+            Redis { program, port: free_port(), options, running: None, folder: TempDir::create(name) };
         redis.restart();
         Some(redis)
     }
@@ -142,7 +121,7 @@ pub struct Postgres {
     pub port: u16,
     settings: Vec<String>,
     running: Option<Server>,
-    folder: Folder,
+    folder: TempDir,
 }
 
 /// A command that runs as an unprivileged user, because the server refuses to run as root.
@@ -189,7 +168,7 @@ impl Postgres {
 
     fn start_from(name: &str, places: &[PathBuf]) -> Option<Postgres> {
         let initdb = program(places)?;
-        let folder = Folder::new(name);
+        let folder = TempDir::create(name);
         hand_over(folder.path());
         let mut command = as_other(&initdb);
         command.args(["-A", "trust", "-U", "postgres", "-D"]).arg(folder.path().join("data"));
@@ -230,14 +209,14 @@ impl Durable for Postgres {
 pub struct PgBouncer {
     port: u16,
     running: Server,
-    folder: Folder,
+    folder: TempDir,
 }
 
 impl PgBouncer {
     /// `None` if it is not installed.
     pub fn start(name: &str, server: &Postgres) -> Option<PgBouncer> {
         let program = program(&["/usr/sbin/pgbouncer".into(), "/usr/local/bin/pgbouncer".into()])?;
-        let (folder, port) = (Folder::new(name), free_port());
+        let (folder, port) = (TempDir::create(name), free_port());
         let file = folder.path().join("pgbouncer.ini");
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
@@ -257,7 +236,7 @@ impl PgBouncer {
 pub struct Minio {
     port: u16,
     running: Server,
-    folder: Folder,
+    folder: TempDir,
 }
 
 impl Minio {
@@ -268,7 +247,7 @@ impl Minio {
     pub fn start(name: &str) -> Option<Minio> {
         program(&["/usr/bin/curl".into()])?;
         let mut command = Command::new(program(&[in_conda("minio"), "/usr/local/bin/minio".into()])?);
-        let (folder, port) = (Folder::new(name), free_port());
+        let (folder, port) = (TempDir::create(name), free_port());
         let data = folder.path().join("data");
         for bucket in ["bucket", "other"] {
             std::fs::create_dir_all(data.join(bucket)).expect("created");

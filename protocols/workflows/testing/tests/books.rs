@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex};
 
 const REFUSED: Workflow<i64, ()> = Workflow::new("refused");
 
-/// What a bank has in its books after many orders that were all refused.
+/// The bank's balance after many orders that were all refused.
 fn kept(refunds: bool) -> i64 {
     let books: Arc<Mutex<BTreeMap<String, i64>>> = Arc::default();
     let bank = books.clone();
     let order = move |mut ctx: Ctx, cents: i64| {
         let bank = bank.clone();
-        // It does once what it is asked twice under one id.
+        // The mock bank is idempotent: it books each id once.
         let pay = move |id: String, cents| {
             bank.lock().unwrap().insert(id, cents);
             Ok::<(), String>(())
@@ -35,7 +35,7 @@ fn kept(refunds: bool) -> i64 {
 }
 
 #[test]
-fn whoever_is_refused_has_his_money_back() {
+fn refused_orders_are_refunded() {
     assert_eq!(kept(true), 0);
 }
 // to here the page has it.

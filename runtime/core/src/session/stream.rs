@@ -680,7 +680,7 @@ mod tests {
     /// Applies the same operations to two streams. One copies every message, and the other uses tails for some.
     #[test]
     fn tails_are_written_as_copies_would_be() {
-        let (mut rng, mut head) = (crate::store::tests::Dice::new(3), Vec::new());
+        let (mut rng, mut head) = (anabranch_test_support::Rng(3), Vec::new());
         points::push_head(&points::Points::default(), &mut head);
         let mut both = [Stream::default(), Stream::default()];
         both.iter_mut().for_each(|stream| _ = stream.headed(&head, false));

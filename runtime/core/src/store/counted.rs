@@ -139,12 +139,12 @@ impl<R: Hash + Eq + Clone> Counted<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::{BTreeMap, BTreeSet};
 
     #[test]
     fn shows_what_has_derivations() {
-        let mut rng = Dice::new(5);
+        let mut rng = Rng(5);
         let mut view = Counted::<(u64,)>::default();
         let (mut counts, mut shown) = (BTreeMap::<u64, i64>::new(), BTreeSet::new());
         for _ in 0..5_000 {

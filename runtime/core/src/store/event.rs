@@ -230,7 +230,7 @@ impl<P: Hash + Eq> EventIndex<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeSet;
 
     #[test]
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn each_event_once_and_found_by_prefix() {
-        let mut rng = Dice::new(11);
+        let mut rng = Rng(11);
         let (mut set, mut index) = (EventSet::<(u64, u64)>::default(), EventIndex::<(u64,)>::default());
         for _ in 0..500 {
             let mut twin = BTreeSet::new();

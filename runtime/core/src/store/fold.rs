@@ -410,11 +410,11 @@ pub fn sum<T: Summand>(into: &mut T, x: T, sign: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
 
     #[test]
     fn ends_are_those_of_a_bag() {
-        let mut rng = Dice::new(17);
+        let mut rng = Rng(17);
         let (mut ends, mut bag, mut added) = (Ends::default(), Bag::<u64>::default(), Vec::new());
         for step in 0..60_000 {
             // Three phases: within a few words; around the limit of the run's reach; counting up past numbers that
@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn accumulators_follow_a_multiset() {
-        let mut rng = Dice::new(13);
+        let mut rng = Rng(13);
         let (mut bag, mut distinct, mut gaps) =
             (Bag::<u64>::default(), Distinct::<u64>::default(), Gaps::<u64>::default());
         let mut twin = Vec::new();
@@ -479,7 +479,7 @@ mod tests {
     fn sums_may_pass_the_ends_of_their_type() {
         let (mut total, mut signed) = (Total::<u8>::default(), Total::<i8>::default());
         let (mut exact, mut exact_signed) = (0i64, 0i64);
-        let mut rng = Dice::new(5);
+        let mut rng = Rng(5);
         for _ in 0..5_000 {
             let (x, times) = (rng.below(256) as u8, rng.below(3) as i64 - 1);
             total.add(x, times);
@@ -495,7 +495,7 @@ mod tests {
     #[test]
     fn a_bag_of_many_follows_a_multiset() {
         for anywhere in [0, 5, 50] {
-            let mut rng = Dice::new(anywhere);
+            let mut rng = Rng(anywhere);
             let (mut bag, mut twin) = (Bag::<u64>::default(), BTreeMap::<u64, i64>::new());
             let add = |bag: &mut Bag<u64>, twin: &mut BTreeMap<u64, i64>, x: u64, sign: i64| {
                 bag.add(x, sign);

@@ -334,13 +334,13 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeMap;
 
     #[test]
     fn behaves_as_a_btree_map() {
         for (seed, keys, steps) in [(1, 50, 4000), (2, 40_000, 200_000)] {
-            let mut rng = Dice::new(seed);
+            let mut rng = Rng(seed);
             let (mut map, mut twin) = (Map::<(u64, u32), u64>::default(), BTreeMap::new());
             let mut copies = Vec::new();
             for step in 0..steps {

@@ -109,23 +109,3 @@ macro_rules! clone_container {
     };
 }
 use clone_container;
-
-#[cfg(test)]
-pub(crate) mod tests {
-    /// Random numbers for property tests (SplitMix64).
-    pub struct Dice(u64);
-
-    impl Dice {
-        pub fn new(seed: u64) -> Dice {
-            Dice(seed)
-        }
-        /// A number below `n`.
-        pub fn below(&mut self, n: u64) -> u64 {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut x = self.0;
-            x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            (x ^ (x >> 31)) % n
-        }
-    }
-}

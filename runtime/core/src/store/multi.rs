@@ -361,12 +361,12 @@ impl<P: Hash + Eq + Clone, S: Hash + Eq + Clone> Multi<P, S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeSet;
 
     #[test]
     fn behaves_as_a_set_of_pairs() {
-        let mut rng = Dice::new(3);
+        let mut rng = Rng(3);
         let (mut multi, mut twin) = (Multi::<u64, u32>::default(), BTreeSet::new());
         for step in 0..60_000 {
             let (p, s) = (rng.below(40), rng.below(30) as u32);

@@ -146,12 +146,12 @@ impl<R: Hash + Eq + Clone> Net<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeSet;
 
     #[test]
     fn is_the_difference_of_two_sets() {
-        let mut rng = Dice::new(9);
+        let mut rng = Rng(9);
         let mut now = BTreeSet::new();
         let mut net = Net::<(u64,)>::default();
         for _ in 0..3_000 {

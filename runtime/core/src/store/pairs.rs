@@ -118,13 +118,13 @@ impl<S: Hash + Eq + Clone, V: Clone> Pairs<S, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeMap;
 
     #[test]
     fn behaves_as_a_btree_map() {
         for (seed, keys) in [(1, 4), (2, 12), (3, 40)] {
-            let mut rng = Dice::new(seed);
+            let mut rng = Rng(seed);
             let (mut pairs, mut twin) = (Pairs::<u64, u64>::default(), BTreeMap::new());
             for step in 0..5000 {
                 let key = rng.below(keys);

@@ -104,12 +104,12 @@ fn kept(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeSet;
 
     #[test]
     fn sums_up_to_the_difference() {
-        let mut rng = Dice::new(21);
+        let mut rng = Rng(21);
         let (mut pending, mut now) = (Pending::<(u64,)>::default(), BTreeSet::new());
         for _ in 0..2_000 {
             let before = now.clone();

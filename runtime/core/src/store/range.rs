@@ -350,13 +350,13 @@ impl<P: Hash + Eq + Clone, T: Integer> Ranges<P, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeSet;
 
     #[test]
     fn behaves_as_a_set() {
         for (seed, span) in [(1, 12), (2, 60), (3, 200)] {
-            let mut rng = Dice::new(seed);
+            let mut rng = Rng(seed);
             let (mut set, mut twin) = (RangeSet::<u8>::default(), BTreeSet::new());
             for _ in 0..20_000 {
                 // Both ends of the type, where `up` and `down` fail.

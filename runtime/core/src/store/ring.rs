@@ -142,13 +142,13 @@ impl<V: Clone> Ring<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeMap;
 
     #[test]
     fn behaves_as_a_map_for_sequential_and_colliding_keys() {
         for (stride, width) in [(1, 50), (1, 3 * MOST as u64), (1 << 20, 300), (6, 2000)] {
-            let (mut ring, mut model, mut rng) = (Ring::default(), BTreeMap::new(), Dice::new(stride));
+            let (mut ring, mut model, mut rng) = (Ring::default(), BTreeMap::new(), Rng(stride));
             for step in 0..60_000 {
                 let key = (u64::MAX - (step / 8 + rng.below(width)) * stride,);
                 match rng.below(4) {

@@ -487,13 +487,13 @@ impl<R: Hash + Eq + Clone> Timer<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeMap;
 
     #[test]
     fn rows_fire_when_due_and_only_while_they_hold() {
         for spread in [0, 40] {
-            let mut rng = Dice::new(spread + 1);
+            let mut rng = Rng(spread + 1);
             let mut timer = Timer::<(u64,)>::default();
             // The due time and delay of each waiting row. `None` for a row that has fired and does not repeat.
             let mut twin = BTreeMap::<(u64,), Option<(u64, u64)>>::new();

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn alarms_are_ordered_as_by_a_single_heap() {
-        let mut rng = crate::store::tests::Dice::new(3);
+        let mut rng = anabranch_test_support::Rng(3);
         let (mut alarms, mut heap) = (Alarms::default(), BinaryHeap::new());
         for now in 0..10_000 {
             for _ in 0..rng.below(3) {

@@ -1,6 +1,6 @@
 use super::super::{Map, Multi, Ranges};
 use super::*;
-use crate::store::tests::Dice;
+use anabranch_test_support::Rng;
 use std::collections::BTreeSet;
 
 type Entry = (Option<u64>, Group<(u32,)>, RangeSet<u64>, Pairs<(u32,), u64>);
@@ -8,7 +8,7 @@ type Entry = (Option<u64>, Group<(u32,)>, RangeSet<u64>, Pairs<(u32,), u64>);
 #[test]
 fn each_table_behaves_as_one_of_its_own() {
     for (seed, keys, steps) in [(1, 20, 60_000), (2, 30_000, 250_000)] {
-        let mut rng = Dice::new(seed);
+        let mut rng = Rng(seed);
         let mut joint = Joint::<(u64,), Entry>::default();
         let (mut map, mut multi) = (Map::<(u64,), u64>::default(), Multi::<(u64,), (u32,)>::default());
         let (mut ranges, mut split) = (Ranges::<(u64,), u64>::default(), Map::<(u64, u32), u64>::default());

@@ -228,7 +228,7 @@ impl<R: Hash + Eq + Clone> Line<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::Dice;
+    use anabranch_test_support::Rng;
     use std::collections::BTreeMap;
 
     /// Each row's handle, due time and delay. `None` if it has fired and does not repeat.
@@ -239,7 +239,7 @@ mod tests {
         // Covers long-lived and short-lived rows, number wraparound, a clock that goes back, and rows from before the
         // first tick.
         for (seed, first, back) in [(1, 0, false), (2, u32::MAX - 900, false), (3, 5, true)] {
-            let mut rng = Dice::new(seed);
+            let mut rng = Rng(seed);
             let mut line = Line::<(u64,)> { first, ..Line::default() };
             let mut twin = Twin::new();
             for row in 0..4 {

@@ -1,0 +1,247 @@
+//! Why a data directory cannot be used, and what the operator can do.
+
+use super::checks::{ARBITER, ORIGIN, RESCALING, SUPERSEDED, copy_mark};
+use crate::storage::{LogError, OpenError};
+use anabranch_core::disk::DiskError;
+use anabranch_core::log::RebuildError;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// Why a node's durable state cannot be read or written.
+#[derive(Debug)]
+pub enum StoreError {
+    /// The WAL cannot be opened.
+    Open(Box<OpenError>),
+    /// The WAL cannot be written. Outputs that were not yet durable are never sent.
+    Log(LogError),
+    /// The WAL was read, but this program cannot rebuild the node's state from it.
+    Rebuild(RebuildError),
+    /// The node has run before, but its data directory is empty.
+    Gone {
+        /// The node's name.
+        node: String,
+        /// The data directory.
+        folder: PathBuf,
+    },
+    /// The node has run here, but this data directory was last used elsewhere.
+    Foreign {
+        /// The node's name.
+        node: String,
+        /// The data directory.
+        folder: PathBuf,
+    },
+    /// The file `met`, which records the last known incarnations of the node's peers, is damaged.
+    Met(PathBuf),
+    /// The deployment keeps state in the log service (`storage`), but this directory has state that exists only
+    /// locally.
+    Original(PathBuf),
+    /// The deployment keeps state on local disks, but this directory is only a copy of state in the log service.
+    Copy(PathBuf),
+    /// The node's state is in the log service, and `anabranch member` has moved the node to this other address.
+    Elsewhere(SocketAddr),
+    /// In the log service, this deployment name belongs to another protocol.
+    NameTaken(String),
+    /// The node's arbiter was removed or changed, but this previous arbiter may have fenced the node's last
+    /// incarnation.
+    Unsettled(String),
+    /// The node is configured to use this arbiter, which has left the deployment.
+    NoArbiter(String),
+    /// `anabranch rescale` is running, or was interrupted, in this `data_dir`.
+    Rescaling(PathBuf),
+    /// The role ran with another number of instances or partitions.
+    Resized {
+        /// The role's name.
+        role: String,
+        /// The numbers that the role ran with.
+        before: String,
+        /// The numbers in the deployment file.
+        now: String,
+        /// The file that records the previous numbers.
+        list: PathBuf,
+    },
+    /// Another version of the program stored rows in this partition that this version routes to other partitions.
+    Rerouted {
+        /// The table that has the rows.
+        table: &'static str,
+        /// The table's role.
+        role: &'static str,
+        /// The role's number of partitions.
+        partitions: u32,
+    },
+    /// A peer knows an incarnation of this node that the data directory does not contain.
+    Superseded {
+        /// This node's name.
+        node: String,
+        /// The peer's name.
+        by: String,
+        /// The data directory.
+        folder: PathBuf,
+    },
+    /// The deployment's `data_dir` cannot be used.
+    Data(PathBuf, io::Error),
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StoreError::Open(error) => write!(f, "{error}"),
+            StoreError::Log(error) => write!(f, "{error}"),
+            StoreError::Rebuild(error) => write!(f, "{error}"),
+            StoreError::Gone { node, folder } => write!(
+                f,
+                "the node's state is gone: {} is empty, but the node has run before, and starting with \
+                 empty state may lose acknowledged writes\n  \
+                 help: if the volume is not mounted, mount it. If the data directory is lost, run \
+                 `anabranch replace DEPLOYMENT {node}`\n  \
+                 help: restore a copy only if it has the node's last write: an older copy is not always \
+                 detected. Copy it next to the data directory, then rename it into place",
+                folder.display()
+            ),
+            StoreError::Original(folder) => write!(
+                f,
+                "{} has state that is not in the log service: the node ran without `storage`, and \
+                 starting with `storage` would lose that state\n  \
+                 help: remove `storage` from the deployment file; only a new deployment can start to use \
+                 it",
+                folder.display()
+            ),
+            StoreError::Copy(folder) => write!(
+                f,
+                "{} is only a local copy, which may be out of date: the node ran with `storage`, and its \
+                 state is in the log service\n  \
+                 help: put `storage` back into the deployment file. Only if the node last ran here, and \
+                 this machine has not crashed since, you can remove {} to continue from the copy",
+                folder.display(),
+                copy_mark(folder).display()
+            ),
+            StoreError::Elsewhere(address) => write!(
+                f,
+                "the node has moved to {address}, and starting it here would take over its state in \
+                 `storage` from that process\n  \
+                 help: stop any supervisor that starts it here. To run it here, first run `anabranch \
+                 member move` (with `--old-is-gone` if no node is running), or `member add` if it was \
+                 removed"
+            ),
+            StoreError::NameTaken(name) => write!(
+                f,
+                "in this `storage`, the name `{name}` belongs to a deployment of another protocol, and \
+                 this start has fenced that deployment's node of the same name\n  \
+                 help: restart the fenced node; give this deployment another `name`, and an empty \
+                 `data_dir`"
+            ),
+            StoreError::Unsettled(arbiter) => write!(
+                f,
+                "the node last ran with `cut_off`, and exited before {arbiter}, the fencing coordinator, \
+                 had confirmed its last changes: the other nodes may have continued without them\n  \
+                 help: start all nodes once more with the `durability` and `cut_off` that this node last \
+                 had, stop them together when all are ready, and then change the file. The fencing \
+                 coordinator belongs to the first speculative role, so keep the order of roles too\n  \
+                 help: if {arbiter} has never run with `cut_off`, because only this node had that \
+                 setting, and there is no `storage`, remove the file `{ARBITER}` from this node's data \
+                 directory"
+            ),
+            StoreError::NoArbiter(arbiter) => write!(
+                f,
+                "with `cut_off`, the node's responses would wait for {arbiter}, the fencing coordinator, \
+                 which has left the deployment\n  \
+                 help: start all nodes without `cut_off`, and add the coordinator again (`anabranch \
+                 replace`, `anabranch member add`); then stop all nodes, and set `cut_off`"
+            ),
+            StoreError::Rescaling(data) => write!(
+                f,
+                "`anabranch rescale` is running, or was interrupted, in {0}\n  \
+                 help: if it is not running, move the data directories in {0}/before-rescaling back into \
+                 {0}, remove {0}/{RESCALING}, and run it again",
+                data.display()
+            ),
+            StoreError::Resized { role, before, now, list } => write!(
+                f,
+                "`{role}` ran as {before}, and the deployment has {now}: stored rows would be looked up \
+                 on the wrong nodes, and majorities would change\n  \
+                 help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` \
+                 then changes the partitions, unless the protocol is sharded. Only if it tolerates a different number of \
+                 instances, remove the lines of `{role}` from {}\n  \
+                 help: if the data belongs to another protocol, such as the original of this scaled \
+                 protocol, give each protocol a `data_dir` of its own",
+                list.display()
+            ),
+            StoreError::Superseded { node, by, folder } => write_superseded(f, node, by, folder),
+            StoreError::Rerouted { table, role, partitions } => write!(
+                f,
+                "`{table}` has rows here that belong to other partitions by the `routed by` of this \
+                 version, so they would not be found\n  \
+                 help: stop all nodes, and move the rows with this version: `anabranch rescale DEPLOYMENT \
+                 --partitions {role}={partitions}`. If that is refused, return to the earlier version"
+            ),
+            StoreError::Met(file) => write!(
+                f,
+                "{} is damaged; the node needs this file to detect that another node has lost its data \
+                 directory\n  \
+                 help: check that all other nodes have their own data directories, with volumes mounted, \
+                 and then delete the file",
+                file.display()
+            ),
+            StoreError::Foreign { node, folder } => write!(
+                f,
+                "{} is not the data directory that the node has used here: this directory was last used \
+                 elsewhere, perhaps in a copy of this deployment or in another one with the same name\n  \
+                 help: put the right data directory here, or run `anabranch replace DEPLOYMENT {node}`\n  \
+                 help: only if this directory has served in this same deployment ever since (for example, \
+                 the node moved away and back), remove the file `{ORIGIN}` from it",
+                folder.display()
+            ),
+            StoreError::Data(folder, error) => {
+                write!(f, "the `data_dir` {} cannot be used: {error}", folder.display())
+            }
+        }
+    }
+}
+
+fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, folder: &Path) -> fmt::Result {
+    if by == anabranch_core::host::DEPLOYMENT {
+        return write!(
+            f,
+            "{} may not be the node's latest data directory: the node was moved or removed by \
+                 `anabranch member`\n  \
+                 help: to run the node here again, if it has run nowhere else since, remove the file \
+                 `{SUPERSEDED}` from this directory\n  \
+                 help: if it has run elsewhere, fetch the data directory from there, or run `anabranch \
+                 replace DEPLOYMENT {node}`",
+            folder.display()
+        );
+    }
+    write!(
+        f,
+        "{} is not the node's latest data directory, or is incomplete: {by} has seen writes of \
+                 the node that this directory lacks, or knows that the node was moved or removed since, \
+                 so acknowledged writes may be missing\n  \
+                 help: if the latest data directory is lost, or the node never had one, run `anabranch \
+                 replace DEPLOYMENT {node}`\n  \
+                 help: otherwise put the latest, complete data directory here. Only if this already is \
+                 that directory, remove the file `{SUPERSEDED}` from it; the other nodes then check it \
+                 again",
+        folder.display()
+    )
+}
+
+impl std::error::Error for StoreError {}
+
+impl From<LogError> for StoreError {
+    fn from(error: LogError) -> StoreError {
+        StoreError::Log(error)
+    }
+}
+
+impl From<OpenError> for StoreError {
+    fn from(error: OpenError) -> StoreError {
+        StoreError::Open(Box::new(error))
+    }
+}
+
+impl From<DiskError> for StoreError {
+    fn from(error: DiskError) -> StoreError {
+        OpenError::from(error).into()
+    }
+}

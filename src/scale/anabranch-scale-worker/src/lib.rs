@@ -1,0 +1,56 @@
+//! The part of `anabranch scale` that is compiled with a user's protocol.
+//!
+//! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`]. The resulting program
+//! reads one [`Job`] from standard input and writes [`Said`] lines to standard output, both as JSON. It also serves as the
+//! nodes that it starts.
+
+mod job;
+#[doc(hidden)]
+pub mod probe;
+mod profile;
+
+pub use job::{Compared, Job, Measuring, Said, Verdict};
+pub use profile::{Column, NodeProfile, Profiled};
+
+use anabranch::core::node::Protocol;
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+/// The main function of a worker. It takes the same arguments as `anabranch_cli::main!`.
+#[macro_export]
+macro_rules! main {
+    ($($protocol:expr),* $(,)?) => {
+        fn main() -> ::std::process::ExitCode {
+            $crate::run(&[$($protocol),*])
+        }
+    };
+}
+
+/// Runs a job, or a node. If several protocols have the same name, the first is used.
+pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if let [_node, probes @ ..] = &args[..] {
+        probe::begin(probes.first().map(String::as_str));
+        let shared = |protocol: &&'static dyn Protocol| Arc::new(*protocol) as Arc<dyn Protocol>;
+        let code = anabranch::launch::child(|name| protocols.iter().find(|p| p.name() == name).map(shared));
+        if let [_, directory] = probes {
+            probe::write(Path::new(directory));
+        }
+        std::process::exit(code);
+    }
+    let job = serde_json::from_reader(std::io::stdin()).map_err(|error| {
+        format!("the worker cannot read its job: {error}\n  help: use the version of `anabranch` that the crate depends on")
+    });
+    let outcome = job.and_then(|job: Job| job.run(protocols));
+    say(&outcome.unwrap_or_else(Said::Failed));
+    ExitCode::SUCCESS
+}
+
+/// `scale` notices a missing last line.
+fn say(said: &impl serde::Serialize) {
+    if let Ok(line) = serde_json::to_string(said) {
+        let _ = writeln!(std::io::stdout(), "\n{line}");
+    }
+}

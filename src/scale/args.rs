@@ -1,0 +1,45 @@
+//! The options of `anabranch scale`. The doc comments are the text of `--help`.
+
+use super::{ASSUMPTIONS, Effort};
+use clap::Parser;
+use std::path::PathBuf;
+
+/// Find, check, build and measure the best deployment of a protocol for a number of machines
+///
+/// Profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
+/// protocol, its plan, a deployment, a crate that runs it, and a report. Your own files are not changed.
+#[derive(Parser, Debug)]
+#[command(name = "scale")]
+#[non_exhaustive]
+pub struct Scale {
+    /// A Rust file of your crate with a `protocol!` block
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// The number of machines; each runs one node
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_NODES))]
+    pub nodes: u32,
+    /// The requests to measure with; by default the first request and those that share an argument with it
+    #[arg(long, value_name = "FILE")]
+    pub workload: Option<PathBuf>,
+    /// Kinds of assumptions that the plan may make; the report says what each would gain
+    #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ASSUMPTIONS)]
+    pub assume: Vec<String>,
+    /// Directory for the results; a plan in it is kept
+    #[arg(long, value_name = "DIR", default_value = "scaled")]
+    pub out: PathBuf,
+    /// Search again, although --out has a plan; data stored under the old plan cannot be used
+    #[arg(long)]
+    pub replan: bool,
+    /// The protocol to use, if the file has several
+    #[arg(long, value_name = "NAME")]
+    pub protocol: Option<String>,
+    /// The original's deployment file, whose settings are kept; by default the crate's deployment.toml
+    #[arg(long, value_name = "FILE")]
+    pub deployment: Option<PathBuf>,
+    /// How thoroughly to compare the result with the original protocol
+    #[arg(long, value_enum, default_value_t)]
+    pub check: Effort,
+}
+
+/// Upper bound of `scale --nodes`, because `scale` runs all nodes on one machine.
+const MOST_NODES: i64 = 200;
