@@ -57,6 +57,16 @@ mod verify;
 #[path = "workflows/args.rs"]
 mod workflows;
 
+#[doc(hidden)]
+pub use self::GraphFormat as Picture;
+#[doc(hidden)]
+pub use self::KvCommand as KvVerb;
+#[doc(hidden)]
+pub use self::LogCommand as LogVerb;
+#[doc(hidden)]
+pub use self::MemberCommand as MemberVerb;
+#[doc(hidden)]
+pub use self::WorkflowsCommand as WorkflowsVerb;
 pub use bench::Bench;
 pub(crate) use bench::MoreBench;
 pub use call::Call;
@@ -65,15 +75,15 @@ pub use check::Check;
 pub use deploy::{Deploy, Target};
 pub use explain::Explain;
 pub use fmt::Fmt;
-pub use graph::{Graph, Picture};
+pub use graph::{Graph, GraphFormat};
 pub use inspect::Inspect;
 #[cfg(feature = "protocols")]
 pub(crate) use kv::MoreKv;
 #[cfg(feature = "protocols")]
-pub use kv::{Kv, KvFile, KvVerb};
+pub use kv::{Kv, KvCommand, KvFile};
 #[cfg(feature = "protocols")]
-pub use log::{Log, LogName, LogVerb};
-pub use member::{Member, MemberName, MemberVerb};
+pub use log::{Log, LogCommand, LogName};
+pub use member::{Member, MemberCommand, MemberName};
 pub(crate) use migrate::Migrate;
 pub use new::New;
 pub use node::Node;
@@ -88,7 +98,7 @@ pub use scale::Scale;
 pub use status::Status;
 pub use trace::Trace;
 pub use verify::Verify;
-pub use workflows::{RunName, Workflows, WorkflowsVerb};
+pub use workflows::{RunName, Workflows, WorkflowsCommand};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use std::net::{SocketAddr, ToSocketAddrs};

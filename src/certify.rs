@@ -31,7 +31,7 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     let folder = args.out.as_ref().or(deployment.tls.as_ref()).unwrap_or(&beside);
     fs::create_dir_all(folder).map_err(|e| failed(folder, &e))?;
     let authority = authority(folder)?;
-    let holders = deployment.holders();
+    let holders = deployment.certificate_holders();
     for holder in &holders {
         let node = deployment.find_seat(holder).is_some();
         let text = certificate(&authority, holder, node, args.days).map_err(|e| failed(folder, &e))?;

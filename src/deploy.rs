@@ -174,7 +174,7 @@ impl Report {
     pub(crate) fn new(format: Format, file: &Path, deployment: &Deployment, nodes: &[NodeIndex]) -> Report {
         let (nodes, stem) = match nodes {
             [] => (deployment.present_nodes(), file.to_path_buf()),
-            [first, ..] => (nodes.to_vec(), Running::of_some(file, &deployment.node_name(*first))),
+            [first, ..] => (nodes.to_vec(), Running::path_for_subset(file, &deployment.node_name(*first))),
         };
         let nodes = nodes.iter().map(|&node| deployment.node_name(node));
         Report {

@@ -79,6 +79,8 @@ pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
 }
 
 /// Prints a line and ignores write errors, so that a service keeps running if its log is on a full disk.
-pub fn tell(line: &str) {
+pub fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
+#[doc(hidden)]
+pub use self::print_line as tell;

@@ -8,7 +8,7 @@ use crate::source;
 use anabranch_dsl::ir::{Protocol, RoleId};
 use anabranch_rewriter::cohash::find_keys;
 use anabranch_rewriter::explain::{
-    Gain, Obstacle, Outlook, Way, alternatives, alternatives_text, outlook_by, table,
+    Gain, Obstacle, Outlook, RewriteOption, alternatives, alternatives_text, outlook_by, table,
 };
 use anabranch_rewriter::plan::auto;
 use serde_json::{Value, json};
@@ -22,7 +22,8 @@ pub fn run(args: &Explain) -> Result {
     let roles: Vec<Outlook> =
         roles.into_iter().map(|role| outlook_by(&p, role, args.key.as_deref())).collect();
     if let Some(key) = &args.key {
-        let unknown = |way: &Way| way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
+        let unknown =
+            |way: &RewriteOption| way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "key");
         if roles.iter().all(|role| role.ways.iter().any(unknown)) {
             let of =
                 |role: &Outlook| p.roles.iter().position(|r| r.name == role.role).map(|n| RoleId(n as u32));
@@ -133,7 +134,7 @@ fn details(file: &Path, text: &str, role: &Outlook, all: bool) {
 }
 
 fn to_json(file: &Path, text: &str, p: &Protocol, role: &Outlook) -> Value {
-    let way = |way: &Way| match &way.verdict {
+    let way = |way: &RewriteOption| match &way.verdict {
         Ok(justification) => json!({
             "rewrite": way.rewrite.name(),
             "title": way.title,

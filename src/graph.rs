@@ -1,6 +1,6 @@
 //! `anabranch graph`: draws a protocol's dataflow graph.
 
-use crate::args::{Graph, Picture};
+use crate::args::{Graph, GraphFormat};
 use crate::exit::{CommandError, Exit, Result, print};
 use crate::source;
 
@@ -12,9 +12,9 @@ pub fn run(args: &Graph) -> Result {
     let graph = anabranch_dsl::graph::Graph::new(protocol, &name);
     let format = match (args.format, args.output.as_ref().and_then(|path| path.extension()?.to_str())) {
         (Some(format), _) => format,
-        (None, None | Some("svg")) => Picture::Svg,
-        (None, Some("dot" | "gv")) => Picture::Dot,
-        (None, Some("mmd" | "mermaid")) => Picture::Mermaid,
+        (None, None | Some("svg")) => GraphFormat::Svg,
+        (None, Some("dot" | "gv")) => GraphFormat::Dot,
+        (None, Some("mmd" | "mermaid")) => GraphFormat::Mermaid,
         (None, Some(other)) => {
             return Err(CommandError::usage(format!(
                 "unknown image format `.{other}`\n  help: use `.svg`, `.dot` or `.mmd`, or pass `--format`"
@@ -22,9 +22,9 @@ pub fn run(args: &Graph) -> Result {
         }
     };
     let picture = match format {
-        Picture::Svg => graph.svg(),
-        Picture::Dot => graph.dot(),
-        Picture::Mermaid => graph.mermaid(),
+        GraphFormat::Svg => graph.svg(),
+        GraphFormat::Dot => graph.dot(),
+        GraphFormat::Mermaid => graph.mermaid(),
     };
     match &args.output {
         Some(path) => source::write_output(&args.file, path, &picture)?,

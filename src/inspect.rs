@@ -4,7 +4,7 @@ use crate::Protocols;
 use crate::args::{Format, Inspect};
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch::control::{AskError, Control};
+use anabranch::control::{Control, QueryError};
 use anabranch::core::count;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
@@ -42,7 +42,7 @@ fn connect(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
-) -> std::result::Result<Control, AskError> {
+) -> std::result::Result<Control, QueryError> {
     Control::connect(protocol, deployment, node).or_else(|error| {
         let survey = Survey::take(protocol, deployment);
         if survey.runs(node) { Control::connect(protocol, survey.deployment(), node) } else { Err(error) }
@@ -54,7 +54,7 @@ fn counters(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     node: NodeIndex,
-) -> std::result::Result<(), AskError> {
+) -> std::result::Result<(), QueryError> {
     let stats = connect(protocol, deployment, node)?.stats()?;
     match args.format {
         Format::Json => println!("{}", serde_json::to_value(&stats).expect("counters are plain data")),
@@ -75,7 +75,7 @@ fn describe(stats: &NodeStats) -> String {
         stats.cpu_system_us as f64 / 1e6,
         stats.rss_bytes >> 20,
     );
-    stats.troubles().iter().for_each(|trouble| out += &format!("  ! {}\n", trouble.text));
+    stats.health_problems().iter().for_each(|trouble| out += &format!("  ! {}\n", trouble.text));
     let counters = serde_json::to_value(&stats.counters).expect("counters are plain data");
     for (name, value) in counters.as_object().into_iter().flatten() {
         let text = match value {
@@ -95,7 +95,7 @@ fn rows(
     deployment: &Deployment,
     node: NodeIndex,
     table: &str,
-) -> Result<std::result::Result<(), AskError>> {
+) -> Result<std::result::Result<(), QueryError>> {
     let role = deployment.layout().seat(node).map_or(0, |seat| seat.role);
     let tables = protocol.tables();
     let Some(info) = tables.iter().find(|t| t.name == table && t.role == role) else {

@@ -4,7 +4,7 @@ mod directory;
 mod members;
 
 use crate::Protocols;
-use crate::args::{Format, Kv, KvFile, KvVerb, MoreKv, Replace};
+use crate::args::{Format, Kv, KvCommand, KvFile, MoreKv, Replace};
 use crate::deploy::{keep_all, until_stopped};
 use crate::deployment::{running, shared};
 use crate::exit::{CommandError, Exit, Result};
@@ -35,15 +35,17 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     let protocols = [anabranch_kv::protocol(false), anabranch_kv::protocol(true)];
     match &args.verb {
         // A user who types `backup` instead of `restore` would otherwise overwrite the backup just when it is needed.
-        Some(KvVerb::Backup { of, force: false }) if of.file.exists() => {
+        Some(KvCommand::Backup { of, force: false }) if of.file.exists() => {
             return Err(CommandError::usage(format!(
                 "{} already exists\n  help: pass `--force` to overwrite it",
                 of.file.display()
             )));
         }
-        Some(KvVerb::Backup { of, .. }) => return copy(of, "bytes written", Store::backup),
-        Some(KvVerb::Replace { folder, force }) => return replace(folder, *force, args.format, &protocols),
-        Some(KvVerb::Restore(of)) => return copy(of, "keys restored", Store::restore),
+        Some(KvCommand::Backup { of, .. }) => return copy(of, "bytes written", Store::backup),
+        Some(KvCommand::Replace { folder, force }) => {
+            return replace(folder, *force, args.format, &protocols);
+        }
+        Some(KvCommand::Restore(of)) => return copy(of, "keys restored", Store::restore),
         None => {}
     }
     node::start_logs(args.log)?;

@@ -1,7 +1,7 @@
 //! `anabranch log`: appends to, reads, follows, trims and seals replicated logs.
 
 use crate::Protocols;
-use crate::args::{Format, Log, LogName, LogVerb};
+use crate::args::{Format, Log, LogCommand, LogName};
 use crate::deploy::runtime;
 use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
@@ -24,9 +24,9 @@ pub fn run(args: &Log, protocols: &Protocols) -> Result {
     runtime()?.block_on(carry_out(&args.verb, protocols))
 }
 
-async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
+async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
     match verb {
-        LogVerb::Append { name, records, epoch } => {
+        LogCommand::Append { name, records, epoch } => {
             let deployment = deployment(name, protocols)?;
             let logs = connect_to(&deployment).await?;
             if !records.is_empty() {
@@ -51,7 +51,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                 println!("{}", logs.append(&name.log, *epoch, batch).await.map_err(failed)?);
             }
         }
-        LogVerb::Read { name, from, format } => {
+        LogCommand::Read { name, from, format } => {
             let logs = connect(name, protocols).await?;
             // Without a majority the end is unknown: print the records that one store has, then fail.
             let (mut next, mut waits, end) = (*from, 0, logs.end(&name.log).await);
@@ -71,7 +71,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                 next = page.next;
             }
         }
-        LogVerb::Tail { name, from, format } => {
+        LogCommand::Tail { name, from, format } => {
             let mut tail = connect(name, protocols).await?.tail(&name.log, *from);
             loop {
                 match tail.next().await {
@@ -84,7 +84,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
                 }
             }
         }
-        LogVerb::Trim { name, below } => {
+        LogCommand::Trim { name, below } => {
             let logs = connect(name, protocols).await?;
             // A mistyped offset would drop everything.
             let end = logs.end(&name.log).await.map_err(failed)?;
@@ -96,7 +96,7 @@ async fn carry_out(verb: &LogVerb, protocols: &Protocols) -> Result {
             }
             println!("{}", logs.trim(&name.log, *below).await.map_err(failed)?);
         }
-        LogVerb::Seal { name } => {
+        LogCommand::Seal { name } => {
             let (epoch, first) = connect(name, protocols).await?.seal(&name.log).await.map_err(failed)?;
             println!("epoch {epoch} from offset {first}");
         }

@@ -1,7 +1,7 @@
 //! `anabranch member`: adds, removes and moves nodes while the other nodes keep serving.
 
 use crate::Protocols;
-use crate::args::{Format, Member, MemberVerb};
+use crate::args::{Format, Member, MemberCommand};
 use crate::deploy::runtime;
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
@@ -25,16 +25,17 @@ const HALF_GONE: &str = "\n  \
 
 /// Runs the subcommand.
 pub fn run(args: &Member, protocols: &Protocols) -> Result {
-    let (MemberVerb::Add { who, .. } | MemberVerb::Remove { who } | MemberVerb::Move { who, .. }) =
+    let (MemberCommand::Add { who, .. } | MemberCommand::Remove { who } | MemberCommand::Move { who, .. }) =
         &args.verb;
     let (protocol, deployment) = running(&who.deployment, protocols)?;
     // A change without an address applies to all nodes of an instance, which may be named as a whole.
-    let is_whole = matches!(args.verb, MemberVerb::Add { address: None, .. } | MemberVerb::Remove { .. });
+    let is_whole =
+        matches!(args.verb, MemberCommand::Add { address: None, .. } | MemberCommand::Remove { .. });
     let first =
         Some(format!("{}.0", who.node)).filter(|first| is_whole && deployment.find_seat(first).is_some());
     let node =
         nodes(&deployment, Some(first.as_ref().unwrap_or(&who.node))).map_err(|error| match args.verb {
-            MemberVerb::Add { .. } => {
+            MemberCommand::Add { .. } => {
                 let help = "a node can join only in a member slot of the deployment file; reserve slots with \
                 `spare` there, or with `--spare` when creating a `kv` store";
                 CommandError::usage(format!("{}\n  help: {help}", error.message))
@@ -46,13 +47,13 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
     // The protocol sees an instance as one member, so all its parts and partitions join and leave together. Each of
     // them can move separately.
     let change_of = |one: NodeIndex| match &args.verb {
-        MemberVerb::Add { address: Some(address), .. } if one == node => resolve(address).map(Change::Add),
-        MemberVerb::Add { .. } => in_file(&deployment, one).map(Change::Add),
-        MemberVerb::Remove { .. } => Ok(Change::Remove),
-        MemberVerb::Move { address, .. } => resolve(address).map(Change::Move),
+        MemberCommand::Add { address: Some(address), .. } if one == node => resolve(address).map(Change::Add),
+        MemberCommand::Add { .. } => in_file(&deployment, one).map(Change::Add),
+        MemberCommand::Remove { .. } => Ok(Change::Remove),
+        MemberCommand::Move { address, .. } => resolve(address).map(Change::Move),
     };
     let all = match args.verb {
-        MemberVerb::Move { .. } => vec![node],
+        MemberCommand::Move { .. } => vec![node],
         _ => survey.instance(node),
     };
     let failed = |one: NodeIndex, error, note: &str| match error {
@@ -60,12 +61,12 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         error => CommandError::failure(format!("{}: {error}{note}", deployment.node_name(one))),
     };
     // Break a circular dependency: the node cannot start before the move, and a normal move needs a running node.
-    if let MemberVerb::Move { address, old_is_gone: true, .. } = &args.verb
+    if let MemberCommand::Move { address, old_is_gone: true, .. } = &args.verb
         && deployment.storage.is_some()
         && survey.is_stopped()
     {
         let (name, address) = (&who.node, resolve(address)?);
-        survey.move_untold(node, address).map_err(|error| failed(node, error, ""))?;
+        survey.move_offline(node, address).map_err(|error| failed(node, error, ""))?;
         match who.format {
             Format::Json => println!("{}", json!({ "node": name, "address": address, "late": [] })),
             Format::Text => println!(
@@ -74,7 +75,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
         return Ok(Exit::Ok);
     }
-    if matches!(args.verb, MemberVerb::Remove { .. }) {
+    if matches!(args.verb, MemberCommand::Remove { .. }) {
         survey.watch();
     }
     // Check every step before making any change.
@@ -100,8 +101,8 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             survey = Survey::take(protocol, &deployment);
         }
     }
-    if matches!(args.verb, MemberVerb::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
-        survey.fences(node).map_err(|error| failed(node, error, ""))?;
+    if matches!(args.verb, MemberCommand::Move { old_is_gone: false, .. }) && !survey.is_done(node, wanted) {
+        survey.check_move_is_fenced(node).map_err(|error| failed(node, error, ""))?;
     }
     let (mut survey, mut late) = (Some(survey), Vec::<NodeIndex>::new());
     for &(one, change, _) in &steps {

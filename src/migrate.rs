@@ -11,12 +11,12 @@ mod relation;
 use crate::Protocols;
 use crate::args::Migrate;
 use crate::deployment::{load, nodes};
-use crate::exit::{CommandError, Exit, Result, tell};
+use crate::exit::{CommandError, Exit, Result, print_line};
 use anabranch::core::count;
 use anabranch::core::disk::Disk;
 use anabranch::core::log::format2::{self, BACKUP_SUFFIX, Contents, Found, Owner};
 use anabranch::core::log::{Catalog, Identity};
-use anabranch::core::node::{Protocol, Seat, Setup};
+use anabranch::core::node::{NodePosition, Protocol, Setup};
 use anabranch::deploy::Deployment;
 use anabranch::storage::FsDisk;
 use relation::{Kind, Relation};
@@ -46,7 +46,7 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
         let Some(contents) = converted else {
             // An interrupted run may have left its last rename unsynced.
             disk.sync_dir().map_err(|error| failure(&deployment, *seat, error))?;
-            tell(&format!("{node}: already has the current format"));
+            print_line(&format!("{node}: already has the current format"));
             continue;
         };
         let identity = Identity {
@@ -62,23 +62,23 @@ pub fn run(args: &Migrate, protocols: &Protocols) -> Result {
         let snapshot = if contents.snapshot.is_some() { "a snapshot and " } else { "" };
         let records = count(contents.records.len(), "WAL record");
         let backup = deployment.node_dir(*seat).join(format!("*{BACKUP_SUFFIX}"));
-        tell(&format!("{node}: migrated {snapshot}{records}; backup: {}", backup.display()));
+        print_line(&format!("{node}: migrated {snapshot}{records}; backup: {}", backup.display()));
     }
     Ok(Exit::Ok)
 }
 
-fn failure(deployment: &Deployment, seat: Seat, message: impl Display) -> CommandError {
+fn failure(deployment: &Deployment, seat: NodePosition, message: impl Display) -> CommandError {
     CommandError::failure(format!("{}: {message}", deployment.seat_name(seat)))
 }
 
-fn no_data(deployment: &Deployment, seat: Seat) -> CommandError {
+fn no_data(deployment: &Deployment, seat: NodePosition) -> CommandError {
     let help = "use the deployment file that wrote the data, with the same instances and partitions; if this node's \
                 data is on another machine, name the nodes of this one: `anabranch migrate DEPLOYMENT.toml NODE...`";
     let directory = deployment.node_dir(seat);
     failure(deployment, seat, format!("there is no data in {}\n  help: {help}", directory.display()))
 }
 
-fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<Seat>> {
+fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<NodePosition>> {
     let mut selected = if args.nodes.is_empty() { nodes(deployment, None)? } else { Vec::new() };
     for name in &args.nodes {
         selected.extend(nodes(deployment, Some(name.as_str()))?);
@@ -90,7 +90,7 @@ fn selected_seats(args: &Migrate, deployment: &Deployment) -> Result<Vec<Seat>> 
 }
 
 /// Opens a data directory. Running nodes of both formats hold the lock that this takes.
-fn lock(deployment: &Deployment, seat: Seat) -> Result<FsDisk> {
+fn lock(deployment: &Deployment, seat: NodePosition) -> Result<FsDisk> {
     let directory = deployment.node_dir(seat);
     if !directory.is_dir() {
         return Err(no_data(deployment, seat));
@@ -106,12 +106,12 @@ fn prepare(
     args: &Migrate,
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     owner: &Owner,
     old: &Contents,
 ) -> Result<Contents> {
     if owner.protocol != protocol.name() || owner.seat != seat {
-        let Seat { role, instance, partition } = owner.seat;
+        let NodePosition { role, instance, partition } = owner.seat;
         let message = format!(
             "{} belongs to another node: protocol `{}`, role {role}, instance {instance}, partition {partition}\n  \
              help: use the deployment file that wrote the data, and keep the order of the roles",

@@ -3,19 +3,19 @@
 use crate::args::ReadAtomic;
 use crate::deploy::{Stop, runtime};
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result, tell};
+use crate::exit::{CommandError, Exit, Result, print_line};
 use crate::{http_flags, node};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
 use anabranch_http::{Access, Endpoint};
-use anabranch_measure::chart::{Chart, drawn};
-use anabranch_read_atomic::anomalies::{Counted, Load, Way, count};
+use anabranch_measure::chart::{Chart, to_svg};
+use anabranch_read_atomic::anomalies::{AccessPath, Counted, Load, count};
 use anabranch_read_atomic::client::Client;
 use anabranch_read_atomic::curves::{allowed, measure as measure_curves};
 use anabranch_read_atomic::http;
-use anabranch_read_atomic::overhead::{WAYS, measure};
+use anabranch_read_atomic::overhead::{METHODS, measure};
 use anabranch_read_atomic::service::{CACHE, Service, connect, processes};
-use anabranch_read_atomic::storage::{OWN, Patient, Storage};
+use anabranch_read_atomic::storage::{OWN, Retrying, Storage};
 use anabranch_read_atomic::versions::Versions;
 use clap::{Arg, ArgMatches, Command};
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ async fn join(address: SocketAddr, access: &Access, file: &Path) -> Result {
             ended = async { serve(listen(address).await?, access, &deployment, None).await } => return ended,
             moved = other(&deployment) => moved,
         };
-        tell("the nodes have new addresses; reconnecting");
+        print_line("the nodes have new addresses; reconnecting");
         deployment = moved;
     }
 }
@@ -133,7 +133,7 @@ async fn serve(
     let mut stop = Stop::new(&tokio::runtime::Handle::current())?;
     let client = Client::connect(deployment).await.map_err(failure)?;
     let address = listener.local_addr().map_err(failure)?;
-    tell(&format!("serving transactions at {}://{address}/; Ctrl-C stops it", access.scheme()));
+    print_line(&format!("serving transactions at {}://{address}/; Ctrl-C stops it", access.scheme()));
     tokio::select! {
         () = http::serve_with(listener, access.clone(), client, versions) => {}
         () = stop.come() => {}
@@ -281,7 +281,7 @@ async fn overhead(times: u32, storage: &dyn Storage, service: &Service) -> Resul
     println!("{:22}{:>8}{:>12}{:>12}", "", "writes", "median", "p99");
     for writes in [1, 5, 10] {
         let counted = measure(storage, &client, writes, times, VALUE).await.map_err(failure)?;
-        for (way, counted) in WAYS.iter().zip(&counted) {
+        for (way, counted) in METHODS.iter().zip(&counted) {
             let ms = |percent| counted.percentile(percent).as_secs_f64() * 1000.0;
             println!("{way:22}{writes:>8}{:>12.2}{:>12.2}", ms(50), ms(99));
         }
@@ -307,7 +307,7 @@ async fn curves(storage: &Arc<dyn Storage>, file: &Path) -> Result {
         }
         pictures.push(Chart { x: chart.x.into(), y: chart.y.into(), lines });
     }
-    std::fs::write(file, drawn(&pictures)).map_err(|e| failure(format!("{}: {e}", file.display())))?;
+    std::fs::write(file, to_svg(&pictures)).map_err(|e| failure(format!("{}: {e}", file.display())))?;
     Ok(Exit::Ok)
 }
 
@@ -328,10 +328,10 @@ async fn compare(
     );
     println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "missed own", "fractured", "", "median", "p99");
     println!("{:20} {:>12} {:>12} {:>12} {:>10} {:>10}", "", "writes", "reads", "retries", "ms", "ms");
-    let plain = count(&Way::Plain(Arc::new(Patient::new(storage))), &load).await.map_err(failure)?;
+    let plain = count(&AccessPath::Plain(Arc::new(Retrying::new(storage))), &load).await.map_err(failure)?;
     line("plain storage", &plain);
     let client = service.client().await.map_err(failure)?;
-    let way = Way::Shim(client.clone());
+    let way = AccessPath::Shim(client.clone());
     let (shim, allowed) = allowed(service, &way, &load).await.map_err(failure)?;
     line("read-atomic", &shim);
     println!(
@@ -349,7 +349,7 @@ async fn compare(
     let began = Instant::now();
     while began.elapsed().as_secs() < args.seconds {
         let counted = count(&way, &load).await.map_err(failure)?;
-        let figures = client.figures().await.map_err(failure)?;
+        let figures = client.stats().await.map_err(failure)?;
         wrong += counted.own + counted.fractured;
         println!(
             "{:>6} s {:>10.0} {:>12} {:>12} {:>12} {:>8} MiB {:>8} MiB",

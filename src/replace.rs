@@ -99,7 +99,7 @@ fn hindrance(
         let why = "no node of this deployment responds, so none can confirm that its state is recoverable";
         return Some((why.into(), "check that this is the right deployment file and start the other nodes"));
     }
-    if let Some(why) = survey.uninformed(node) {
+    if let Some(why) = survey.uninformed_peer(node) {
         return Some((format!("{why}, and may keep state that the other nodes have discarded"), "fix that"));
     }
     if survey.deployment().roles[usize::from(seat.role)].instances == 1
@@ -110,7 +110,7 @@ fn hindrance(
     }
     // A running node need not be a voting member, and a voting member need not have a member slot.
     let members = members(protocol, survey.deployment(), node, None);
-    if let Some(why) = survey.sick_fellow(node, members.as_ref().ok().and_then(Option::as_deref)) {
+    if let Some(why) = survey.unhealthy_counterpart(node, members.as_ref().ok().and_then(Option::as_deref)) {
         return Some((why, "fix that"));
     }
     let members = match members {

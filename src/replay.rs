@@ -47,7 +47,7 @@ pub fn run(args: &Replay, protocols: &Protocols) -> Result {
         Format::Json => print!("{}", trace.to_json()),
         Format::Text => {
             let detail = if args.verbose { Detail::Everything } else { Detail::Changes };
-            print!("{}", trace.tell(detail));
+            print!("{}", trace.to_text(detail));
         }
     }
     match &outcome.violation {

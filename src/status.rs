@@ -6,7 +6,7 @@ use crate::deployment::{file_of, has_program, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::inspect::columns;
 use anabranch::client::ConnectError;
-use anabranch::control::{AskError, Control};
+use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Running, parse_duration};
@@ -84,7 +84,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
                 break;
             }
         }
-        let of_some = seen.iter().map(|seen| Running::of_some(&args.deployment, &seen.name));
+        let of_some = seen.iter().map(|seen| Running::path_for_subset(&args.deployment, &seen.name));
         let supervisors = of_some.chain([args.deployment.clone()]).filter_map(|file| Running::read(&file));
         let mut down: BTreeMap<_, _> =
             supervisors.filter(Running::is_live).flat_map(|running| running.down).collect();
@@ -167,9 +167,9 @@ fn ask(
     }
 }
 
-fn words(error: AskError) -> String {
+fn words(error: QueryError) -> String {
     match error {
-        AskError::Connect(ConnectError::Unreachable { node, reason }) => {
+        QueryError::Connect(ConnectError::Unreachable { node, reason }) => {
             format!("{UNREACHABLE} {node}: {reason}")
         }
         error => error.to_string(),
@@ -285,12 +285,14 @@ impl Row {
 /// has the exit cause of each node that a supervisor is restarting.
 fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
     let mut troubles = Vec::new();
-    let hangs = |row: &Row| row.stats().is_some_and(|stats| stats.troubles().iter().any(|t| t.with == DISK));
+    let hangs =
+        |row: &Row| row.stats().is_some_and(|stats| stats.health_problems().iter().any(|t| t.with == DISK));
     for row in rows {
         let peers = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.peers);
         let seen = peers.filter(|peer| peer.node == row.name && (row.stats().is_none() || hangs(row)));
-        let awaited =
-            seen.max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited)).map_or("", PeerStats::missed);
+        let awaited = seen
+            .max_by_key(|peer| (peer.arbiter, peer.cut_off, peer.awaited))
+            .map_or("", PeerStats::outage_consequence);
         let mut say = |text: String| troubles.push((row.name.clone(), text + awaited));
         match (&row.state, down.get(&row.name)) {
             // The node may have restarted since, or another program may have its port.
@@ -326,7 +328,7 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                 let follows = |with: &str| stats.peers.iter().filter(waits).any(|peer| peer.node == with);
                 // Only the node that starts the backpressure knows its cause, so omit the nodes that obey it.
                 let asked = |with: &str| with == REQUESTS && !stats.pressed && !stats.full;
-                let own = stats.troubles().into_iter();
+                let own = stats.health_problems().into_iter();
                 let own = own.filter(|t| !known(&t.with) && !follows(&t.with) && !asked(&t.with));
                 own.for_each(|t| say(t.text));
                 skewed(stats.clock_ms).into_iter().for_each(say);

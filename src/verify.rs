@@ -14,8 +14,8 @@ use anabranch_dsl::ir::Protocol as Rules;
 use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
 use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::explore::ENDLESS;
-use anabranch_verifier::explore::command::{Told, Wanted, asked};
+use anabranch_verifier::explore::STATE_SPACE_ADVICE;
+use anabranch_verifier::explore::command::{Outcome, Settings, parse_requests};
 use anabranch_verifier::sim::campaign::{Options, Progress, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Faults, Kind, Shape, Tester};
@@ -55,7 +55,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     if args.exhaustive {
         let params = params(args, &[protocol], BTreeMap::new())?;
         return model_check(args, rules, |wanted| {
-            let mut told = Wanted { params, ..wanted }.explore(protocol)?;
+            let mut told = Settings { params, ..wanted }.explore(protocol)?;
             if !usual_checks(protocol).is_empty() {
                 let what = "the checks of client histories, which only simulation runs";
                 told.text += &format!("left out: {what}\n");
@@ -91,7 +91,7 @@ pub fn run(args: &Verify, protocols: &Protocols) -> Result {
     let first = tester().map_err(|problems: Vec<String>| CommandError::usage(problems.join("\n")))?;
     let mut workload = usual_workload(protocol, first.layout.clone(), &params);
     for given in &args.arg {
-        workload.give(protocol, given).map_err(|e| CommandError::usage(format!("--arg: {e}")))?;
+        workload.add_argument(protocol, given).map_err(|e| CommandError::usage(format!("--arg: {e}")))?;
     }
     if workload.is_empty() {
         return Err(CommandError::usage(format!(
@@ -287,9 +287,9 @@ fn from_source(args: &Verify) -> Result {
 fn model_check(
     args: &Verify,
     rules: &Rules,
-    explore: impl FnOnce(Wanted) -> std::result::Result<Told, String>,
+    explore: impl FnOnce(Settings) -> std::result::Result<Outcome, String>,
 ) -> Result {
-    let wanted = Wanted {
+    let wanted = Settings {
         instances: instances(rules, args)?,
         partitions: partitions(rules, args)?,
         requests: args.requests.unwrap_or(args.clients.unwrap_or(2).max(2)) as usize,
@@ -302,11 +302,11 @@ fn model_check(
         together: args.together,
         max_states: args.max_states.unwrap_or(10_000_000),
         keys: Some(keys),
-        ..Wanted::default()
+        ..Settings::default()
     };
     let seen = wanted.seen.clone();
     let fewer = "Use fewer nodes, requests or crashes to reduce the state space.";
-    let mut advice = Some(if timers(rules).is_empty() { fewer } else { ENDLESS });
+    let mut advice = Some(if timers(rules).is_empty() { fewer } else { STATE_SPACE_ADVICE });
     let searching = now_and_then(move || {
         let (seen, advice) = (seen.load(Ordering::Relaxed), advice.take().unwrap_or_default());
         let text = format!("still model checking: {seen} states so far. {advice}");
@@ -348,7 +348,7 @@ fn against(
         limits: limits(base, &args.firings)?,
         repeats: args.repeats,
         together: args.together,
-        asks: asked(base, requests, &args.ask, args.clients.unwrap_or(1) as usize)
+        asks: parse_requests(base, requests, &args.ask, args.clients.unwrap_or(1) as usize)
             .map_err(CommandError::usage)?,
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),

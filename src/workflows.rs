@@ -4,13 +4,13 @@
 pub mod serve;
 
 use crate::Protocols;
-use crate::args::{RunName, Workflows, WorkflowsVerb};
+use crate::args::{RunName, Workflows, WorkflowsCommand};
 use crate::deploy::runtime;
 use crate::deployment::{nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::inspect::columns;
 use anabranch::client::{CallError, Client};
-use anabranch::control::{AskError, Control};
+use anabranch::control::{Control, QueryError};
 use anabranch::core::data::Schema;
 use anabranch::core::node::Protocol;
 use anabranch::core::value::Value;
@@ -27,7 +27,7 @@ use std::path::Path;
 type Rows = BTreeMap<&'static str, Vec<Value>>;
 
 /// A function that reads a table from a node.
-type Read = fn(&mut Control, &str) -> std::result::Result<Vec<Value>, AskError>;
+type Read = fn(&mut Control, &str) -> std::result::Result<Vec<Value>, QueryError>;
 
 /// The error for a valid request that the nodes refuse.
 fn refused(message: String) -> CommandError {
@@ -57,9 +57,9 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
         Err(refused(format!("{:?} {}", name.run, if over { "is over" } else { running })))
     };
     match &args.verb {
-        WorkflowsVerb::List { deployment } => list(&Asked::new(deployment, protocols)?),
-        WorkflowsVerb::Check { deployment } => check(&Asked::new(deployment, protocols)?),
-        WorkflowsVerb::Start { name, function, arguments } => {
+        WorkflowsCommand::List { deployment } => list(&Asked::new(deployment, protocols)?),
+        WorkflowsCommand::Check { deployment } => check(&Asked::new(deployment, protocols)?),
+        WorkflowsCommand::Start { name, function, arguments } => {
             let runs = Asked::new(&name.deployment, protocols)?;
             let schema = runs.inside(&format!("arguments of {function}")).ok_or_else(|| lacks(function))?;
             let arguments = runs.written(function, &schema, arguments)?;
@@ -67,16 +67,16 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
             println!("{} has started", name.run);
             Ok(Exit::Ok)
         }
-        WorkflowsVerb::Show { name } => show(&Asked::new(&name.deployment, protocols)?, &name.run),
-        WorkflowsVerb::Cancel { name, force } => {
+        WorkflowsCommand::Show { name } => show(&Asked::new(&name.deployment, protocols)?, &name.run),
+        WorkflowsCommand::Cancel { name, force } => {
             let what = if *force { "is being terminated without compensation" } else { "is being cancelled" };
             done(name, asked(name, "cancel", &[Value::Bool(*force)])?, what, "begins just now: try again")
         }
-        WorkflowsVerb::Retry { name } => {
+        WorkflowsCommand::Retry { name } => {
             let running = "waits for a step, and does not fail";
             done(name, asked(name, "retry", &[])?, "is being retried", running)
         }
-        WorkflowsVerb::Signal { name, signal, value } => {
+        WorkflowsCommand::Signal { name, signal, value } => {
             if signal.is_empty() || signal.contains('/') {
                 return Err(CommandError::usage("a signal's name must not be empty or contain a `/`"));
             }
@@ -118,7 +118,7 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
             done(name, took, &what, &format!("has another answer to {signal:?}"))
         }
         #[cfg(feature = "protocols")]
-        WorkflowsVerb::Serve { functions, dir, http } => serve::run(functions, dir, *http, flags),
+        WorkflowsCommand::Serve { functions, dir, http } => serve::run(functions, dir, *http, flags),
     }
 }
 
@@ -182,7 +182,7 @@ impl Asked {
         set_hook(Box::new(|_| {}));
         let next = catch_unwind(AssertUnwindSafe(|| functions.model(call.name, &input)));
         set_hook(hook);
-        let next = next.unwrap_or_else(|panic| Some(Err(anabranch::calls::panicked(&*panic))));
+        let next = next.unwrap_or_else(|panic| Some(Err(anabranch::calls::panic_message(&*panic))));
         let next = next.unwrap_or(Err("there is no such call".into()));
         Ok(next.and_then(|next| {
             call.reply[0].1.decode(&mut Reader::new(&next)).map_err(|error| error.to_string())
@@ -205,7 +205,7 @@ impl Asked {
     /// Formats an encoded value for the user.
     fn told(&self, name: &str, value: &Value) -> String {
         let Value::Bytes(bytes) = value else { return format!("{value:?}") };
-        let known = self.inside(name).or_else(|| kept::shape(bytes)).and_then(|schema| {
+        let known = self.inside(name).or_else(|| kept::schema_of(bytes)).and_then(|schema| {
             let value = kept::decode_value(&schema, bytes).ok()?;
             Some(schema.print(&value, self.protocol.roles()))
         });
@@ -229,7 +229,7 @@ impl Asked {
 
     /// Reads `tables` from all nodes. Also returns each node that did not respond, with the reason.
     fn rows(&self, tables: &[&'static str], read: Read) -> Result<(Vec<Rows>, Vec<String>)> {
-        let ask = |node| -> std::result::Result<Rows, AskError> {
+        let ask = |node| -> std::result::Result<Rows, QueryError> {
             let mut control = Control::connect(self.protocol, &self.deployment, node)?;
             tables.iter().map(|&table| Ok((table, read(&mut control, table)?))).collect()
         };

@@ -31,7 +31,7 @@ fn each_alarm_of_the_replicated_protocols_is_reworded_and_in_the_manual() {
 fn status_shows_the_new_wording_and_users_alarms_unchanged() {
     let alarms = vec!["nobody leads whom it hears: no majority".to_string(), "store.2 is cold".to_string()];
     let stats = NodeStats { alarms, ..NodeStats::default() };
-    let texts: Vec<String> = stats.troubles().into_iter().map(|problem| problem.text).collect();
+    let texts: Vec<String> = stats.health_problems().into_iter().map(|problem| problem.text).collect();
     assert!(texts[0].starts_with("no leader is known: "), "{texts:?}");
     assert_eq!(texts[1], "store.2 is cold");
 }

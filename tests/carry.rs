@@ -11,7 +11,7 @@ use anabranch::core::node::{Layout, NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions, child};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::{Ask, Check, Faults, RunEnd, Shape, Tester, Workload};
 use libtest_mimic::{Arguments, Trial};
 use scaled::ledger_scaled::{Client, protocol};
@@ -71,7 +71,7 @@ fn in_the_simulator() {
     let shape = Shape { clients: 8, requests: 80, faults: Faults::all(), ..Shape::default() };
     let tester = Tester::new(protocol(), layout.clone(), Default::default()).unwrap();
     let tester = tester.with_check(Arc::new(move || Box::new(Audit(shape.clients))));
-    let request = |dice: &mut Dice, _| {
+    let request = |dice: &mut Rng, _| {
         let [a, b] = [(); 2].map(|()| Value::str(&account(dice.below(ACCOUNTS))));
         match dice.below(5) {
             0 => ("swap".to_string(), vec![a, b]),
@@ -110,7 +110,7 @@ fn under_kills() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 
     let transfers = async |client: Client, seed: u64, is_over: Arc<AtomicBool>| {
-        let (mut dice, mut done) = (Dice::new(seed), 0);
+        let (mut dice, mut done) = (Rng::new(seed), 0);
         while !is_over.load(Ordering::Relaxed) {
             let [from, to] = [(); 2].map(|()| account(dice.below(ACCOUNTS)));
             done += u64::from(client.transfer(from, to, dice.below(60) as i64).await == Ok(true));
@@ -128,7 +128,7 @@ fn under_kills() {
             })
         }
     });
-    let mut dice = Dice::new(1);
+    let mut dice = Rng::new(1);
     for _ in 0..setting("KILLS", 15) {
         std::thread::sleep(Duration::from_millis(200 + dice.below(200) as u64));
         let node = NodeIndex(dice.below(PARTITIONS as usize) as u32);

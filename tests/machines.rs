@@ -38,7 +38,7 @@ use anabranch::core::node::NodeIndex;
 use anabranch::deploy::Deployment;
 use anabranch_protocols::multi_paxos::multi_paxos;
 use anabranch_protocols::two_pc::acceptable;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -319,7 +319,7 @@ impl World {
 
     /// Injects and heals faults until the time is up.
     fn inject_faults(&self, deployment: &Deployment, seed: u64) {
-        let (shared, mut dice) = (&self.shared, Dice::part(seed, 1000));
+        let (shared, mut dice) = (&self.shared, Rng::part(seed, 1000));
         // For each active fault: when to heal it, its machine, and the command that heals it.
         let mut cures: Vec<(u64, usize, String)> = Vec::new();
         // A node that has lost its disk and has not recovered yet.
@@ -351,7 +351,7 @@ impl World {
             // Most faults hit one machine, which is chosen again every minute. A few hit any machine.
             let i = match dice.percent(15) {
                 true => dice.below(MACHINES),
-                false => Dice::part(seed, 2000 + now / 60_000).below(MACHINES),
+                false => Rng::part(seed, 2000 + now / 60_000).below(MACHINES),
             };
             let (role, length) = (*dice.pick(&ROLES), [300, 2000, 8000, 20_000][dice.below(4)]);
             let (net, dir, address, pid, up) = {
@@ -425,7 +425,7 @@ impl World {
                 11 => {
                     let port = 7000 + dice.below(3);
                     shared.say(&format!("m{i}: garbage is sent to port {port}"));
-                    let mut dice = Dice::new(dice.word());
+                    let mut dice = Rng::new(dice.word());
                     spawn(move || send_garbage(&format!("{address}:{port}"), &mut dice));
                     continue;
                 }
@@ -521,7 +521,7 @@ fn has_recovered(deployment: &Deployment, i: usize, role: &str) -> bool {
 }
 
 /// Sends random bytes to a node's port, like a port scanner.
-fn send_garbage(address: &str, dice: &mut Dice) {
+fn send_garbage(address: &str, dice: &mut Rng) {
     let mut kept = Vec::new();
     for _ in 0..100 {
         let Ok(mut socket) = TcpStream::connect(address) else { continue };

@@ -8,8 +8,8 @@ use anabranch_core::data::Bytes;
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::{
-    Answer, Broken, Layout, Leaves, MessageInfo, Node, NodeIndex, Outbox, ParamInfo, Protocol, Reply,
-    RequestInfo, Seat, Setup, TableInfo, TickArgs, TimerRow,
+    Answer, Broken, Layout, Leaves, MessageInfo, Node, NodeIndex, NodePosition, Outbox, ParamInfo, Protocol,
+    Reply, RequestInfo, Setup, TableInfo, TickArgs, TimerRow,
 };
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError, put_varint};
@@ -284,7 +284,7 @@ impl Protocol for ByHand {
         vec!["needs one coordinator and at most 64 participants".into()]
     }
     fn node(&self, setup: Setup) -> Box<dyn Node> {
-        let Seat { instance, .. } = setup.seat;
+        let NodePosition { instance, .. } = setup.seat;
         Box::new(Actor {
             me: instance,
             node: setup.layout.index(setup.seat).0,

@@ -38,7 +38,7 @@
 //! `general = true`, and the header of the result lists that as an assumption.
 
 use crate::analysis::walk::{self, Form};
-use crate::analysis::{Against, Cone, Sides, Way, units};
+use crate::analysis::{Cone, CrossingKind, Sides, Violation, units};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::{Assumption, Outcome};
@@ -55,7 +55,7 @@ pub fn asymmetric(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Violation> {
     units::levels(s, "move it too, or send the value in an event")?;
     let feeds: Vec<RuleId> = s.rules_on(s.up).collect();
     for id in &feeds {
@@ -85,7 +85,7 @@ fn argue(s: &Sides<'_>, _: &Cone, cut: &Cut) -> Result<Shown, Against> {
 }
 
 /// Checks that no held sender gets the acknowledgement for a unit before both parts have processed that unit.
-fn awaited(s: &Sides<'_>) -> Result<(), Against> {
+fn awaited(s: &Sides<'_>) -> Result<(), Violation> {
     let unit = |rel: RelId| s.relation(rel).role == Some(s.role) && s.relation(rel).delivery.ordered;
     let waits = s.p.rules.iter().find_map(|rule| match &rule.head {
         Head::Send { rel, .. } if unit(*rel) && s.p.role(rule.role).held => Some((*rel, rule)),
@@ -97,24 +97,24 @@ fn awaited(s: &Sides<'_>) -> Result<(), Against> {
         "`{sender}` waits until `{role}` has received `{}`, and the downstream part would receive it later",
         s.name(rel)
     );
-    Err(Against::new("ordered", s.relation(rel).place, message)
+    Err(Violation::new("ordered", s.relation(rel).place, message)
         .here("received in units")
         .label(rule.place, "sent in units, by a held part")
         .help("split off this part first, and then its upstream part"))
 }
 
-fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     if let Some(m) = s.reads(id).into_iter().find(|m| s.relation(m.rel).delivery.logged) {
         let message = format!(
             "`{}` is logged, and a crash may lose the unit of the tick that received it",
             s.name(m.rel)
         );
-        return Err(Against::new("kept", m.place, message)
+        return Err(Violation::new("kept", m.place, message)
             .here("received by the upstream part")
             .help("receive it in the downstream part"));
     }
     let Some(head) = units::durable_head(s, id) else { return Ok(()) };
-    Err(Against::new(
+    Err(Violation::new(
         "kept",
         s.rule(id).place,
         format!("`{}` is durable, and a crash may lose the unit of the tick that wrote it", s.name(head)),
@@ -124,7 +124,7 @@ fn kept(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
 }
 
 /// Checks that facts cross only in the first tick of a macro-step.
-fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
+fn first_ticks(s: &Sides<'_>) -> Result<(), Violation> {
     let events = units::first_events(s);
     for c in s.crossings.iter().filter(|c| c.to != s.up) {
         let rules = c.rules.iter().map(|id| s.rule(*id));
@@ -134,15 +134,15 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
             .map(std::slice::from_ref)
             .collect();
         let right = match &c.way {
-            Way::Event => events.contains(&c.rel),
-            Way::Edge(_) | Way::Join(_) => {
+            CrossingKind::Event => events.contains(&c.rel),
+            CrossingKind::Edge(_) | CrossingKind::Join(_) => {
                 let reader = *c.rules.first().expect("an edge is read by rules");
                 edges.iter().all(|body| units::first_edge(s, &events, reader, body))
             }
-            Way::Level => false,
+            CrossingKind::Level => false,
         };
         if !right {
-            let mut why = Against::new(
+            let mut why = Violation::new(
                 "first-tick",
                 c.place,
                 format!("`{}` may cross the split in a later tick of a macro-step", s.name(c.rel)),
@@ -158,10 +158,10 @@ fn first_ticks(s: &Sides<'_>) -> Result<(), Against> {
 }
 
 /// Checks that a rule is monotone or a map: no deletion, no `<+`, no negation, no exact count.
-fn accumulates(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+fn accumulates(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     let not = |place, what: &str| {
-        Err(Against::new("general", place, format!("the upstream part {what}"))
+        Err(Violation::new("general", place, format!("the upstream part {what}"))
             .here("here")
             .help("no counterexample is known: to allow it, set `general = true` in the plan's step"))
     };

@@ -1,6 +1,6 @@
 //! The steps that all decouplings share: cut the role, check the obligations and the precondition, and split.
 
-use crate::analysis::{Against, Cone, Side, Sides, Way, fate, walk};
+use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation, fate, walk};
 use crate::cut::Cut;
 use crate::obligations::{self, Cutting, Ticks};
 use crate::split;
@@ -16,7 +16,7 @@ pub(crate) struct Decoupling {
     /// How facts cross the split.
     pub carries: Carries,
     /// Checks the precondition under which the arrival time of those facts is unobservable.
-    pub argue: fn(&Sides<'_>, &Cone, &Cut) -> Result<Shown, Against>,
+    pub argue: fn(&Sides<'_>, &Cone, &Cut) -> Result<Shown, Violation>,
 }
 
 /// How facts travel from one part to the other.
@@ -55,7 +55,7 @@ impl Decoupling {
         self.carried_out(p, cut).map_err(|why| why.refuse(self.name))
     }
 
-    fn carried_out(&self, p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
+    fn carried_out(&self, p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
         let sides = match self.carries {
             Carries::Nothing | Carries::Facts { .. } => Sides::of(p, cut, Side::Stays)?,
             Carries::Units => Sides::relayed(p, cut, Side::Stays)?,
@@ -63,7 +63,7 @@ impl Decoupling {
         };
         let cone = Cone::of(&sides);
         // Even a forced cut must keep each relation on one side.
-        let forced = |why: &Against| cut.force && why.item != "heads";
+        let forced = |why: &Violation| cut.force && why.item != "heads";
         let judged = self.judge(&sides, &cone, cut);
         let (mut established, mut assumptions) = match judged {
             Err(why) if forced(&why) => Default::default(),
@@ -95,7 +95,7 @@ impl Decoupling {
         s: &Sides<'_>,
         cone: &Cone,
         cut: &Cut,
-    ) -> Result<(Vec<Evidence>, Vec<Assumption>), Against> {
+    ) -> Result<(Vec<Evidence>, Vec<Assumption>), Violation> {
         let (up, down) = match self.carries {
             Carries::Nothing => (Ticks::Own, Ticks::Own),
             Carries::Facts { .. } => (Ticks::Own, Ticks::Late),
@@ -126,10 +126,10 @@ impl Decoupling {
 }
 
 /// Checks that each crossing relation can be sent as a message without changing its meaning.
-fn carried(s: &Sides<'_>) -> Result<(), Against> {
+fn carried(s: &Sides<'_>) -> Result<(), Violation> {
     for c in &s.crossings {
         if s.relation(c.rel).ghost {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "heads",
                 c.place,
                 format!("`{}` is ghost state, which no message carries", s.name(c.rel)),
@@ -145,10 +145,10 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
             walk::exprs(rule).into_iter().flat_map(walk::holes).any(|hole| *hole == Hole::Unique)
                 && walk::mentions(rule).iter().any(projects)
         };
-        if matches!(&c.way, Way::Edge(wild) if wild.contains(&true))
+        if matches!(&c.way, CrossingKind::Edge(wild) if wild.contains(&true))
             && let Some(rule) = c.rules.iter().map(|id| s.rule(*id)).find(draws)
         {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "draws",
                 rule.place,
                 "the ids that this generates would be routed by a different value",
@@ -161,10 +161,10 @@ fn carried(s: &Sides<'_>) -> Result<(), Against> {
 }
 
 /// Checks that the upstream part reads nothing of the downstream part.
-fn one_way(s: &Sides<'_>) -> Result<(), Against> {
+fn one_way(s: &Sides<'_>) -> Result<(), Violation> {
     let Some(c) = s.crossings.iter().find(|c| c.to == s.up) else { return Ok(()) };
     let (half, other) = if s.up == Side::Stays { ("stays", "moves") } else { ("moves", "stays") };
-    let mut why = Against::new(
+    let mut why = Violation::new(
         "independent",
         c.place,
         format!("the part that {half} reads `{}`, which {other}", s.name(c.rel)),

@@ -21,7 +21,7 @@
 //! tick that sent the fact. From then on both protocols behave the same, and different keys never interact.
 
 use crate::analysis::rust::may_stop;
-use crate::analysis::{Against, Cone, Sides, Way, cone, echo as echoing};
+use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, echo as echoing};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::obligations::prompt;
@@ -39,17 +39,17 @@ pub fn echo(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     let rules = echoing::bound_rules(s, cone);
     let event = event(s, &rules)?;
     if let Some(place) = echoing::lookup(s, &rules) {
-        return Err(Against::new("key", place, "a look-up cannot be shown to stay within the key")
+        return Err(Violation::new("key", place, "a look-up cannot be shown to stay within the key")
             .here("looked up here")
             .help("join with an atom instead"));
     }
     for id in &rules {
         if s.rule(*id).head.relation().is_some_and(|h| s.relation(h).kind.is_machine_input()) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "machine",
                 s.rule(*id).place,
                 "a state machine processes all keys in a single order",
@@ -65,17 +65,17 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
         Some(against) => Err(against),
     };
     let column = |c| echoing::column(s, cone, event, c).and_then(apart);
-    let found: Vec<Result<_, Against>> = (0..columns).map(column).collect();
+    let found: Vec<Result<_, Violation>> = (0..columns).map(column).collect();
     let key: Vec<usize> = (0..columns).filter(|c| found[*c].is_ok()).collect();
     if key.is_empty() {
         return Err(found.into_iter().next().and_then(Result::err).unwrap_or_else(|| {
-            Against::new("key", s.relation(event).place, format!("`{}` has no columns", s.name(event)))
+            Violation::new("key", s.relation(event).place, format!("`{}` has no columns", s.name(event)))
                 .help("give it a key")
         }));
     }
     let places: Vec<_> = found.into_iter().flatten().collect();
     if let Some(id) = rules.iter().find(|id| !echoing::groups(s, &places, **id)) {
-        return Err(Against::new("key", s.rule(*id).place, "this aggregates over several keys at once")
+        return Err(Violation::new("key", s.rule(*id).place, "this aggregates over several keys at once")
             .here("facts of two keys may arrive here in one tick, although the original has them in two")
             .help("let the head carry the key"));
     }
@@ -86,7 +86,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
                 continue;
             }
             if s.relation(m.rel).kind != RelationKind::Message {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "echo",
                     m.place,
                     format!("`{}` is not derived from the event that crosses the split", s.name(m.rel)),
@@ -107,7 +107,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
         if let Some(m) = s.timer_reads(*timer).into_iter().find(|m| !cone.relations.contains(&m.rel))
             && crate::analysis::walk::body_exprs(rows).into_iter().any(may_stop)
         {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "echo",
                 m.place,
                 format!("`{}` is not derived from the event that crosses the split", s.name(m.rel)),
@@ -136,15 +136,15 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 /// The one event that crosses.
-fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
+fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Violation> {
     let read: Vec<_> = s
         .crossings
         .iter()
         .filter(|c| !c.timers.is_empty() || c.rules.iter().any(|r| rules.contains(r)))
         .collect();
     for c in &read {
-        if c.way != Way::Event {
-            return Err(Against::new(
+        if c.way != CrossingKind::Event {
+            return Err(Violation::new(
                 "event",
                 c.place,
                 format!("`{}` crosses the split as state", s.name(c.rel)),
@@ -155,10 +155,10 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
     }
     match read[..] {
         [one] => Ok(one.rel),
-        [] => Err(Against::new("event", s.p.role(s.role).place, "nothing crosses the split")
+        [] => Err(Violation::new("event", s.p.role(s.role).place, "nothing crosses the split")
             .help("use the independent rewrite to split off a part that shares nothing")),
         [first, second, ..] => {
-            Err(Against::new("event", second.place, "two events cross the split, and may be reordered")
+            Err(Violation::new("event", second.place, "two events cross the split, and may be reordered")
                 .here("the second")
                 .label(first.place, "the first")
                 .help("start each key with a single event"))
@@ -167,22 +167,24 @@ fn event(s: &Sides<'_>, rules: &[RuleId]) -> Result<RelId, Against> {
 }
 
 /// Checks that a key is idle until its fact has crossed: no timer fires, and no `forget` acts on a missing row.
-fn is_idle(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+fn is_idle(s: &Sides<'_>, cone: &Cone) -> Result<(), Violation> {
     let forgets = |id: &RuleId| matches!(s.rule(*id).head, Head::Delete { forget: true, .. });
     let acts = |rel: &&RelId| {
         matches!(s.relation(**rel).kind, RelationKind::Timer(_))
             || crate::analysis::walk::readers(s.p, **rel).iter().any(forgets)
     };
-    let Some(rel) = echoing::stirring(s, cone).iter().find(acts).copied() else { return Ok(()) };
+    let Some(rel) = echoing::active_before_crossing(s, cone).iter().find(acts).copied() else {
+        return Ok(());
+    };
     let message =
         format!("`{}` may have a row for a key before that key's event has crossed the split", s.name(rel));
-    Err(Against::new("echo", s.relation(rel).place, message)
+    Err(Violation::new("echo", s.relation(rel).place, message)
         .here("it does not depend on any row that the event writes")
         .help("make it read a row that only the event writes"))
 }
 
 /// Checks that each `forget` rule has one event, and neither negates nor reads the exact state of the other part.
-fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
+fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Violation> {
     // The rule's event may have come after the fact's whole macro-step, yet be taken in the first tick of that step.
     let meets = |id: &RuleId| match s.rule(*id).head {
         Head::Delete { forget: true, rel, .. } => cone.rules.contains(id) || cone.relations.contains(&rel),
@@ -193,7 +195,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
     {
         let message =
             format!("this may delete rows while the effects of `{}` are still in progress", s.name(event));
-        return Err(Against::new("echo", s.rule(id).place, message)
+        return Err(Violation::new("echo", s.rule(id).place, message)
             .label(s.rule(longer).place, "they continue in the next tick")
             .help("make the event write with `<=` only"));
     }
@@ -207,8 +209,8 @@ fn forgets(s: &Sides<'_>, cone: &Cone, event: RelId) -> Result<(), Against> {
         let mut seen = 0;
         for c in crossing {
             seen += 1;
-            if c.way == Way::Level || seen > 1 {
-                return Err(Against::new(
+            if c.way == CrossingKind::Level || seen > 1 {
+                return Err(Violation::new(
                     "event",
                     c.place,
                     "a `forget` rule may read one event from the other part, and none of its state",

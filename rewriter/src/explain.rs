@@ -13,7 +13,7 @@ use crate::analysis::arguments::sent_by_clients;
 use crate::cuts::{self, Costs, DECOUPLINGS};
 use crate::plan::profile::is_skewed;
 use crate::plan::traffic::Traffic;
-use crate::plan::{Plan, Rewrite, Step, carry_out, file};
+use crate::plan::{Plan, Rewrite, Step, apply_rewrite, file};
 use crate::routing::is_input;
 use crate::{Cut, Item, Justification, Naming, Refusal, carry, cohash, functional, monotone};
 use anabranch_lang::fresh::Names;
@@ -26,7 +26,7 @@ use std::fmt;
 
 /// A candidate rewrite of a role, with its verdict.
 #[derive(Debug)]
-pub struct Way {
+pub struct RewriteOption {
     /// The rewrite, as a plan step.
     pub rewrite: Rewrite,
     /// A preparatory step, if any, which changes no behaviour by itself.
@@ -40,6 +40,8 @@ pub struct Way {
     /// How much work it takes off one node, if it is accepted.
     pub gain: Option<Gain>,
 }
+#[doc(hidden)]
+pub use self::RewriteOption as Way;
 
 /// How much work a rewrite takes off one node. The numbers are counted in the source, not measured or estimated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,7 +92,7 @@ impl fmt::Display for Gain {
     }
 }
 
-impl Way {
+impl RewriteOption {
     /// The steps to write into a plan.
     pub fn step(&self) -> String {
         let all = self.before.iter().chain([&self.rewrite]);
@@ -127,7 +129,7 @@ const KEYS_SEQUENCED: usize = 4;
 /// For a cut, only the first decoupling that accepts it is reported. If none does, the result has the refusal of the
 /// monotone rewrite, which requires least of the rules, and the items that fail for the others. A key that co-hashing
 /// refuses is tried with a sequencer.
-pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
+pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
     let mut ways = Vec::new();
     let mut candidates = cohash::find_keys(p, role);
     candidates.sort_by_cached_key(|key| key.verdict.is_err() || is_skewed(p, &key.routings));
@@ -169,27 +171,42 @@ pub fn ways(p: &Protocol, role: RoleId) -> Vec<Way> {
     });
     ways
 }
+#[doc(hidden)]
+pub use self::rewrite_options as ways;
 
-fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, cut: &Cut) -> Option<Way> {
+fn split_way(
+    p: &Protocol,
+    role: RoleId,
+    traffic: &Traffic<'_>,
+    names: &Names,
+    cut: &Cut,
+) -> Option<RewriteOption> {
     let moved: Vec<String> = cut.heads.iter().map(|h| format!("`{h}`")).collect();
     let titled = |name: &str| format!("{name}: split {} off {}", moved.join(", "), cut.role);
     let gain = |relieves: i64, after: &Protocol| Some(part(p, role, traffic, cut, relieves, after));
-    let (mut told, mut also): (Option<Way>, Vec<Item>) = (None, Vec::new());
+    let (mut told, mut also): (Option<RewriteOption>, Vec<Item>) = (None, Vec::new());
     for (name, _, costs) in DECOUPLINGS {
         let (rewrite, title) = (Rewrite::Split(name, cut.clone()), titled(name));
-        match carry_out(p, &rewrite) {
+        match apply_rewrite(p, &rewrite) {
             Ok(done) => {
                 // `general` is an assumption, so it is proposed only where it is needed.
                 let plain = Rewrite::Split(name, Cut { general: false, ..cut.clone() });
-                let needless = *costs != Costs::Time || carry_out(p, &plain).is_ok();
+                let needless = *costs != Costs::Time || apply_rewrite(p, &plain).is_ok();
                 let rewrite = if needless { plain } else { rewrite };
                 let gain = gain(traffic.saving(cut), &done.protocol);
                 let verdict = Ok(done.justification);
-                return Some(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain });
+                return Some(RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain });
             }
             Err(refusal) if *name == monotone::NAME => {
                 let verdict = Err(refusal);
-                told = Some(Way { rewrite, before: None, title, verdict, also: Vec::new(), gain: None });
+                told = Some(RewriteOption {
+                    rewrite,
+                    before: None,
+                    title,
+                    verdict,
+                    also: Vec::new(),
+                    gain: None,
+                });
             }
             // Few programs have an in-order executor, so this refusal is not informative.
             Err(_) if *name == crate::in_order::NAME => {}
@@ -201,14 +218,14 @@ fn split_way(p: &Protocol, role: RoleId, traffic: &Traffic<'_>, names: &Names, c
         let relieves = Traffic::of(&named).saving(cut);
         let rewrite = Rewrite::Split(functional::NAME, cut.clone());
         if relieves > 0
-            && let Ok(done) = carry_out(&named, &rewrite)
+            && let Ok(done) = apply_rewrite(&named, &rewrite)
         {
             let (title, gain) = (titled("naming, functional"), gain(relieves, &done.protocol));
             let (before, verdict) = (Some(naming), Ok(done.justification));
-            return Some(Way { rewrite, before, title, verdict, also: Vec::new(), gain });
+            return Some(RewriteOption { rewrite, before, title, verdict, also: Vec::new(), gain });
         }
     }
-    told.map(|way| Way { also, ..way })
+    told.map(|way| RewriteOption { also, ..way })
 }
 
 /// If a cut moves only one message or response: the naming step that gives it an event, and the resulting protocol.
@@ -217,7 +234,7 @@ fn named(p: &Protocol, names: &Names, cut: &Cut) -> Option<(Rewrite, Protocol)> 
     let event = names.clone().declare(&format!("{}_due", moved.head));
     let rules = moved.rule.into_iter().collect();
     let naming = Rewrite::Naming(Naming { role: cut.role.clone(), head: moved.head.clone(), rules, event });
-    let done = carry_out(p, &naming).ok()?;
+    let done = apply_rewrite(p, &naming).ok()?;
     Some((naming, done.protocol))
 }
 
@@ -269,7 +286,7 @@ fn key_ways(
     keys: Vec<String>,
     likely: &[String],
     verdict: Result<Justification, Box<Refusal>>,
-) -> Vec<Way> {
+) -> Vec<RewriteOption> {
     let name = &p.role(role).name;
     let of = |key: &str| format!("partition {name} by {key}");
     let all = rules(p, role);
@@ -278,7 +295,7 @@ fn key_ways(
     let first = keys[..keys.len() - more].join(" or ");
     let title = of(&if more == 0 { first } else { format!("{first} (and {more} more)") });
     let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
-    let whole = Way { rewrite, before: None, title, verdict, also: Vec::new(), gain };
+    let whole = RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain };
     if whole.verdict.is_ok() {
         return vec![whole];
     }
@@ -311,28 +328,28 @@ pub(crate) fn is_only_request_id(p: &Protocol, role: RoleId, key: &str) -> bool 
 }
 
 /// Tries a key with `carry`.
-fn carried(p: &Protocol, role: RoleId, key: &str) -> Way {
+fn carried(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
     let (name, all) = (&p.role(role).name, rules(p, role));
     let rewrite = carry::step(name, key, Default::default());
-    let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+    let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
     let gain = verdict.is_ok().then_some(Gain::Keys { rules: all, of: all });
     let title = format!("partition {name} by {key}, carrying rows between two keys");
-    Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
+    RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain }
 }
 
 /// Tries a key with a sequencer.
-fn sequenced(p: &Protocol, role: RoleId, key: &str) -> Way {
+fn sequenced(p: &Protocol, role: RoleId, key: &str) -> RewriteOption {
     let (name, all) = (&p.role(role).name, rules(p, role));
     let rewrite = Rewrite::Partial { role: name.clone(), key: key.into(), sequencer: sequencer(p, name) };
-    let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+    let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
     let gain =
         verdict.as_ref().ok().map(|done| Gain::Keys { rules: all.saturating_sub(led(p, done)), of: all });
     let title = format!("partition {name} by {key}, with a sequencer");
-    Way { rewrite, before: None, title, verdict, also: Vec::new(), gain }
+    RewriteOption { rewrite, before: None, title, verdict, also: Vec::new(), gain }
 }
 
 /// Whether the refusal only says that a sequencer would not help, which is not worth reporting.
-fn is_needless(way: &Way) -> bool {
+fn is_needless(way: &RewriteOption) -> bool {
     way.verdict.as_ref().is_err_and(|refusal| refusal.item.name == "needless")
 }
 
@@ -351,10 +368,11 @@ pub(crate) fn sequencer(p: &Protocol, role: &str) -> String {
 }
 
 /// The parts of a split that can be partitioned, each with its finest key that is not skewed.
-fn keys_after(p: &Protocol, way: &Way) -> Option<Vec<(String, String)>> {
+fn keys_after(p: &Protocol, way: &RewriteOption) -> Option<Vec<(String, String)>> {
     let Rewrite::Split(_, cut) = &way.rewrite else { return None };
     let mut steps = way.before.iter().chain([&way.rewrite]);
-    let after = steps.try_fold(p.clone(), |p, step| carry_out(&p, step).map(|done| done.protocol)).ok()?;
+    let after =
+        steps.try_fold(p.clone(), |p, step| apply_rewrite(&p, step).map(|done| done.protocol)).ok()?;
     let halves =
         after.roles.iter().zip(0..).filter(|(role, _)| role.name == cut.role || role.name == cut.part);
     let key = |(role, id): (&Role, u32)| {
@@ -374,7 +392,7 @@ pub struct Outlook {
     /// Whether the role is already partitioned.
     pub partitioned: bool,
     /// All candidate rewrites, as [`ways`] returns them.
-    pub ways: Vec<Way>,
+    pub ways: Vec<RewriteOption>,
     /// The key that would partition the role without the rules that the first obstacles name.
     pub nearly: Option<String>,
     /// The key that those obstacles concern, unless they rule out every key.
@@ -456,12 +474,12 @@ pub fn outlook(p: &Protocol, role: RoleId) -> Outlook {
 pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     let only = |key: &str| {
         let rewrite = Rewrite::cohash(&p.role(role).name, key);
-        let verdict = carry_out(p, &rewrite).map(|done| done.justification);
+        let verdict = apply_rewrite(p, &rewrite).map(|done| done.justification);
         let carried =
             (verdict.is_err() && !carry::inputs(p, role, key).is_empty()).then(|| carried(p, role, key));
         key_ways(p, role, vec![key.into()], &[key.into()], verdict).into_iter().chain(carried).collect()
     };
-    let mut ways = key.map_or_else(|| ways(p, role), only);
+    let mut ways = key.map_or_else(|| rewrite_options(p, role), only);
     let (mut obstacles, mut nearly, mut tried) = (Vec::new(), None, None);
     let (partitioned, mut then) = (p.role(role).partitioned, BTreeMap::new());
     if !partitioned && !ways.iter().any(|way| way.partitions() && way.verdict.is_ok()) {
@@ -476,7 +494,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             sequenced.filter(|way| !is_needless(way) && ways.iter().all(|other| other.title != way.title)),
         );
     }
-    let plainly = |way: &Way| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
+    let plainly = |way: &RewriteOption| matches!(way.rewrite, Rewrite::Cohash { .. }) && way.verdict.is_ok();
     if !partitioned && obstacles.is_empty() && !ways.iter().any(plainly) {
         // A small edit may make the sequencer unnecessary.
         let near = cohash::near(p, role, key);
@@ -495,7 +513,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             near.refusals.iter().for_each(|refusal| obstacle(&mut obstacles, refusal, true).whole = true);
         }
     }
-    let splits = |way: &Way, cut: &Cut| {
+    let splits = |way: &RewriteOption, cut: &Cut| {
         way.verdict.is_ok() && matches!(&way.rewrite, Rewrite::Split(_, other) if heads(other) == heads(cut))
     };
     for way in &ways {
@@ -540,7 +558,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
             );
         }
     }
-    let by_id = |way: &Way| match &way.rewrite {
+    let by_id = |way: &RewriteOption| match &way.rewrite {
         Rewrite::Cohash { key, .. } | Rewrite::Partial { key, .. } => {
             let mut columns = p.relations.iter().filter(|r| r.role == Some(role)).flat_map(|r| &r.columns);
             columns.any(|c| c.name == *key && c.ty.0.to_string() == "Id")
@@ -549,7 +567,7 @@ pub fn outlook_by(p: &Protocol, role: RoleId, key: Option<&str>) -> Outlook {
     };
     let best = ways.iter().find(|way| way.partitions() && way.verdict.is_ok());
     let spread = if best.is_some_and(by_id) { ids_spread_by(p) } else { BTreeSet::new() };
-    let after = best.and_then(|way| carry_out(p, &way.rewrite).ok());
+    let after = best.and_then(|way| apply_rewrite(p, &way.rewrite).ok());
     let share_fate = after.is_some_and(|done| done.protocol.role(role).shares_fate);
     Outlook {
         role: p.role(role).name.clone(),

@@ -18,7 +18,7 @@
 //! arrive as often in the original. The same holds for a fact that crosses more than once because it had several
 //! derivations. The rest of the part reads only its own inputs, so it is mutually independent of everything else.
 
-use crate::analysis::{Against, Cone, Side, Sides, maps};
+use crate::analysis::{Cone, Side, Sides, Violation, maps};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
@@ -34,7 +34,7 @@ pub fn functional(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     timers(s, cone)?;
     let rules: Vec<RuleId> = cone.rules.iter().chain(&cone.timed).copied().collect();
     rules.iter().try_for_each(|id| map(s, *id))?;
@@ -44,13 +44,13 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Violation> {
     let on = |rel: &&anabranch_lang::ir::RelId| {
         matches!(s.relation(**rel).kind, RelationKind::Timer(_)) && s.side(**rel) == Some(Side::Moves)
     };
     match cone.relations.iter().find(on) {
         None => Ok(()),
-        Some(timer) => Err(Against::new(
+        Some(timer) => Err(Violation::new(
             "head",
             s.relation(*timer).place,
             format!("the rows of timer `{}` depend on facts that cross the split", s.name(*timer)),
@@ -61,13 +61,13 @@ fn timers(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
 }
 
 /// Checks that a rule of the cone is a map, and that its head needs no state in the part.
-pub(crate) fn map(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+pub(crate) fn map(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     maps::source(s, id)?;
     leaves(s, id)
 }
 
 /// Checks that the head is an event, a message or a response.
-pub(crate) fn leaves(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+pub(crate) fn leaves(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     let to = match rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } => Some(s.relation(rel)),
@@ -91,7 +91,7 @@ pub(crate) fn leaves(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
         }
         _ => return Ok(()),
     };
-    Err(Against::new("head", rule.place, message)
+    Err(Violation::new("head", rule.place, message)
         .here("derived from facts that cross the split")
         .help(format!("leave this rule upstream{help}")))
 }

@@ -20,7 +20,7 @@
 
 mod groups;
 
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::cut::Cut;
 use crate::keys::{is_untyped, takes_its_type};
 use crate::obligations::all_or_nothing;
@@ -28,7 +28,7 @@ use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{Expr, GroupId, Head, Literal, Pattern, Protocol, RelationKind, Rule, Tokens, Var};
-use anabranch_lang::strata::guarding;
+use anabranch_lang::strata::fallible_prefix_exprs;
 use quote::quote;
 use std::collections::BTreeSet;
 
@@ -50,11 +50,11 @@ pub(crate) fn blocks(p: &Protocol, role: &str, head: &str) -> BTreeSet<GroupId> 
     blocks.filter(|block| all_or_nothing(p, *block)).collect()
 }
 
-fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
+fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
     let blocks: BTreeSet<GroupId> = cut.heads.iter().flat_map(|h| blocks(p, &cut.role, &h.head)).collect();
     if blocks.is_empty() {
         let message = format!("no `on` block of `{}` with these heads has arithmetic to hoist", cut.role);
-        return Err(Against::new("cut", p.place, message).help("leave this step out"));
+        return Err(Violation::new("cut", p.place, message).help("leave this step out"));
     }
     let (mut out, mut names) = (p.clone(), Names::of(p));
     for block in blocks {
@@ -65,7 +65,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
         let variables: BTreeSet<&str> =
             members.iter().flat_map(|rule| &rule.body).flat_map(walk::literal_vars).collect();
         for rule in &members {
-            for guard in guarding(rule) {
+            for guard in fallible_prefix_exprs(rule) {
                 if !cut.force {
                     can_move(rule, guard)?;
                     has_one_type(p, &members, guard)?;
@@ -93,25 +93,29 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Against> {
     Ok(Rewritten { protocol: crate::split::finish(&out)?, justification })
 }
 
-fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Against> {
+fn can_move(rule: &Rule, guard: &Expr) -> Result<(), Violation> {
     let own = &rule.body[rule.on.map_or(0, |(_, prefix)| prefix)..];
     if own.first().is_some_and(|first| !matches!(first, Literal::If(e) if std::ptr::eq(e, guard))) {
         let message = "this calculation cancels its `on` block only if the conditions before it hold";
-        return Err(Against::new("unconditional", guard.place, message)
+        return Err(Violation::new("unconditional", guard.place, message)
             .here("in the prefix it would be evaluated for every match")
             .help("write this rule outside the block, or use `checked_sub` and its like"));
     }
     let takes_type = syn::parse2(guard.tokens.0.clone()).is_ok_and(|e| takes_its_type(&e));
     if takes_type || guard.vars.is_empty() {
-        return Err(Against::new("types", guard.place, "the type of this calculation depends on its column")
-            .here("in the prefix it has no column")
-            .help("write the type of its numbers: `1u64`"));
+        return Err(Violation::new(
+            "types",
+            guard.place,
+            "the type of this calculation depends on its column",
+        )
+        .here("in the prefix it has no column")
+        .help("write the type of its numbers: `1u64`"));
     }
     Ok(())
 }
 
 /// Equal calculations get one variable, although `256 >> x` has the type of each column that it is written to.
-fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Against> {
+fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Violation> {
     let uses = block.iter().flat_map(|rule| typed_head(p, &rule.head));
     let types: BTreeSet<String> =
         uses.filter(|(e, _)| e.tokens == guard.tokens).map(|(_, ty)| ty.0.to_string()).collect();
@@ -120,7 +124,7 @@ fn has_one_type(p: &Protocol, block: &[&Rule], guard: &Expr) -> Result<(), Again
             "this calculation has several types in its block: `{}`",
             Vec::from_iter(types).join("`, `")
         );
-        return Err(Against::new("types", guard.place, message)
+        return Err(Violation::new("types", guard.place, message)
             .here("in the prefix it would have one")
             .help("write the type of its numbers: `1u64`"));
     }
@@ -153,7 +157,8 @@ fn bind(p: &Protocol, rule: &mut Rule, values: &[(Expr, String)]) {
     let Some((block, prefix)) = rule.on else { return };
     let before = rule.clone();
     let variable = |e: &Expr| {
-        let is_guard = e.holes.is_empty() && guarding(&before).iter().any(|guard| guard.tokens == e.tokens);
+        let is_guard =
+            e.holes.is_empty() && fallible_prefix_exprs(&before).iter().any(|guard| guard.tokens == e.tokens);
         values
             .iter()
             .find(|(value, _)| is_guard && value.tokens == e.tokens)

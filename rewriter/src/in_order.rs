@@ -25,7 +25,7 @@
 
 use crate::analysis::accumulate::Growing;
 use crate::analysis::walk::{self, Form};
-use crate::analysis::{Against, Cone, Side, Sides, Way};
+use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
@@ -49,7 +49,7 @@ struct Gate {
     cursor: Vec<usize>,
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
     let (entries, reader) = entries(s)?;
     let gate = gate(s, entries, reader)?;
     let rules: Vec<RuleId> = s.rules_on(Side::Moves).collect();
@@ -67,28 +67,32 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 /// The relation that crosses, and the only rule of the part that reads it.
-fn entries(s: &Sides<'_>) -> Result<(RelId, RuleId), Against> {
+fn entries(s: &Sides<'_>) -> Result<(RelId, RuleId), Violation> {
     let refuse = |place| {
-        Against::new("entries", place, "an in-order executor reads one relation of the other part, as state")
-            .help("join the cursor with a single table or view that has everything that a step needs")
+        Violation::new(
+            "entries",
+            place,
+            "an in-order executor reads one relation of the other part, as state",
+        )
+        .help("join the cursor with a single table or view that has everything that a step needs")
     };
     let [crossing] = &s.crossings[..] else {
         return Err(refuse(s.crossings.last().map_or(s.p.role(s.role).place, |c| c.place)));
     };
     let merges = s.relation(crossing.rel).columns.iter().any(|column| column.lattice.is_some());
     let readers = Vec::from_iter(crossing.rules.iter().copied());
-    let (&[reader], Way::Level, false) = (&readers[..], &crossing.way, merges) else {
+    let (&[reader], CrossingKind::Level, false) = (&readers[..], &crossing.way, merges) else {
         return Err(refuse(crossing.place));
     };
     crate::monotone::level(s, &mut Growing::new(s), crossing.rel).map_err(|why| why.under("entries"))?;
     Ok((crossing.rel, reader))
 }
 
-fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Against> {
+fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Violation> {
     let rule = s.rule(reader);
     let refuse = || {
         let message = format!("`{}` is not read through a cursor", s.name(entries));
-        Against::new("cursor", rule.place, message).here("this may see rows in any order").help(
+        Violation::new("cursor", rule.place, message).here("this may see rows in any order").help(
             "read it in one view, joined with a `var` that holds the next position, and keep that position in the view",
         )
     };
@@ -119,7 +123,7 @@ fn gate(s: &Sides<'_>, entries: RelId, reader: RuleId) -> Result<Gate, Against> 
     let cursor = cursor.filter(|cursor| !cursor.is_empty()).ok_or_else(refuse)?;
     if !Keys::of(s.p).keyed(entries, &key, Span::Life) {
         let message = format!("`{}` may have two rows for one `{}`", s.name(entries), names.join("`, `"));
-        return Err(Against::new("one-entry", entry.place, message)
+        return Err(Violation::new("one-entry", entry.place, message)
             .here("the part would execute whichever arrives first")
             .help(
                 "derive it from a table that has these columns as its key, and whose rows are never replaced",
@@ -136,10 +140,10 @@ fn variable(pattern: &Pattern) -> Option<&str> {
 }
 
 /// Checks that a rule of the part is a view, or runs in the tick of a step. No rule may notice ticks between two steps.
-fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Against> {
+fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     let refuse = |place, here: &str| {
-        Against::new(
+        Violation::new(
             "steps",
             place,
             "this may run between two steps of the executor, or notice when one is late",
@@ -177,12 +181,12 @@ fn step(s: &Sides<'_>, gate: &Gate, id: RuleId) -> Result<(), Against> {
     }
 }
 
-fn volatile(s: &Sides<'_>, entries: RelId) -> Result<(), Against> {
+fn volatile(s: &Sides<'_>, entries: RelId) -> Result<(), Violation> {
     let own = s.relations.iter().filter(|(_, side)| **side == Side::Moves).map(|(rel, _)| *rel);
     let mut state = own.chain(crate::analysis::fate::stored(s, entries)).map(|rel| s.relation(rel));
     let Some(durable) = state.find(|relation| relation.durable) else { return Ok(()) };
     let message = format!("a crash would keep `{}`, but lose the entries in flight", durable.name);
-    Err(Against::new("volatile", durable.place, message)
+    Err(Violation::new("volatile", durable.place, message)
         .here("it survives crashes")
         .help("keep a durable executor with the rules that feed it"))
 }

@@ -15,7 +15,7 @@
 //! A timer that both parts read cannot be copied. In the original, one firing affects both parts, so a client that has
 //! seen one effect also sees the other. Copies would fire at different times.
 
-use crate::analysis::{Against, Cone, Side, Sides};
+use crate::analysis::{Cone, Side, Sides, Violation};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
@@ -31,11 +31,11 @@ pub fn independent(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
     own_inputs(s)?;
     if let Some(c) = s.crossings.first() {
         let there = if c.to == Side::Moves { "stays" } else { "moves" };
-        let mut why = Against::new(
+        let mut why = Violation::new(
             "nothing-crosses",
             c.place,
             format!("`{}` {there}, and the other part reads it", s.name(c.rel)),
@@ -54,12 +54,12 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-fn own_inputs(s: &Sides<'_>) -> Result<(), Against> {
+fn own_inputs(s: &Sides<'_>) -> Result<(), Violation> {
     let Some(rel) = s.shared.iter().next() else { return Ok(()) };
     let relation = s.relation(*rel);
     let reader = |side: Side| s.rules_on(side).find(|id| s.reads(*id).iter().any(|m| m.rel == *rel));
     let place = reader(Side::Moves).map_or(relation.place, |id| s.rule(id).place);
-    let mut why = Against::new("own-inputs", place, format!("both parts read `{}`", relation.name))
+    let mut why = Violation::new("own-inputs", place, format!("both parts read `{}`", relation.name))
         .here("read by the part that moves");
     if let Some(id) = reader(Side::Stays) {
         why = why.label(s.rule(id).place, "read by the part that stays");

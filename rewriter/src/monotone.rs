@@ -41,7 +41,7 @@ use crate::analysis::accumulate::{Growing, Growth};
 use crate::analysis::forget::{Forgetting, Spent, forgetting};
 use crate::analysis::rust::may_stop;
 use crate::analysis::walk::Form;
-use crate::analysis::{Against, Cone, Sides, Way, cone, maps, sides, walk};
+use crate::analysis::{Cone, CrossingKind, Sides, Violation, cone, maps, sides, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::functional;
@@ -60,7 +60,7 @@ pub fn monotone(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Violation> {
     let forgetting = forgetting(s, &cone.relations);
     let mut growing = Growing::new(s);
     growing.harmless = forgetting.rules.clone();
@@ -74,7 +74,7 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
         timed(s, cone, &mut growing, *id)?;
         kinds.entry("timer").or_default().push(*id);
     }
-    for c in s.crossings.iter().filter(|c| c.way == Way::Level) {
+    for c in s.crossings.iter().filter(|c| c.way == CrossingKind::Level) {
         level(s, &mut growing, c.rel)
             .map_err(|why| why.label(c.place, "it crosses the split as state, because it is read here"))?;
     }
@@ -88,19 +88,19 @@ fn argue(s: &Sides<'_>, cone: &Cone, _: &Cut) -> Result<Shown, Against> {
 }
 
 /// Checks that state can cross as insertions: it starts empty, and only gains rows.
-pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Against> {
+pub(crate) fn level(s: &Sides<'_>, growing: &mut Growing<'_, '_>, rel: RelId) -> Result<(), Violation> {
     match growing.relation(rel)? {
         Growth::Rows if s.relation(rel).kind == RelationKind::View && sides::given(s.p).contains(&rel) => {
             let message = format!(
                 "`{}` may have initial rows, which are never `new` and would not cross the split",
                 s.name(rel)
             );
-            Err(Against::new("start", s.relation(rel).place, message)
+            Err(Violation::new("start", s.relation(rel).place, message)
                 .here("one of its rules reads only instances and variables")
                 .help("move the view, and send its inputs across the split"))
         }
         Growth::Rows => Ok(()),
-        Growth::Count => Err(Against::new(
+        Growth::Count => Err(Violation::new(
             "exported-count",
             s.relation(rel).place,
             format!("`{}` takes intermediate values that the original skips", s.name(rel)),
@@ -119,7 +119,7 @@ fn kind(
     forgetting: &Forgetting,
     growing: &mut Growing<'_, '_>,
     id: RuleId,
-) -> Result<Kind, Against> {
+) -> Result<Kind, Violation> {
     let rule = s.rule(id);
     if let Head::Delete { forget, .. } = &rule.head {
         if *forget {
@@ -128,7 +128,7 @@ fn kind(
         return match forgetting.against.get(&id) {
             Some(why) => Err(why.clone()),
             None if forgetting.rules.contains(&id) => Ok("forgetting"),
-            None => Err(Against::new(
+            None => Err(Violation::new(
                 "forgets",
                 rule.place,
                 "a fact that crosses the split makes this delete the part's own rows",
@@ -152,7 +152,7 @@ fn kind(
     }
     if let Some(m) = drivers.iter().find(|m| !cone.relations.contains(&m.rel)) {
         let with = reads.iter().find(|r| cone.relations.contains(&r.rel)).map_or(rule.place, |r| r.place);
-        return Err(Against::new(
+        return Err(Violation::new(
             "own-event",
             with,
             "one of the part's own events may overtake the crossing fact that caused it",
@@ -186,7 +186,7 @@ fn stored(
     forgetting: &Forgetting,
     growing: &mut Growing<'_, '_>,
     id: RuleId,
-) -> Result<Kind, Against> {
+) -> Result<Kind, Violation> {
     let rule = s.rule(id);
     let table = match &rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } if s.relation(*rel).is_table() => *rel,
@@ -223,11 +223,11 @@ fn stored(
     Ok("store")
 }
 
-fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
+fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     maps_only_counts(s, id)?;
     if walk::aggregates(rule) && rule.head.relation().is_some_and(|head| s.relation(head).is_table()) {
-        return Err(Against::new("aggregate", rule.place, "a table would keep values that the original skips")
+        return Err(Violation::new("aggregate", rule.place, "a table would keep values that the original skips")
             .here("aggregated over what has arrived so far")
             .help("count in a view, and store only that a threshold was reached; or write each value into a `Max` or `Min`"));
     }
@@ -241,11 +241,11 @@ fn join(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), 
 }
 
 /// A rule that is re-evaluated may neither generate values nor read the clock.
-fn maps_only_counts(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+fn maps_only_counts(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     if walk::aggregates(s.rule(id)) { Ok(()) } else { maps::pure(s, id) }
 }
 
-fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kind, Against> {
+fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kind, Violation> {
     let rule = s.rule(id);
     maps::pure(s, id)?;
     let mut driven = false;
@@ -262,7 +262,7 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
                 Form::Lookup => "lookup",
                 _ => "edge-alone",
             };
-            return Err(Against::new(
+            return Err(Violation::new(
                 item,
                 first.place,
                 format!("this happens once, and `{}` may arrive later", s.name(first.rel)),
@@ -278,7 +278,7 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
         .skip(walk::body_mentions(&rule.body).len())
         .find(|m| !s.is_static(m.rel))
     {
-        return Err(Against::new(
+        return Err(Violation::new(
             "lookup",
             m.place,
             format!("`{}` may arrive after this rule has fired", s.name(m.rel)),
@@ -301,14 +301,14 @@ fn edged(s: &Sides<'_>, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<Kin
     }
 }
 
-fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
+fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
     cone::forgets_early(s, cone, id, "negation")?;
     let rule = s.rule(id);
     let mut event = None;
     for m in s.reads(id).into_iter().filter(|m| cone.relations.contains(&m.rel)) {
         if m.drives(s.p) && !matches!(m.form, Form::Atom { joined: true, .. }) {
             if event.is_some() {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "one-atom",
                     m.place,
                     "two events that cross the split may come from different ticks",
@@ -334,7 +334,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
     }
     match event {
         Some(_) => Ok(()),
-        None => Err(Against::new(
+        None => Err(Violation::new(
             "own-event",
             rule.place,
             "state that crosses the split may arrive too late for this `forget`",
@@ -344,7 +344,7 @@ fn forgets(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId
     }
 }
 
-fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Against> {
+fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     let timer = cone::timer_of(s, id).expect("a timer's rule has a timer");
     let RelationKind::Timer(rows) = &s.relation(timer).kind else { unreachable!("a timer") };
@@ -355,7 +355,7 @@ fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) 
         if m.rel == timer || !cone.relations.contains(&m.rel) {
             continue;
         }
-        return Err(Against::new(
+        return Err(Violation::new(
             "timer",
             m.place,
             format!("`{}` may hold less here than in the original when the timer fires", s.name(m.rel)),
@@ -372,8 +372,8 @@ fn timed(s: &Sides<'_>, cone: &Cone, growing: &mut Growing<'_, '_>, id: RuleId) 
     Ok(())
 }
 
-fn machine(s: &Sides<'_>, id: RuleId) -> Against {
-    Against::new(
+fn machine(s: &Sides<'_>, id: RuleId) -> Violation {
+    Violation::new(
         "machine",
         s.rule(id).place,
         "the output of a state machine would depend on which crossing facts have arrived",
@@ -382,7 +382,7 @@ fn machine(s: &Sides<'_>, id: RuleId) -> Against {
     .help("keep the state machine with the rules that feed it, or use the state-machine rewrite")
 }
 
-fn machines(s: &Sides<'_>, cone: &Cone) -> Result<(), Against> {
+fn machines(s: &Sides<'_>, cone: &Cone) -> Result<(), Violation> {
     for id in &cone.rules {
         if s.rule(*id).head.relation().is_some_and(|h| s.relation(h).kind.is_machine_input()) {
             return Err(machine(s, *id));

@@ -26,7 +26,7 @@
 //! everything that the head needs from the body.
 
 use crate::analysis::rust::may_stop;
-use crate::analysis::{Against, sides, walk};
+use crate::analysis::{Violation, sides, walk};
 use crate::obligations::{Effects, commute};
 use crate::split::{self, plain};
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
@@ -63,10 +63,10 @@ pub fn naming(p: &Protocol, wanted: &Naming) -> Outcome {
     named(p, wanted).map_err(|why| why.refuse(NAME))
 }
 
-fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
+fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
     let role = p.roles.iter().position(|r| r.name == wanted.role);
     let Some(role) = role.map(|i| RoleId(i as u32)) else {
-        return Err(Against::new("sends", p.place, format!("there is no role `{}`", wanted.role)));
+        return Err(Violation::new("sends", p.place, format!("there is no role `{}`", wanted.role)));
     };
     let place = p.role(role).place;
     let mut rules = Vec::new();
@@ -86,7 +86,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
     }
     for n in &wanted.rules {
         let Some(id) = all.get(*n) else {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "sends",
                 place,
                 format!(
@@ -103,7 +103,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
         }
     }
     if rules.is_empty() {
-        return Err(Against::new(
+        return Err(Violation::new(
             "sends",
             place,
             format!("no rule of `{}` sends `{}`, or answers it", wanted.role, wanted.head),
@@ -111,14 +111,14 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
         .help("naming introduces an event for the contents of a message or a response"));
     }
     if !is_name(&wanted.event) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "sends",
             place,
             format!("`{}` is not a valid name for an event", wanted.event),
         ));
     }
     if !Names::of(p).is_free(&wanted.event) {
-        return Err(Against::new("sends", place, format!("the name `{}` is taken", wanted.event)));
+        return Err(Violation::new("sends", place, format!("the name `{}` is taken", wanted.event)));
     }
     let effects = Effects::of(p);
     // A block that generates values, or is all-or-nothing on an arithmetic error, stays one block behind the event.
@@ -130,7 +130,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
         Some((id, _)) => {
             let message =
                 "this rule shares generated or calculated values with the other rules of its `on` block";
-            return Err(Against::new("draws", p.rules[id.index()].place, message)
+            return Err(Violation::new("draws", p.rules[id.index()].place, message)
                 .here("named together with rules from elsewhere")
                 .help("name it by itself: `rules = [..]`"));
         }
@@ -142,7 +142,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
             let mut pairs =
                 answers().enumerate().flat_map(|(i, rule)| answers().take(i).map(move |rival| (rule, rival)));
             if let Some((rule, rival)) = pairs.find(|(rule, rival)| !commute(p, rule, rival)) {
-                return Err(Against::new("alike", rule.place, "two rules may answer one request differently, and the first response wins")
+                return Err(Violation::new("alike", rule.place, "two rules may answer one request differently, and the first response wins")
                     .here("merging them into one rule would hide that from later splits")
                     .label(rival.place, "the other one")
                     .help("delete the row that holds the request when it is answered, or name each rule separately: `rules = [..]`"));
@@ -171,7 +171,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Against> {
 }
 
 /// Gives the prefix of an `on` block an event, which all rules of the block read.
-fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Protocol, Against> {
+fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Protocol, Violation> {
     let mut out = p.clone();
     let mine: Vec<usize> =
         (0..p.rules.len()).filter(|i| p.rules[*i].on.is_some_and(|(g, _)| g == group)).collect();
@@ -204,7 +204,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
         Hole::Lookup { .. } | Hole::NowMs => false,
     };
     if let Some(place) = find(each).filter(|_| merges) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "draws",
             place,
             "this counts, or generates values for, matches that the event would not distinguish",
@@ -216,7 +216,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
     let leads = matches!(&body[0], Literal::Atom(a)
         if !a.negated && p.relation(a.rel).is_event() && matches!(a.args.first(), Some(Pattern::Var(_))));
     if let Some(place) = find(|hole| *hole == Hole::Unique).filter(|_| !leads) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "draws",
             place,
             "this id would be routed by a different value than in the original",
@@ -249,7 +249,7 @@ fn prefix(p: &Protocol, role: RoleId, group: GroupId, event: &str) -> Result<Pro
 }
 
 /// Refuses an integer literal with no inferable type: rustc makes it an `i32`, but its column would be a `u64`.
-fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Against> {
+fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> Result<(), Violation> {
     let types = &anabranch_lang::resolve::typed::typed(p).rules[id.index()];
     let guessed =
         |name: &String| is_column(name) && types.get(name).is_some_and(|told| told.known == Known::Guessed);
@@ -258,11 +258,13 @@ fn types_follow(p: &Protocol, id: RuleId, is_column: impl Fn(&str) -> bool) -> R
     let unused = || types.keys().find(|name| guessed(name)).map(|name| (name.clone(), rule.place));
     match walk::exprs(rule).into_iter().find_map(used).or_else(unused) {
         None => Ok(()),
-        Some((name, place)) => {
-            Err(Against::new("types", place, format!("the type of `{name}` does not follow from this rule"))
-                .here("it would become a column")
-                .help("write the type of the number where it is bound: `1u64`"))
-        }
+        Some((name, place)) => Err(Violation::new(
+            "types",
+            place,
+            format!("the type of `{name}` does not follow from this rule"),
+        )
+        .here("it would become a column")
+        .help("write the type of the number where it is bound: `1u64`")),
     }
 }
 
@@ -279,7 +281,7 @@ struct Parts {
     spread: Vec<Literal>,
 }
 
-fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
+fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Violation> {
     let statics = sides::statics(p);
     let mut body = rule.body.clone();
     let mut spread = Vec::new();
@@ -313,7 +315,7 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
         let mut later = walk::body_exprs(&rule.body[from..]);
         later.extend(head_exprs(&rule.head));
         if let Some(drawn) = later.into_iter().find(takes) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "draws",
                 drawn.place,
                 "this is generated or aggregated separately for each receiver",
@@ -325,10 +327,10 @@ fn parts(p: &Protocol, rule: &Rule) -> Result<Parts, Against> {
     Ok(Parts { body, spread })
 }
 
-fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<Protocol, Against> {
+fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<Protocol, Violation> {
     let mut out = p.clone();
     let place = p.rules[rules[0].index()].place;
-    let cut: Result<Vec<Parts>, Against> = rules.iter().map(|id| parts(p, &p.rules[id.index()])).collect();
+    let cut: Result<Vec<Parts>, Violation> = rules.iter().map(|id| parts(p, &p.rules[id.index()])).collect();
     let cut = cut?;
     let made = RelId(out.relations.len() as u32);
     out.relations.push(plain(event, Some(role), RelationKind::Event, Vec::new(), place));
@@ -375,7 +377,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
             let same = std::mem::discriminant(&rule.head) == std::mem::discriminant(&first.head)
                 && body_text(p, &parts.spread) == body_text(p, &cut[0].spread);
             if !same {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "alike",
                     rule.place,
                     "rules that feed one event must send in the same way",
@@ -399,7 +401,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
                 continue;
             }
             if exprs.iter().any(|e| e[i].vars.iter().any(|v| spread_vars.contains(v.as_str()))) {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "alike",
                     exprs[0][i].place,
                     "this depends on the receiver, and not in the same way in all rules",
@@ -427,7 +429,7 @@ fn rewrite(p: &Protocol, role: RoleId, rules: &[RuleId], event: &str) -> Result<
         let mut moved =
             walk::body_exprs(&body[from..]).into_iter().chain(args.iter().filter(|_| thins || fails));
         if let Some(e) = moved.find(|e| may_stop(e)) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "sends",
                 e.place,
                 "this may panic, and would be evaluated where the rule sends nothing",
@@ -484,7 +486,7 @@ fn column_name(p: &Protocol, rule: &Rule, n: usize) -> String {
 }
 
 /// Lets inference find the types of the event that a rule declares.
-fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Against> {
+fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Violation> {
     let name = out.relation(made).name.clone();
     let normal = anabranch_lang::print::normalize(&out);
     match anabranch_lang::reparse(&anabranch_lang::print::print(&normal)) {
@@ -497,7 +499,7 @@ fn typed(mut out: Protocol, made: RelId) -> Result<Protocol, Against> {
         }
         Err(errors) => {
             let text: Vec<String> = errors.iter().map(|d| d.message.clone()).collect();
-            Err(Against::new(
+            Err(Violation::new(
                 "sends",
                 out.relation(made).place,
                 format!("event `{name}` cannot be declared: {}", text.join("; ")),

@@ -21,7 +21,7 @@ mod key;
 
 pub use key::candidates;
 
-use crate::analysis::Against;
+use crate::analysis::Violation;
 use crate::plan::Rewrite;
 use crate::{Assumption, Cut, Evidence, Item, Justification, Moved, Outcome, Rewritten};
 use anabranch_lang::expr::idents;
@@ -74,12 +74,12 @@ pub fn shard(p: &Protocol, wanted: &Shard) -> Outcome {
     sharded(p, wanted).map_err(|against| against.refuse(NAME))
 }
 
-fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Against> {
+fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
     is_whole(p)?;
     let key = Key::find(p, &wanted.key)?;
     if let Some(name) = wanted.per_shard.iter().find(|name| requests(p).all(|(_, r)| r.name != **name)) {
         let names = Vec::from_iter(requests(p).map(|(_, r)| &*r.name)).join("`, `");
-        return Err(Against::new(
+        return Err(Violation::new(
             "keyed",
             p.place,
             format!("`per_shard` lists `{name}`, which is no request"),
@@ -93,7 +93,7 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Against> {
     {
         let message =
             format!("`{}` has the key, so callers could send it to another key's shard", request.name);
-        return Err(Against::new("keyed", request.place, message).help("remove it from `per_shard`"));
+        return Err(Violation::new("keyed", request.place, message).help("remove it from `per_shard`"));
     }
     let columns = key.columns(p, &keyed)?;
     calls::have_distinct_ids(p, if key.is_column() { &columns } else { &[] })?;
@@ -151,9 +151,10 @@ fn requests(p: &Protocol) -> impl Iterator<Item = (RelId, &Relation)> {
     (0..).map(RelId).zip(&p.relations).filter(|(_, r)| matches!(r.kind, RelationKind::Request(_)))
 }
 
-fn is_whole(p: &Protocol) -> Result<(), Against> {
+fn is_whole(p: &Protocol) -> Result<(), Violation> {
     let refuse = |place, message: String| {
-        Err(Against::new("whole", place, message).help("shard the original protocol, without other rewrites"))
+        Err(Violation::new("whole", place, message)
+            .help("shard the original protocol, without other rewrites"))
     };
     if let Some(role) = p.roles.iter().find(|role| role.partitioned) {
         return refuse(role.place, format!("`{}` is already partitioned", role.name));
@@ -179,8 +180,14 @@ fn is_whole(p: &Protocol) -> Result<(), Against> {
             || calls("partition_of")
     };
     match p.rules.iter().flat_map(query::nested_exprs).chain(query::other_exprs(p)).find(reads_partition) {
-        Some(e) => Err(Against::new("whole", e.place, "this depends on partitions, which become the shards")
-            .help("a protocol without partitioned roles has one partition, with the number 0: write that instead")),
+        Some(e) => Err(Violation::new(
+            "whole",
+            e.place,
+            "this depends on partitions, which become the shards",
+        )
+        .help(
+            "a protocol without partitioned roles has one partition, with the number 0: write that instead",
+        )),
         None => Ok(()),
     }
 }

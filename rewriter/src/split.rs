@@ -17,7 +17,7 @@
 //! This module checks no precondition. Each rewrite must show that its result is equivalent to the original.
 
 use crate::analysis::walk::{self, Form};
-use crate::analysis::{Against, Crossing, Fate, Side, Sides, Way, local_head, sides};
+use crate::analysis::{Crossing, CrossingKind, Fate, Side, Sides, Violation, local_head, sides};
 use crate::cut::Cut;
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{
@@ -28,7 +28,7 @@ use anabranch_lang::names::is_name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Splits a role as `s` describes. With `once`, crossing messages are declared `once`.
-pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protocol, Against> {
+pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protocol, Violation> {
     let mut work = Work::new(s, cut)?;
     work.once = once;
     work.part(s, cut, fate);
@@ -44,7 +44,7 @@ pub fn split(s: &Sides<'_>, cut: &Cut, fate: &Fate, once: bool) -> Result<Protoc
 
 /// Prints a protocol and parses it again, so that its order, numbering and source locations are those of its canonical
 /// text.
-pub fn finish(ir: &Protocol) -> Result<Protocol, Against> {
+pub fn finish(ir: &Protocol) -> Result<Protocol, Violation> {
     let reread = anabranch_lang::driver::reread;
     reread(ir).or_else(|errors| reread(&with_declarable_columns(ir)).map_err(|_| no_protocol(ir, &errors)))
 }
@@ -71,19 +71,19 @@ fn with_declarable_columns(ir: &Protocol) -> Protocol {
 }
 
 /// The refusal for a result that fails the language's checks.
-pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_lang::diag::Diagnostic]) -> Against {
+pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_lang::diag::Diagnostic]) -> Violation {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
-    Against::new("checks", p.place, format!("the result is not a valid protocol: {}", text.join("; ")))
+    Violation::new("checks", p.place, format!("the result is not a valid protocol: {}", text.join("; ")))
         .help("unless the error is about a `key` in the plan, this is a bug in the rewriter: please report it with the protocol")
 }
 
 /// Checks that a name is valid and free for a new part.
-pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Against> {
+pub(crate) fn named(names: &Names, part: &str, place: Place) -> Result<(), Violation> {
     if !is_name(part) {
-        return Err(Against::new("cut", place, format!("`{part}` is not a valid name for a role")));
+        return Err(Violation::new("cut", place, format!("`{part}` is not a valid name for a role")));
     }
     if !names.is_new(part) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "cut",
             place,
             format!("the name `{part}` is taken, possibly by a variable or a type"),
@@ -101,7 +101,7 @@ pub(crate) struct Work {
     names: Names,
     once: bool,
     /// The relation that a side reads in place of a relation of the other side.
-    instead: BTreeMap<(Side, RelId, Way), RelId>,
+    instead: BTreeMap<(Side, RelId, CrossingKind), RelId>,
     /// The same for look-ups in events.
     looked_up: BTreeMap<(Side, RelId), RelId>,
     /// Copies on the moved side.
@@ -109,7 +109,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    pub(crate) fn new(s: &Sides<'_>, cut: &Cut) -> Result<Work, Against> {
+    pub(crate) fn new(s: &Sides<'_>, cut: &Cut) -> Result<Work, Violation> {
         let p = s.p.clone();
         let mut names = Names::of(&p);
         let place = p.role(s.role).place;
@@ -279,7 +279,7 @@ impl Work {
     }
 
     /// Adds the message for a crossing, the rule that sends it, and the relation that the other side reads.
-    fn cross(&mut self, s: &Sides<'_>, n: usize, crossing: &Crossing, fate: &Fate) -> Result<(), Against> {
+    fn cross(&mut self, s: &Sides<'_>, n: usize, crossing: &Crossing, fate: &Fate) -> Result<(), Violation> {
         let (from, to) = (self.role_of(crossing.to.other()), self.role_of(crossing.to));
         let target = self.p.role(to).name.clone();
         let mut source = s.relation(crossing.rel).clone();
@@ -288,8 +288,8 @@ impl Work {
         let carried = source.columns.split_off(named).len();
         let place = crossing.place;
         let base = match crossing.way {
-            Way::Event | Way::Level => source.name.clone(),
-            Way::Edge(_) | Way::Join(_) => format!("new_{}", source.name),
+            CrossingKind::Event | CrossingKind::Level => source.name.clone(),
+            CrossingKind::Edge(_) | CrossingKind::Join(_) => format!("new_{}", source.name),
         };
         let name = self.names.declare(&format!("{base}_to_{target}"));
         let variables = self.names.columns(&source.columns);
@@ -298,7 +298,7 @@ impl Work {
         };
         let var = |v: &String| Pattern::Var(Var { name: v.clone(), place });
         let (columns, body, head): (Vec<Column>, Vec<Literal>, Vec<String>) = match &crossing.way {
-            Way::Event => (
+            CrossingKind::Event => (
                 source.columns.clone(),
                 vec![atom(
                     Version::Now,
@@ -306,12 +306,12 @@ impl Work {
                 )],
                 variables,
             ),
-            Way::Level => (
+            CrossingKind::Level => (
                 source.columns.clone(),
                 vec![atom(Version::New, variables.iter().map(var).collect())],
                 variables,
             ),
-            Way::Edge(mask) => {
+            CrossingKind::Edge(mask) => {
                 let args = mask
                     .iter()
                     .zip(&variables)
@@ -321,7 +321,7 @@ impl Work {
                 let head = (0..mask.len()).filter(kept).map(|i| variables[i].clone()).collect();
                 (columns, vec![atom(Version::New, args.collect())], head)
             }
-            Way::Join(text) => {
+            CrossingKind::Join(text) => {
                 let literal = join(s, crossing, text);
                 let mut names: Vec<String> = Vec::new();
                 for name in walk::literal_vars(&literal) {
@@ -329,7 +329,7 @@ impl Work {
                         names.push(name.to_string());
                     }
                 }
-                let columns: Result<Vec<Column>, Against> =
+                let columns: Result<Vec<Column>, Violation> =
                     names.iter().map(|n| self.typed(s, &literal, n)).collect();
                 (columns?, vec![literal], names)
             }
@@ -346,7 +346,7 @@ impl Work {
 
         let mut read = message;
         let mut stored = None;
-        if crossing.way == Way::Level {
+        if crossing.way == CrossingKind::Level {
             let mut copy = source.clone();
             copy.kind = match copy.kind {
                 RelationKind::Var(first) => RelationKind::Var(first),
@@ -360,7 +360,7 @@ impl Work {
                 copy.name = self.names.declare(&format!("{}_copy", copy.name));
             }
             stored = Some(copy);
-        } else if crossing.way == Way::Event && looked_up(s, crossing) {
+        } else if crossing.way == CrossingKind::Event && looked_up(s, crossing) {
             let mut copy = plain(&source.name, Some(to), RelationKind::Event, columns, place);
             copy.name = if matches!(source.kind, RelationKind::Event) {
                 source.name.clone()
@@ -382,7 +382,7 @@ impl Work {
                 place,
             })];
             // Values that are replaced upstream are replaced here (only if forced: no rewrite accepts that).
-            let head = if crossing.way == Way::Level && replaces(s, crossing.rel) {
+            let head = if crossing.way == CrossingKind::Level && replaces(s, crossing.rel) {
                 Head::Next { rel: read, args }
             } else {
                 Head::Now { rel: read, args }
@@ -399,7 +399,7 @@ impl Work {
     }
 
     /// A column for a variable of a join, typed by the first atom that binds it.
-    fn typed(&self, s: &Sides<'_>, join: &Literal, name: &str) -> Result<Column, Against> {
+    fn typed(&self, s: &Sides<'_>, join: &Literal, name: &str) -> Result<Column, Violation> {
         let Literal::NewJoin(body, place) = join else { unreachable!("a crossing join is a join") };
         for literal in body {
             let Literal::Atom(atom) = literal else { continue };
@@ -409,13 +409,13 @@ impl Work {
                 }
             }
         }
-        Err(Against::new("checks", *place, format!("the type of `{name}` is not written anywhere"))
+        Err(Violation::new("checks", *place, format!("the type of `{name}` is not written anywhere"))
             .here("this join crosses the split")
             .help("name it: `event e(..) <= new (..)`"))
     }
 
     /// Makes rules read the substitutes for relations of the other side.
-    fn rules(&mut self, s: &Sides<'_>) -> Result<(), Against> {
+    fn rules(&mut self, s: &Sides<'_>) -> Result<(), Violation> {
         for (id, side) in &s.rules {
             let fixed = s.rule(*id).head.relation().is_some_and(|h| s.is_static(h));
             if fixed {
@@ -442,7 +442,7 @@ impl Work {
     fn literal(&self, s: &Sides<'_>, side: Side, mut literal: Literal) -> Literal {
         if let Some((rel, text)) = s.crossing_join(&literal, side) {
             let place = if let Literal::NewJoin(_, place) = &literal { *place } else { Place::default() };
-            let rel = self.instead[&(side, rel, Way::Join(text))];
+            let rel = self.instead[&(side, rel, CrossingKind::Join(text))];
             let columns = self.p.relation(rel).columns.clone();
             let args = columns.iter().map(|c| Pattern::Var(Var { name: c.name.clone(), place })).collect();
             return Literal::Atom(Atom { rel, version: Version::Now, negated: false, args, at: None, place });

@@ -20,7 +20,7 @@
 //! match it.
 
 use crate::analysis::guards::{COLUMN, Comparison, Guards};
-use crate::analysis::{Against, rust, walk};
+use crate::analysis::{Violation, rust, walk};
 use crate::obligations::Effects;
 use crate::plan::Rewrite;
 use crate::routing::{closed, spaced};
@@ -128,7 +128,7 @@ fn moved(p: &Protocol, id: RuleId) -> Option<Moved> {
     })
 }
 
-fn readers(p: &Protocol, message: RelId) -> Result<Vec<(RuleId, Guards)>, Against> {
+fn readers(p: &Protocol, message: RelId) -> Result<Vec<(RuleId, Guards)>, Violation> {
     let relation = p.relation(message);
     if relation.delivery.ordered
         || relation.delivery.logged
@@ -136,7 +136,7 @@ fn readers(p: &Protocol, message: RelId) -> Result<Vec<(RuleId, Guards)>, Agains
         || relation.call.is_some()
     {
         let text = format!("`{}` is `ordered`, `logged` or the result of a call", relation.name);
-        return Err(Against::new("plain", relation.place, text).help("leave this step out"));
+        return Err(Violation::new("plain", relation.place, text).help("leave this step out"));
     }
     let reader = |id: RuleId| {
         let rule = &p.rules[id.index()];
@@ -145,7 +145,7 @@ fn readers(p: &Protocol, message: RelId) -> Result<Vec<(RuleId, Guards)>, Agains
             [walk::Mention { atom: Some(atom), .. }] if !atom.negated => {
                 Ok((id, Guards::of_atom(p, &rule.body, atom)))
             }
-            _ => Err(Against::new(
+            _ => Err(Violation::new(
                 "plain",
                 rule.place,
                 format!("this rule reads more of `{}` than one row", relation.name),
@@ -181,7 +181,7 @@ struct Division {
 }
 
 impl Division {
-    fn of(p: &Protocol, wanted: &SplitMessage) -> Result<Division, Against> {
+    fn of(p: &Protocol, wanted: &SplitMessage) -> Result<Division, Violation> {
         let is_it = |r: &Relation| {
             r.kind == RelationKind::Message
                 && r.name == wanted.message
@@ -189,7 +189,7 @@ impl Division {
         };
         let Some(message) = p.relations.iter().position(is_it).map(|index| RelId(index as u32)) else {
             let text = format!("`{}` receives no message `{}`", wanted.role, wanted.message);
-            return Err(Against::new("cut", p.place, text).help("`role` is the receiver of `message`"));
+            return Err(Violation::new("cut", p.place, text).help("`role` is the receiver of `message`"));
         };
         let (readers, place) = (readers(p, message)?, p.relation(message).place);
         let is_named = |id: &RuleId| {
@@ -205,7 +205,7 @@ impl Division {
         let mut guards = readers.iter().flat_map(|(_, guards)| &guards.comparisons);
         match guards.find(|guard| side(&readers, guard).as_ref() == Some(&moved)) {
             Some(guard) => Ok(Division { message, guard: guard.clone(), moved }),
-            None => Err(Against::new("guard", place, format!("no guard separates the readers of `{}` as `move` does", wanted.message))
+            None => Err(Violation::new("guard", place, format!("no guard separates the readers of `{}` as `move` does", wanted.message))
                 .help("let the moved rules test a comparison of the message's own columns, without arithmetic or calls, and let all others test the opposite")),
         }
     }
@@ -222,11 +222,11 @@ impl Division {
         closed(&if holds { guard.to_string() } else { format!("!({guard})") })
     }
 
-    fn apply(&self, p: &Protocol, wanted: &SplitMessage) -> Result<Protocol, Against> {
+    fn apply(&self, p: &Protocol, wanted: &SplitMessage) -> Result<Protocol, Violation> {
         let (relation, effects) = (p.relation(self.message), Effects::of(p));
         if !Names::of(p).is_free(&wanted.into) {
             let text = format!("`{}` is not available as the name of a message", wanted.into);
-            return Err(Against::new("cut", relation.place, text).help("choose another name for `into`"));
+            return Err(Violation::new("cut", relation.place, text).help("choose another name for `into`"));
         }
         let (mut out, new) = (p.clone(), RelId(p.relations.len() as u32));
         out.relations.push(Relation { name: wanted.into.clone(), docs: Vec::new(), ..relation.clone() });
@@ -239,7 +239,7 @@ impl Division {
             if rule.on.filter(in_prefix).is_some() && !members.iter().all(|other| self.moved.contains(other))
             {
                 if effects[id.index()].whole.or(effects[id.index()].shares).is_some() {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "block",
                         rule.place,
                         "the rules of this `on` block share a generated value, or fire all or nothing",
@@ -270,7 +270,7 @@ impl Division {
     }
 
     /// The guard and its negation, over the arguments of a sending rule.
-    fn at_sender(&self, p: &Protocol, sender: &Effects<'_>, args: &[Expr]) -> Result<[Expr; 2], Against> {
+    fn at_sender(&self, p: &Protocol, sender: &Effects<'_>, args: &[Expr]) -> Result<[Expr; 2], Violation> {
         let value = |(e, column): (&Expr, &Column)| match syn::parse2(e.tokens.0.clone()) {
             _ if e.var.is_some() || e.tokens == Tokens::name("me") => Some(e.tokens.0.clone()),
             Ok(literal @ syn::Expr::Lit(_)) => with_type(p, &literal, &column.ty),
@@ -284,7 +284,7 @@ impl Division {
             [Some(with), Some(without)] if !generates && !with.tokens.0.to_string().contains(COLUMN) => {
                 Ok([with, without])
             }
-            _ => Err(Against::new(
+            _ => Err(Violation::new(
                 "sender",
                 sender.rule.place,
                 "this rule generates a value, or computes a column that the guard tests",

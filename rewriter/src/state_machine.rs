@@ -31,7 +31,7 @@
 
 use crate::analysis::accumulate::keeps_key;
 use crate::analysis::walk::Form;
-use crate::analysis::{Against, Cone, Side, Sides, Way, units, walk};
+use crate::analysis::{Cone, CrossingKind, Side, Sides, Violation, units, walk};
 use crate::cut::Cut;
 use crate::decouple::{Carries, Decoupling, Shown};
 use crate::verdict::Outcome;
@@ -47,7 +47,7 @@ pub fn state_machine(p: &Protocol, cut: &Cut) -> Outcome {
     HOW.split(p, cut)
 }
 
-fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
+fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Violation> {
     units::levels(s, "move it too, or join it upstream into an event")?;
     let moved: Vec<RuleId> = s.rules_on(Side::Moves).collect();
     for id in &moved {
@@ -63,9 +63,9 @@ fn argue(s: &Sides<'_>, _: &Cone, _: &Cut) -> Result<Shown, Against> {
     Ok(shown)
 }
 
-fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     let Some(head) = units::durable_head(s, id) else { return Ok(()) };
-    Err(Against::new(
+    Err(Violation::new(
         "kept",
         s.rule(id).place,
         format!("`{}` is durable, and would miss any unit that a crash loses", s.name(head)),
@@ -75,17 +75,19 @@ fn keeps(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
 }
 
 /// Finds which of the three cases in the module documentation makes units of one tick sufficient.
-fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
+fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Violation> {
     let first = units::first_tick(s.p, s.role, |events, id| units::driven(s.p, events, id));
-    let late =
-        s.crossings.iter().find(|c| c.to == Side::Moves && !(c.way == Way::Event && first.contains(&c.rel)));
+    let late = s
+        .crossings
+        .iter()
+        .find(|c| c.to == Side::Moves && !(c.way == CrossingKind::Event && first.contains(&c.rel)));
     let later = |rel| format!("`{}` may cross the split in a later tick of a macro-step", s.name(rel));
     let own_timer = |m: &walk::Mention<'_>| {
         matches!(s.relation(m.rel).kind, RelationKind::Timer(_)) && s.crossings.iter().all(|c| c.rel != m.rel)
     };
     if let Some((late, timer)) = late.zip(moved.iter().flat_map(|id| s.reads(*id)).find(own_timer)) {
         let message = format!("`{}` might fire between two ticks of one macro-step", s.name(timer.rel));
-        return Err(Against::new("sub-ticks", timer.place, message)
+        return Err(Violation::new("sub-ticks", timer.place, message)
             .here("a timer of the part")
             .label(late.place, later(late.rel))
             .help(
@@ -100,7 +102,7 @@ fn sub_ticks(s: &Sides<'_>, moved: &[RuleId]) -> Result<&'static str, Against> {
         return Ok("facts cross the split only in the first tick of a macro-step");
     };
     let restless = |place, what: &str, help: &str| {
-        Err(Against::new("sub-ticks", place, "the part's deferred facts would no longer share a tick with the facts that cross the split in the next tick of the same macro-step")
+        Err(Violation::new("sub-ticks", place, "the part's deferred facts would no longer share a tick with the facts that cross the split in the next tick of the same macro-step")
             .here(what)
             .label(s.rule(*deferring).place, "the part defers here")
             .label(late.place, later(late.rel))

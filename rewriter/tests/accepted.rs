@@ -5,7 +5,7 @@
 use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_lang::print::print;
 use anabranch_rewriter::cohash::Assume;
-use anabranch_rewriter::plan::{self, Derivation, Plan, Rewrite, Step, Stuck};
+use anabranch_rewriter::plan::{self, Derivation, Plan, RefusedStep, Rewrite, Step};
 use anabranch_rewriter::{Cut, Naming, Outcome, cohash};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
@@ -31,7 +31,7 @@ fn recorded(program: &Protocol, step: Rewrite, outcome: Outcome) -> Outcome {
     outcome.inspect(|_| record(program, [step]))
 }
 
-pub(crate) fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
+pub(crate) fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
     plan::apply(base, plan).inspect(|_| record(base, plan.steps.iter().map(|step| step.rewrite.clone())))
 }
 

@@ -38,7 +38,9 @@
 use crate::linger::Linger;
 use crate::metrics::CallStats;
 use anabranch_core::data::{Data, Schema};
-use anabranch_core::node::{Batch, CallBounds, CallInfo, Called, Equipped, Functions, Protocol, Seat};
+use anabranch_core::node::{
+    Batch, CallBounds, CallFuture, CallInfo, Equipped, Functions, NodePosition, Protocol,
+};
 use anabranch_core::wire::WireError;
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -75,7 +77,7 @@ pub struct Function {
     name: String,
     takes: Schema,
     gives: Schema,
-    run: Box<dyn Fn(CallId, &[u8]) -> Called + Send + Sync>,
+    run: Box<dyn Fn(CallId, &[u8]) -> CallFuture + Send + Sync>,
     model: Option<Model>,
     bounds: CallBounds,
     inside: Vec<(String, Schema)>,
@@ -100,7 +102,7 @@ impl Function {
     where
         O: Future<Output = Result<R, E>> + Send + 'static,
     {
-        let run = move |id, args: &[u8]| -> Called {
+        let run = move |id, args: &[u8]| -> CallFuture {
             match decoded(args) {
                 Ok(args) => {
                     let result = function(id, args);
@@ -148,9 +150,13 @@ impl Function {
     }
 
     /// Sets the maximum number of concurrent calls per node. Further calls are queued. The default is 64.
-    pub fn at_once(mut self, calls: usize) -> Function {
+    pub fn max_concurrent(mut self, calls: usize) -> Function {
         self.bounds.at_once = calls.clamp(1, Semaphore::MAX_PERMITS);
         self
+    }
+    #[doc(hidden)]
+    pub fn at_once(self, calls: usize) -> Function {
+        self.max_concurrent(calls)
     }
 
     /// Declares that the function has no side effects outside the node's process.
@@ -203,7 +209,7 @@ impl Functions for Borrowed {
     fn check(&self, calls: &[CallInfo]) -> Vec<String> {
         self.0.check(calls)
     }
-    fn call(&self, name: &str, id: u128, args: &[u8]) -> Called {
+    fn call(&self, name: &str, id: u128, args: &[u8]) -> CallFuture {
         self.0.call(name, id, args)
     }
     fn bounds(&self, name: &str) -> CallBounds {
@@ -259,7 +265,7 @@ impl Functions for Registry {
         problems
     }
 
-    fn call(&self, name: &str, id: u128, args: &[u8]) -> Called {
+    fn call(&self, name: &str, id: u128, args: &[u8]) -> CallFuture {
         match self.find(name) {
             Some(function) => (function.run)(CallId(id), args),
             None => Box::pin(std::future::ready(Err(format!("the program has no function `{name}`")))),
@@ -357,7 +363,7 @@ impl Calling {
     /// are ready.
     pub fn start(
         protocol: &Arc<dyn Protocol>,
-        seat: Seat,
+        seat: NodePosition,
         deployment: u64,
         node: &str,
         wake: impl Fn() + Send + 'static,
@@ -534,7 +540,7 @@ impl Shared {
         });
         let caught = poll_fn(|cx| {
             let polled = catch_unwind(AssertUnwindSafe(|| called.as_mut().poll(cx)));
-            polled.unwrap_or_else(|panic| Poll::Ready(Err(panicked(&*panic))))
+            polled.unwrap_or_else(|panic| Poll::Ready(Err(panic_message(&*panic))))
         });
         let result = tokio::time::timeout(*within, caught).await;
         let result = result.unwrap_or_else(|_| Err(format!("no response within {within:?}")));
@@ -559,8 +565,10 @@ impl Shared {
 }
 
 /// The error message for a function that panicked.
-pub fn panicked(panic: &(dyn Any + Send)) -> String {
+pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     format!("the function panicked: {}", text.unwrap_or("no message"))
 }
+#[doc(hidden)]
+pub use self::panic_message as panicked;

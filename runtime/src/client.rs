@@ -45,18 +45,24 @@ mod participant;
 mod session;
 mod speculate;
 
+#[doc(hidden)]
+pub use self::RolledBack as Undone;
+#[doc(hidden)]
+pub use self::SpeculativeSession as Thread;
+#[doc(hidden)]
+pub use self::Uncommitted as Unsure;
 pub use anabranch_core::host::client::{CallError, Completion};
 pub use load::{LoadClient, LoadOptions};
 pub use participant::{Participant, ParticipantError, State};
 pub use session::Client;
-pub use speculate::{Thread, Undone, Unsure};
+pub use speculate::{RolledBack, SpeculativeSession, Uncommitted};
 
 use crate::deploy::Deployment;
 use crate::transport::channel::{Channel, Security, TlsError};
 use anabranch_core::host::Sock;
 use anabranch_core::host::client as core;
 use anabranch_core::node::{NodeIndex, Protocol};
-use anabranch_core::session::hello::{Refusal, Who};
+use anabranch_core::session::hello::{Dialler, Refusal};
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -145,11 +151,11 @@ impl<S: Sock> Core<S> {
             session,
             Duration::ZERO,
         );
-        client.get_on_with(&deployment.compatible);
+        client.set_compatible(&deployment.compatible);
         client.trace(deployment.traces.as_ref().map_or(0, |traces| traces.one_in));
         client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         client.learn(&deployment.directory()?, Duration::ZERO);
-        let security = Security::new(deployment, Who::Client(session))?;
+        let security = Security::new(deployment, Dialler::Client(session))?;
         let (deployment, patience) = (deployment.clone(), Duration::from_secs(10));
         Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience })
     }
@@ -165,7 +171,7 @@ impl<S: Sock> Core<S> {
         let mut client = self.client.another(session);
         client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         client.speculate();
-        let security = Security::new(&self.deployment, Who::Client(session))?;
+        let security = Security::new(&self.deployment, Dialler::Client(session))?;
         let (deployment, addresses) = (self.deployment.clone(), self.addresses.clone());
         Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience: self.patience })
     }

@@ -7,9 +7,9 @@ use crate::transport::channel::{ReadWrite, Security};
 use crate::transport::fresh_boot;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{NodeIndex, Protocol};
-use anabranch_core::session::directory::{Directory, NoEntry};
+use anabranch_core::session::directory::{Directory, InvalidEntry};
 use anabranch_core::session::frame::{self, Header, Kind};
-use anabranch_core::session::hello::{self, Hello, Refusal, Who};
+use anabranch_core::session::hello::{self, Dialler, Hello, Refusal};
 use anabranch_core::session::version::Version;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// Why a query failed.
 #[derive(Debug)]
-pub enum AskError {
+pub enum QueryError {
     /// The connection to the node failed.
     Connect(ConnectError),
     /// The node rejected the query, for this reason.
@@ -28,25 +28,27 @@ pub enum AskError {
     /// The response could not be decoded.
     Malformed(String),
 }
+#[doc(hidden)]
+pub use self::QueryError as AskError;
 
-impl fmt::Display for AskError {
+impl fmt::Display for QueryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            AskError::Connect(error) => write!(f, "{error}"),
-            AskError::Declined(why) => f.write_str(why),
-            AskError::Malformed(why) => {
+            QueryError::Connect(error) => write!(f, "{error}"),
+            QueryError::Declined(why) => f.write_str(why),
+            QueryError::Malformed(why) => {
                 write!(f, "malformed response ({why}): check whether another program has its port")
             }
         }
     }
 }
-impl std::error::Error for AskError {}
+impl std::error::Error for QueryError {}
 
-impl From<io::Error> for AskError {
-    fn from(error: io::Error) -> AskError {
+impl From<io::Error> for QueryError {
+    fn from(error: io::Error) -> QueryError {
         let late = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
         let late = late.then(|| io::Error::new(io::ErrorKind::TimedOut, "no response in time"));
-        AskError::Connect(ConnectError::Io(late.unwrap_or(error)))
+        QueryError::Connect(ConnectError::Io(late.unwrap_or(error)))
     }
 }
 
@@ -66,7 +68,7 @@ impl Control {
         protocol: &dyn Protocol,
         deployment: &Deployment,
         node: NodeIndex,
-    ) -> Result<Control, AskError> {
+    ) -> Result<Control, QueryError> {
         Control::connect_within(protocol, deployment, node, TIMEOUT)
     }
 
@@ -76,15 +78,15 @@ impl Control {
         deployment: &Deployment,
         node: NodeIndex,
         patience: Duration,
-    ) -> Result<Control, AskError> {
+    ) -> Result<Control, QueryError> {
         let name = deployment.node_name(node);
         let layout = deployment.layout();
-        let addresses = deployment.addresses().ok_or(AskError::Connect(ConnectError::NoAddresses))?;
-        let seat = layout.seat(node).ok_or_else(|| AskError::Declined(format!("there is no {name}")))?;
+        let addresses = deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
+        let seat = layout.seat(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
         let address = addresses[node.0 as usize];
-        let security = Security::new(deployment, Who::Tool).map_err(|e| AskError::Connect(e.into()))?;
+        let security = Security::new(deployment, Dialler::Tool).map_err(|e| QueryError::Connect(e.into()))?;
         let unreachable = |error: io::Error| {
-            AskError::Connect(ConnectError::Unreachable {
+            QueryError::Connect(ConnectError::Unreachable {
                 node: format!("{name} at {address}"),
                 reason: error.to_string(),
             })
@@ -93,7 +95,7 @@ impl Control {
         socket.set_read_timeout(Some(patience))?;
         // A process is listening, so do not report the node as not running.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => AskError::Declined(format!("{name} at {address}: {error}")),
+            io::ErrorKind::InvalidData => QueryError::Declined(format!("{name} at {address}: {error}")),
             _ => unreachable(error),
         })?;
         let of_role = protocol.tables().into_iter().filter(|t| t.role == seat.role);
@@ -102,13 +104,13 @@ impl Control {
         let mut control = Control { socket, input: Vec::new(), tables: tables.collect() };
         let hello = Hello {
             deployment: deployment.id(),
-            version: Version::new(protocol, Who::Tool),
+            version: Version::new(protocol, Dialler::Tool),
             layout: hello::layout_hash(&layout),
             durability: 0,
             at: 0,
             seat: Default::default(),
             extent: Default::default(),
-            from: Who::Tool,
+            from: Dialler::Tool,
             to: node.0,
             incarnation: 0,
             boot: fresh_boot(),
@@ -120,41 +122,44 @@ impl Control {
             (Kind::Welcome, _) => Ok(control),
             (Kind::Reject, payload) => {
                 let refusal = Refusal::decode(&payload);
-                Err(AskError::Connect(ConnectError::Refused { node: name, refusal }))
+                Err(QueryError::Connect(ConnectError::Refused { node: name, refusal }))
             }
-            (kind, _) => Err(AskError::Malformed(format!("{kind:?}"))),
+            (kind, _) => Err(QueryError::Malformed(format!("{kind:?}"))),
         }
     }
 
     /// The node's counters.
-    pub fn stats(&mut self) -> Result<NodeStats, AskError> {
+    pub fn stats(&mut self) -> Result<NodeStats, QueryError> {
         let (_, answer) = self.ask("stats")?;
-        serde_json::from_slice(&answer).map_err(|error| AskError::Malformed(error.to_string()))
+        serde_json::from_slice(&answer).map_err(|error| QueryError::Malformed(error.to_string()))
     }
 
     /// The rows of a table or view, sorted. A large table is read in chunks, so that the node does not stall. Rows may
     /// be missing if the table changes meanwhile.
-    pub fn rows(&mut self, table: &str) -> Result<Vec<Value>, AskError> {
+    pub fn rows(&mut self, table: &str) -> Result<Vec<Value>, QueryError> {
         self.read(table, "whole")
     }
 
     /// Like [`Control::rows`], but truncates long byte strings for display.
-    pub fn rows_in_brief(&mut self, table: &str) -> Result<Vec<Value>, AskError> {
+    pub fn rows_in_brief(&mut self, table: &str) -> Result<Vec<Value>, QueryError> {
         self.read(table, "brief")
     }
 
-    fn read(&mut self, table: &str, how: &str) -> Result<Vec<Value>, AskError> {
+    fn read(&mut self, table: &str, how: &str) -> Result<Vec<Value>, QueryError> {
         let schema = self.tables.iter().find(|(name, _)| name == table).map(|(_, schema)| schema.clone());
         let mut rows = Vec::new();
         loop {
             // The node may run another version, with a different row schema.
             let shape = Schema::fingerprint("", &schema);
             let (more, part) = self.ask(&format!("rows {table} {} {shape:016x} {how}", rows.len()))?;
-            let schema =
-                schema.as_ref().ok_or_else(|| AskError::Declined(format!("there is no table `{table}`")))?;
+            let schema = schema
+                .as_ref()
+                .ok_or_else(|| QueryError::Declined(format!("there is no table `{table}`")))?;
             let mut input = Reader::new(&part);
             while !input.rest().is_empty() {
-                rows.push(schema.decode(&mut input).map_err(|error| AskError::Malformed(error.to_string()))?);
+                rows.push(
+                    schema.decode(&mut input).map_err(|error| QueryError::Malformed(error.to_string()))?,
+                );
             }
             if !more {
                 rows.sort_unstable();
@@ -165,45 +170,54 @@ impl Control {
     }
 
     /// The node's view of the membership: the empty member slots, and the addresses of nodes that have moved.
-    pub fn directory(&mut self) -> Result<Directory, AskError> {
+    pub fn directory(&mut self) -> Result<Directory, QueryError> {
         let (_, answer) = self.ask("directory")?;
         let text = String::from_utf8_lossy(&answer);
-        text.parse().map_err(|error: NoEntry| AskError::Malformed(error.to_string()))
+        text.parse().map_err(|error: InvalidEntry| QueryError::Malformed(error.to_string()))
     }
 
     /// Assigns a new address to `node`'s member slot, or empties the slot if `address` is `None`. Fails if the node
     /// `stays` has left. See [`Survey::change`](crate::members::Survey::change).
+    pub fn set_member_slot(
+        &mut self,
+        node: NodeIndex,
+        address: Option<SocketAddr>,
+        stays: Option<NodeIndex>,
+    ) -> Result<(), QueryError> {
+        let address = address.map_or("-".to_string(), |address| address.to_string());
+        let stays = stays.map_or(String::new(), |stays| format!(" {}", stays.0));
+        self.ask(&format!("seat {} {address}{stays}", node.0)).map(drop)
+    }
+    #[doc(hidden)]
     pub fn seat(
         &mut self,
         node: NodeIndex,
         address: Option<SocketAddr>,
         stays: Option<NodeIndex>,
-    ) -> Result<(), AskError> {
-        let address = address.map_or("-".to_string(), |address| address.to_string());
-        let stays = stays.map_or(String::new(), |stays| format!(" {}", stays.0));
-        self.ask(&format!("seat {} {address}{stays}", node.0)).map(drop)
+    ) -> Result<(), QueryError> {
+        self.set_member_slot(node, address, stays)
     }
 
     /// Makes the node write to its disk, without changing its state.
-    pub fn probe(&mut self) -> Result<(), AskError> {
+    pub fn probe(&mut self) -> Result<(), QueryError> {
         self.ask("probe").map(drop)
     }
 
     /// Sends a query. Returns whether more data follows, and the response.
-    fn ask(&mut self, question: &str) -> Result<(bool, Vec<u8>), AskError> {
+    fn ask(&mut self, question: &str) -> Result<(bool, Vec<u8>), QueryError> {
         self.send(Kind::Ask, question.as_bytes())?;
         loop {
             let (kind, payload) = self.receive()?;
             match (kind, payload.split_first()) {
                 (Kind::Tell, Some((&code @ (0 | 1), answer))) => return Ok((code == 1, answer.to_vec())),
                 (Kind::Tell, Some((2, message))) => {
-                    return Err(AskError::Declined(String::from_utf8_lossy(message).into_owned()));
+                    return Err(QueryError::Declined(String::from_utf8_lossy(message).into_owned()));
                 }
                 (Kind::Beat, _) => {}
                 (Kind::Bye, _) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is stopping").into());
                 }
-                (kind, _) => return Err(AskError::Malformed(format!("{kind:?}"))),
+                (kind, _) => return Err(QueryError::Malformed(format!("{kind:?}"))),
             }
         }
     }
@@ -214,11 +228,11 @@ impl Control {
         self.socket.write_all(&bytes)
     }
 
-    fn receive(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
+    fn receive(&mut self) -> Result<(Kind, Vec<u8>), QueryError> {
         loop {
             // No frame limit: one row may combine data from several requests, each within the limit.
             let parsed =
-                frame::parse(&self.input, usize::MAX).map_err(|e| AskError::Malformed(e.to_string()))?;
+                frame::parse(&self.input, usize::MAX).map_err(|e| QueryError::Malformed(e.to_string()))?;
             if let Some((header, payload, used)) = parsed {
                 let found = (header.kind, payload.to_vec());
                 self.input.drain(..used);

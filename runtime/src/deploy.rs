@@ -42,7 +42,7 @@ pub use running::Running;
 pub use crate::traces::TraceOptions;
 
 pub use anabranch_core::host::Limits;
-use anabranch_core::node::{Layout, NodeIndex, Protocol, RoleLayout, Seat};
+use anabranch_core::node::{Layout, NodeIndex, NodePosition, Protocol, RoleLayout};
 use anabranch_core::value::Value;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -254,7 +254,7 @@ impl Deployment {
     }
 
     /// The name of the arbiter that must acknowledge this node's WAL, if any.
-    pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: Seat) -> Option<String> {
+    pub(crate) fn arbiter_of(&self, protocol: &dyn Protocol, seat: NodePosition) -> Option<String> {
         let (arbiter, me) = (self.arbiter(protocol)?, self.layout().index(seat));
         (self.speculates(protocol)[me.0 as usize] && me != arbiter).then(|| self.node_name(arbiter))
     }
@@ -301,9 +301,13 @@ impl Deployment {
     }
 
     /// The names that need their own TLS certificates: `client`, `operator`, and each node.
-    pub fn holders(&self) -> Vec<String> {
+    pub fn certificate_holders(&self) -> Vec<String> {
         let nodes = (0..self.layout().nodes()).map(|i| self.node_name(NodeIndex(i)));
         ["client", "operator"].into_iter().map(String::from).chain(nodes).collect()
+    }
+    #[doc(hidden)]
+    pub fn holders(&self) -> Vec<String> {
+        self.certificate_holders()
     }
 
     /// Returns the deployment's problems, such as a violated `require`, invalid parameters, or nodes exposed without
@@ -360,12 +364,12 @@ impl Deployment {
     }
 
     /// Like [`Deployment::node_name`], for a member slot.
-    pub fn seat_name(&self, seat: Seat) -> String {
+    pub fn seat_name(&self, seat: NodePosition) -> String {
         self.layout().seat_name(&self.roles[usize::from(seat.role)].name, seat)
     }
 
     /// The inverse of [`Deployment::seat_name`].
-    pub fn find_seat(&self, name: &str) -> Option<Seat> {
+    pub fn find_seat(&self, name: &str) -> Option<NodePosition> {
         let layout = self.layout();
         (0..layout.nodes())
             .filter_map(|i| layout.seat(NodeIndex(i)))
@@ -382,7 +386,7 @@ impl Deployment {
     }
 
     /// A node's data directory.
-    pub fn node_dir(&self, seat: Seat) -> PathBuf {
+    pub fn node_dir(&self, seat: NodePosition) -> PathBuf {
         self.data_dir.join(self.seat_name(seat))
     }
 }

@@ -17,10 +17,10 @@ use crate::traces::{self, Traces};
 use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
 use anabranch_core::data::Schema;
-use anabranch_core::host::{self, Config, Host, Outside};
-use anabranch_core::node::{Batch, Broken, Node, NodeIndex, Protocol, Seat};
+use anabranch_core::host::{self, Config, Environment, Host};
+use anabranch_core::node::{Batch, Broken, Node, NodeIndex, NodePosition, Protocol};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::extent::Life;
+use anabranch_core::session::extent::PeerIncarnation;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::collections::BTreeMap;
@@ -165,7 +165,7 @@ struct World {
     calling: Option<Calling>,
 }
 
-impl Outside for World {
+impl Environment for World {
     type Sock = Channel<Tcp>;
     type Error = Exit;
 
@@ -184,7 +184,7 @@ impl Outside for World {
             None => Ok(()),
         }
     }
-    fn met(&mut self, lives: &BTreeMap<u32, Life>) {
+    fn met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
         self.store.iter_mut().for_each(|store| store.keep_met(lives));
     }
     fn forgets(&self) -> bool {
@@ -240,7 +240,7 @@ impl Outside for World {
 /// What a driver needs to know besides its host's [`Config`].
 pub(crate) struct Setting {
     pub protocol: Arc<dyn Protocol>,
-    pub seat: Seat,
+    pub seat: NodePosition,
     pub addresses: Vec<SocketAddr>,
     /// The file that persists the membership, if any.
     pub directory: Option<DirectoryFile>,
@@ -374,7 +374,7 @@ impl Driver {
                         .outside
                         .store
                         .as_ref()
-                        .is_some_and(|store| store.busy_for() > host::PATIENCE);
+                        .is_some_and(|store| store.busy_for() > host::PROGRESS_TIMEOUT);
                     if hangs || matches!(exit, Exit::CutOff { .. }) {
                         tracing::warn!(node = %self.name, "exiting as soon as pending disk writes finish: {exit}");
                     }

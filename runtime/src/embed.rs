@@ -32,7 +32,7 @@ use crate::launch::Restart;
 use crate::launch::supervisor::{Order, Supervisor};
 use crate::observe::Observer;
 use crate::start::{self, StartError};
-use anabranch_core::node::{NodeIndex, Protocol, Seat, fate_of};
+use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -48,7 +48,7 @@ pub struct LocalCluster {
 }
 
 /// Creates a node's observer at each start.
-type Observers = Box<dyn Fn(Seat) -> Option<Box<dyn Observer>> + Send>;
+type Observers = Box<dyn Fn(NodePosition) -> Option<Box<dyn Observer>> + Send>;
 
 struct Slot {
     incarnation: u64,
@@ -69,7 +69,7 @@ impl LocalCluster {
     pub fn start_observed(
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
-        observers: impl Fn(Seat) -> Option<Box<dyn Observer>> + Send + 'static,
+        observers: impl Fn(NodePosition) -> Option<Box<dyn Observer>> + Send + 'static,
     ) -> Result<LocalCluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
         let layout = deployment.layout();
@@ -204,11 +204,15 @@ impl LocalCluster {
 
     /// Supervises the cluster: restarts nodes that exit on their own, as `anabranch deploy` does, since a cause such as
     /// a full disk may go away. Use this only for nodes that keep their promises on disk.
-    pub fn tended(self) -> std::io::Result<Tended> {
+    pub fn supervised(self) -> std::io::Result<SupervisedCluster> {
         let cluster = Arc::new(Mutex::new(Some(self)));
         let shared = cluster.clone();
         std::thread::Builder::new().name("restarts".into()).spawn(move || tend(&shared))?;
-        Ok(Tended(cluster))
+        Ok(SupervisedCluster(cluster))
+    }
+    #[doc(hidden)]
+    pub fn tended(self) -> std::io::Result<SupervisedCluster> {
+        self.supervised()
     }
 
     /// Whether a node's thread has exited.
@@ -240,17 +244,23 @@ impl Drop for LocalCluster {
 }
 
 /// A supervised cluster, whose nodes are restarted when they exit on their own. Dropping it stops them gracefully.
-pub struct Tended(Arc<Mutex<Option<LocalCluster>>>);
+pub struct SupervisedCluster(Arc<Mutex<Option<LocalCluster>>>);
+#[doc(hidden)]
+pub use self::SupervisedCluster as Tended;
 
-impl Tended {
+impl SupervisedCluster {
     /// Why a node last exited on its own, or failed to start.
-    pub fn why_ended(&self, node: NodeIndex) -> Option<String> {
+    pub fn exit_reason(&self, node: NodeIndex) -> Option<String> {
         let cluster = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.as_ref()?.nodes[node.0 as usize].why_ended.clone()
     }
+    #[doc(hidden)]
+    pub fn why_ended(&self, node: NodeIndex) -> Option<String> {
+        self.exit_reason(node)
+    }
 }
 
-impl Drop for Tended {
+impl Drop for SupervisedCluster {
     fn drop(&mut self) {
         // The supervising thread exits when it finds `None`.
         drop(self.0.lock().unwrap_or_else(PoisonError::into_inner).take());

@@ -2,12 +2,12 @@
 //!
 //! A change is sent to one running node, which propagates it to the others ([`anabranch_core::session::directory`]).
 
-use crate::control::{AskError, Control};
+use crate::control::{Control, QueryError};
 use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, asks_majority, fate_of, shard_of, shards};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, fate_of, shard_of, shards, uses_majority};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -77,7 +77,7 @@ pub struct Survey<'a> {
     protocol: &'a dyn Protocol,
     deployment: Deployment,
     directory: Directory,
-    answers: BTreeMap<NodeIndex, Result<(Control, NodeStats), AskError>>,
+    answers: BTreeMap<NodeIndex, Result<(Control, NodeStats), QueryError>>,
     /// The pairs (receiver, sender) of nodes that communicated during [`Survey::watch`].
     heard: Option<BTreeSet<(NodeIndex, NodeIndex)>>,
 }
@@ -114,7 +114,7 @@ impl<'a> Survey<'a> {
                 let mut control = Control::connect_within(protocol, deployment, node, RESPONSE_TIMEOUT)?;
                 Ok((control.directory()?, control.stats()?, control))
             };
-            let answers: Vec<Result<(Directory, NodeStats, Control), AskError>> =
+            let answers: Vec<Result<(Directory, NodeStats, Control), QueryError>> =
                 std::thread::scope(|threads| {
                     let asking: Vec<_> = nodes.iter().map(|&node| threads.spawn(move || ask(node))).collect();
                     asking.into_iter().map(|asking| asking.join().expect("it does not panic")).collect()
@@ -196,7 +196,7 @@ impl<'a> Survey<'a> {
     /// have ended.
     ///
     /// Without `node`'s data directory, such a peer would treat as durable everything that `node` wrote, or has fenced.
-    pub fn uninformed(&mut self, node: NodeIndex) -> Option<String> {
+    pub fn uninformed_peer(&mut self, node: NodeIndex) -> Option<String> {
         let speculates = self.deployment.speculates(self.protocol);
         if !speculates[node.0 as usize] {
             return None;
@@ -219,6 +219,10 @@ impl<'a> Survey<'a> {
         let (one, other) = pairs.find(|(one, other)| one != other && self.is_unheard(**one, **other))?;
         Some(format!("{} receives nothing from {}", name(one), name(other)))
     }
+    #[doc(hidden)]
+    pub fn uninformed(&mut self, node: NodeIndex) -> Option<String> {
+        self.uninformed_peer(node)
+    }
 
     /// Whether `one` received nothing from `other` during [`Survey::watch`].
     fn is_unheard(&self, one: NodeIndex, other: NodeIndex) -> bool {
@@ -229,7 +233,7 @@ impl<'a> Survey<'a> {
     ///
     /// Returns `None` for a stopped deployment, whose health is unknown. If the protocol has voting `members`, only
     /// those are considered.
-    pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
+    pub fn unhealthy_counterpart(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
         if self.is_stopped() {
             return None;
         }
@@ -249,6 +253,10 @@ impl<'a> Survey<'a> {
             let well = self.works(other, node) && self.writes(other);
             (!well).then(|| format!("{name} cannot write to its disk, or does not reach the others"))
         })
+    }
+    #[doc(hidden)]
+    pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
+        self.unhealthy_counterpart(node, members)
     }
 
     /// Describes another unreachable node, if it or `node` is the only instance of its role.
@@ -279,7 +287,7 @@ impl<'a> Survey<'a> {
             Some(members) if members.contains(&seat(node).instance) => {
                 (others.filter(|other| members.contains(other)).count(), members.len())
             }
-            None if asks_majority(self.protocol, role) => {
+            None if uses_majority(self.protocol, role) => {
                 (others.count(), layout.roles[usize::from(role)].instances as usize)
             }
             _ => return None,
@@ -295,7 +303,7 @@ impl<'a> Survey<'a> {
     /// counting `without`.
     fn works(&self, node: NodeIndex, without: NodeIndex) -> bool {
         let Some(stats) = self.stats(node) else { return false };
-        let troubles = stats.troubles();
+        let troubles = stats.health_problems();
         let troubled = |with: &str| troubles.iter().any(|trouble| trouble.with == with);
         let others: Vec<NodeIndex> =
             self.peers(node).filter(|&other| other != without && self.runs(other)).collect();
@@ -384,7 +392,7 @@ impl<'a> Survey<'a> {
                 self.answers.iter().filter(|(other, _)| **other != node && self.share_shard(node, **other));
             let error = errors.find_map(|(_, answer)| answer.as_ref().err());
             return Err(ChangeError::Unheard(
-                error.map_or("there is no other node".into(), AskError::to_string),
+                error.map_or("there is no other node".into(), QueryError::to_string),
             ));
         }
         if self.is_done(node, change) {
@@ -397,7 +405,7 @@ impl<'a> Survey<'a> {
     ///
     /// Otherwise the node's old process, if restarted, could form a majority with nodes that have not learned of the
     /// move, and decide independently of the new process. Roles with two instances are assumed not to vote.
-    pub fn fences(&self, node: NodeIndex) -> Result<(), ChangeError> {
+    pub fn check_move_is_fenced(&self, node: NodeIndex) -> Result<(), ChangeError> {
         let fellows = self.fellows(node);
         let away = fellows.iter().filter(|&&other| !self.runs(other));
         let away: Vec<String> = away.map(|&other| self.deployment.node_name(other)).collect();
@@ -412,14 +420,22 @@ impl<'a> Survey<'a> {
             self.deployment.node_name(node)
         )))
     }
+    #[doc(hidden)]
+    pub fn fences(&self, node: NodeIndex) -> Result<(), ChangeError> {
+        self.check_move_is_fenced(node)
+    }
 
     /// Moves a node whose state is in the log service, while no node is running. The node announces the move when it
     /// starts.
-    pub fn move_untold(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
+    pub fn move_offline(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
         self.allows(node, Change::Move(address)).map_err(ChangeError::Impossible)?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.directory.set(node.0, Some(address), 0, now.as_millis() as u64);
         self.place(node, address, &self.directory.change_of(node.0))
+    }
+    #[doc(hidden)]
+    pub fn move_untold(self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
+        self.move_offline(node, address)
     }
 
     /// Allows a node whose state is in the log service to start only at `address`.
@@ -480,14 +496,14 @@ impl<'a> Survey<'a> {
             // Concurrent commands for one role pick the same node, which serialises them.
             deciders.sort_by_key(|&other| (!self.works(other, node), fellows.contains(&other)));
         }
-        let mut told = Err(AskError::Declined("no node that can decide the change is reachable".into()));
+        let mut told = Err(QueryError::Declined("no node that can decide the change is reachable".into()));
         for decider in deciders {
             // A node whose disk hangs would apply the change at some unknown later time.
             if !self.writes(decider) {
                 continue;
             }
             let Some(Ok((control, _))) = self.answers.get_mut(&decider) else { continue };
-            told = control.seat(node, address, stays);
+            told = control.set_member_slot(node, address, stays);
             // Only some nodes can decide a speculating node's removal, so try the next.
             if told.is_ok() || !retires {
                 break;
@@ -495,7 +511,7 @@ impl<'a> Survey<'a> {
         }
         let mut late = self.away(node);
         told.map_err(|error| match error {
-            AskError::Declined(why) => ChangeError::Unheard(why),
+            QueryError::Declined(why) => ChangeError::Unheard(why),
             _ => ChangeError::Pending,
         })?;
 
@@ -560,7 +576,7 @@ impl<'a> Survey<'a> {
             nodes.all(|other| other != node.0 && !directory.is_absent(other))
         };
         let rest = (0..instances).filter(whole).count() as u32;
-        let needs = match asks_majority(*protocol, role) {
+        let needs = match uses_majority(*protocol, role) {
             true if rest <= instances / 2 => "a majority of them",
             false if rest == 0 => "one",
             _ => return Ok(()),

@@ -16,9 +16,9 @@ const FAR_BEHIND: u64 = 32 << 20;
 /// A disk that takes this long for one write counts as hung.
 const HANGS_MS: u64 = 5000;
 
-/// The [`Trouble::with`] of a slow or hung disk.
+/// The [`HealthProblem::with`] of a slow or hung disk.
 pub const DISK: &str = "the disk";
-/// The [`Trouble::with`] of a node that accepts no requests.
+/// The [`HealthProblem::with`] of a node that accepts no requests.
 pub const REQUESTS: &str = "requests";
 /// The prefix of the alarm of a node that waits at the restart barrier.
 pub(crate) const WAITING: &str = "it waits for nodes that share its fate";
@@ -132,16 +132,18 @@ pub struct CallStats {
 
 /// A health problem of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct HealthProblem {
     /// The problem's subject, such as a peer's name. It identifies the problem for as long as that lasts.
     pub with: String,
     /// A description, with advice.
     pub text: String,
 }
+#[doc(hidden)]
+pub use self::HealthProblem as Trouble;
 
 impl PeerStats {
     /// The consequence of this peer being unreachable, as a clause to append to a message. May be empty.
-    pub fn missed(&self) -> &'static str {
+    pub fn outage_consequence(&self) -> &'static str {
         match self {
             PeerStats { arbiter: true, connected: true, silent_ms: ..SLOW_MS, .. } => {
                 "; it is the fencing coordinator, and fences no node in the meantime; responses that \
@@ -160,6 +162,10 @@ impl PeerStats {
             PeerStats { awaited: true, .. } => "; responses that depend on its last changes wait for it",
             _ => "",
         }
+    }
+    #[doc(hidden)]
+    pub fn missed(&self) -> &'static str {
+        self.outage_consequence()
     }
 }
 
@@ -191,9 +197,10 @@ impl NodeStats {
     }
 
     /// The health problems that this node observes.
-    pub fn troubles(&self) -> Vec<Trouble> {
+    pub fn health_problems(&self) -> Vec<HealthProblem> {
         let mut troubles = Vec::new();
-        let mut say = |with: &str, text: String| troubles.push(Trouble { with: with.to_string(), text });
+        let mut say =
+            |with: &str, text: String| troubles.push(HealthProblem { with: with.to_string(), text });
         if self.crowded {
             let text = "it refuses new clients, because it has reached its limit of open files: raise the \
                  limit, or find out what holds the connections";
@@ -242,6 +249,10 @@ impl NodeStats {
         self.backpressure_problem(disk.waiting_bytes, &mut say);
         troubles
     }
+    #[doc(hidden)]
+    pub fn troubles(&self) -> Vec<HealthProblem> {
+        self.health_problems()
+    }
 
     fn peer_problems(&self, say: &mut impl FnMut(&str, String)) {
         // Without the arbiter no WAL commits, so do not blame the peers' disks.
@@ -259,7 +270,10 @@ impl NodeStats {
             } else if (!peer.connected || peer.awaited) && peer.silent_ms >= SLOW_MS {
                 let unknown = "check that it is running, and that the network connects the two nodes";
                 let (time, why) = (time(peer.silent_ms), peer.refusal.as_deref().unwrap_or(unknown));
-                say(name, format!("{name} has been out of reach for {time}: {why}{}", peer.missed()));
+                say(
+                    name,
+                    format!("{name} has been out of reach for {time}: {why}{}", peer.outage_consequence()),
+                );
             } else if peer.connected && peer.awaited && self.lag_ms >= SLOW_MS && (peer.arbiter || !unvouched)
             {
                 let time = time(self.lag_ms);
@@ -436,7 +450,7 @@ mod tests {
         let check = |change: &dyn Fn(&mut NodeStats), expect: &[(&str, &str)]| {
             let mut stats = well.clone();
             change(&mut stats);
-            let found = stats.troubles();
+            let found = stats.health_problems();
             assert_eq!(found.len(), expect.len(), "{found:?}");
             for (trouble, (with, says)) in found.iter().zip(expect) {
                 assert!(trouble.with == *with && trouble.text.contains(says), "{trouble:?}");
@@ -495,9 +509,9 @@ mod tests {
         stats.uptime_ms = 9000;
         stats.counters.refused_reason = "of somebody else".into();
         assert_eq!(stats.serves(), Ok(()));
-        assert!(!stats.troubles()[0].text.contains("somebody else"));
+        assert!(!stats.health_problems()[0].text.contains("somebody else"));
         stats.peers[1].refusal = Some("another version".into());
-        assert!(stats.serves().is_ok() && stats.troubles()[0].text.ends_with("9 s: another version"));
+        assert!(stats.serves().is_ok() && stats.health_problems()[0].text.ends_with("9 s: another version"));
         stats.peers[0].connected = false;
         assert!(stats.serves().is_err(), "it has met nobody");
     }

@@ -8,7 +8,7 @@
 
 pub(crate) mod http;
 
-use crate::metrics::{NodeStats, Trouble, time};
+use crate::metrics::{HealthProblem, NodeStats, time};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -68,14 +68,14 @@ enum Look {
 }
 
 impl Look {
-    fn troubles(&self) -> Vec<Trouble> {
+    fn troubles(&self) -> Vec<HealthProblem> {
         match self {
             Look::Recovers => Vec::new(),
-            Look::Turns(stats) => stats.troubles(),
+            Look::Turns(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
             Look::Stuck(_, stats) => {
-                let stuck = Trouble { with: "the loop".into(), text: self.live().unwrap_err() };
-                [stats.troubles(), vec![stuck]].concat()
+                let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err() };
+                [stats.health_problems(), vec![stuck]].concat()
             }
         }
     }
@@ -131,7 +131,7 @@ struct Told(BTreeMap<String, u32>);
 
 impl Told {
     /// Returns the problems that have just become persistent, and the subjects of those that have ended.
-    fn look<'t>(&mut self, troubles: &'t [Trouble]) -> (Vec<&'t Trouble>, Vec<String>) {
+    fn look<'t>(&mut self, troubles: &'t [HealthProblem]) -> (Vec<&'t HealthProblem>, Vec<String>) {
         let (mut lasting, mut over) = (Vec::new(), Vec::new());
         for trouble in troubles {
             let seen = self.0.entry(trouble.with.clone()).or_default();
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn a_problem_is_logged_when_it_persists_and_when_it_ends() {
         let mut told = Told::default();
-        let trouble = [Trouble { with: "the disk".into(), text: "hangs".into() }];
-        let mut looks = |troubles: &[Trouble], times: u32| {
+        let trouble = [HealthProblem { with: "the disk".into(), text: "hangs".into() }];
+        let mut looks = |troubles: &[HealthProblem], times: u32| {
             let mut said = Vec::new();
             for _ in 0..times {
                 let (lasting, over) = told.look(troubles);

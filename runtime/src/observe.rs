@@ -6,7 +6,7 @@
 
 use crate::storage::{open_lines, sync_directories, unwritten};
 use anabranch_core::data::Schema;
-use anabranch_core::node::{Batch, Protocol, Seat};
+use anabranch_core::node::{Batch, NodePosition, Protocol};
 use anabranch_core::value::Value;
 use anabranch_core::wire::{Reader, WireError};
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 /// One row of a durable event.
 #[derive(Clone, Debug)]
-pub struct Told<'a> {
+pub struct DurableEvent<'a> {
     /// The node that emitted it.
-    pub seat: Seat,
+    pub seat: NodePosition,
     /// The event's name.
     pub name: &'a str,
     /// The encoded columns, concatenated.
@@ -27,8 +27,10 @@ pub struct Told<'a> {
     /// The schema of the columns.
     pub schema: &'a Schema,
 }
+#[doc(hidden)]
+pub use self::DurableEvent as Told;
 
-impl Told<'_> {
+impl DurableEvent<'_> {
     /// The columns as a tuple.
     pub fn decode(&self) -> Result<Value, WireError> {
         self.schema.decode(&mut Reader::new(self.columns))
@@ -39,15 +41,15 @@ impl Told<'_> {
 /// the node.
 pub trait Observer: Send {
     /// Receives one row.
-    fn told(&mut self, row: &Told<'_>) -> io::Result<()>;
+    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()>;
     /// Called at the end of a round. When it returns, the node may forget all rows delivered so far.
     fn settle(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-impl<F: FnMut(&Told<'_>) + Send> Observer for F {
-    fn told(&mut self, row: &Told<'_>) -> io::Result<()> {
+impl<F: FnMut(&DurableEvent<'_>) + Send> Observer for F {
+    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
         self(row);
         Ok(())
     }
@@ -56,12 +58,12 @@ impl<F: FnMut(&Told<'_>) + Send> Observer for F {
 /// An observer with what is needed to name and decode rows.
 pub(crate) struct Telling {
     observer: Box<dyn Observer>,
-    seat: Seat,
+    seat: NodePosition,
     events: BTreeMap<u64, (&'static str, Schema)>,
 }
 
 impl Telling {
-    pub fn new(protocol: &dyn Protocol, seat: Seat, observer: Box<dyn Observer>) -> Telling {
+    pub fn new(protocol: &dyn Protocol, seat: NodePosition, observer: Box<dyn Observer>) -> Telling {
         let of_role = protocol.events().into_iter().filter(|event| event.role == seat.role);
         let events = of_role.map(|event| {
             let columns = event.columns.into_iter().map(|(_, schema)| schema).collect();
@@ -77,7 +79,7 @@ impl Telling {
             start = end as usize;
             let tag = row.varint().map_err(|error| io::Error::other(error.to_string()))?;
             let (name, schema) = self.events.get(&tag).expect("a node tells only events of its role");
-            self.observer.told(&Told { seat: self.seat, name, columns: row.rest(), schema })?;
+            self.observer.told(&DurableEvent { seat: self.seat, name, columns: row.rest(), schema })?;
         }
         self.observer.settle()
     }
@@ -105,7 +107,7 @@ impl EventFile {
 }
 
 impl Observer for EventFile {
-    fn told(&mut self, row: &Told<'_>) -> io::Result<()> {
+    fn told(&mut self, row: &DurableEvent<'_>) -> io::Result<()> {
         let value = row.decode().map_err(|error| io::Error::other(error.to_string()))?;
         self.lines.push_str(row.name);
         self.lines.push_str(&row.schema.print(&value, &self.roles));

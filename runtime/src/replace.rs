@@ -10,7 +10,7 @@ use crate::storage::{self, LOCK};
 use crate::store::{self, Nodes, SUPERSEDED, StoreError};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{claim, incarnation, is_new};
-use anabranch_core::node::{Protocol, Seat, fate_of};
+use anabranch_core::node::{NodePosition, Protocol, fate_of};
 use std::fmt;
 use std::fs::{create_dir, remove_dir, rename};
 use std::path::{Path, PathBuf};
@@ -74,14 +74,18 @@ impl From<DiskError> for ReplaceError {
 pub const BRIEF_START: Duration = Duration::from_secs(3);
 
 /// Whether a node's data directory has state that the node could still use, and that [`replace`] would discard.
-pub fn has_state(deployment: &Deployment, seat: Seat) -> bool {
+pub fn has_state(deployment: &Deployment, seat: NodePosition) -> bool {
     let folder = deployment.node_dir(seat);
     let filled = || storage::open_disk(&folder).is_ok_and(|mut disk| !is_new(&mut disk).unwrap_or(false));
     folder.is_dir() && !folder.join(SUPERSEDED).exists() && filled()
 }
 
 /// Fails unless the node has durable state on a local disk.
-pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Result<(), ReplaceError> {
+pub fn has_disk(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: NodePosition,
+) -> Result<(), ReplaceError> {
     let node = deployment.seat_name(seat);
     if deployment.durability == Durability::Off || !store::may_lose(protocol, deployment, seat) {
         return Err(ReplaceError::Nothing {
@@ -100,10 +104,10 @@ pub fn has_disk(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) ->
 pub fn durable_members(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
-) -> (Vec<Seat>, Vec<Seat>) {
+    seat: NodePosition,
+) -> (Vec<NodePosition>, Vec<NodePosition>) {
     let (layout, addresses) = (deployment.layout(), deployment.addresses());
-    let host = |seat: Seat| addresses.as_ref().map(|all| all[layout.index(seat).0 as usize].ip());
+    let host = |seat: NodePosition| addresses.as_ref().map(|all| all[layout.index(seat).0 as usize].ip());
     let group = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
     let members = group.into_iter().filter_map(|node| layout.seat(node));
     members
@@ -118,13 +122,13 @@ pub fn durable_members(
 pub fn replace(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     has_disk(protocol, deployment, seat)?;
     let (seats, _) = durable_members(protocol, deployment, seat);
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
-    let lock = |one: &Seat| loop {
+    let lock = |one: &NodePosition| loop {
         match storage::open_disk(&deployment.node_dir(*one)) {
             Err(error) if error.op == "lock" && seats.len() > 1 && Instant::now() < until => {
                 std::thread::sleep(BRIEF_START / 50)
@@ -148,7 +152,7 @@ pub fn replace(
 fn start_empty(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     mut disk: Box<dyn Disk>,
 ) -> Result<Option<PathBuf>, ReplaceError> {
     let node = deployment.seat_name(seat);

@@ -22,7 +22,7 @@ use crate::store::{self, Nodes, StoreError};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{Catalog, Log, LogOptions, RebuildError, Recovered, claim};
 use anabranch_core::node::{
-    Node, NodeIndex, Protocol, Seat, Setup, TableInfo, TableRouting, fate_of, partition_of,
+    Node, NodeIndex, NodePosition, Protocol, Setup, TableInfo, TableRouting, fate_of, partition_of,
 };
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::Extent;
@@ -157,7 +157,7 @@ pub fn rescale(
     // A node that has left restarts with empty state if it rejoins.
     let (left, stay): (Vec<u32>, Vec<u32>) =
         (0..layout.nodes()).partition(|&node| directory.is_absent(node) && directory.version(node) > 0);
-    let seats = |nodes: &[u32]| -> Vec<Seat> {
+    let seats = |nodes: &[u32]| -> Vec<NodePosition> {
         nodes.iter().filter_map(|&node| layout.seat(NodeIndex(node))).collect()
     };
 
@@ -189,7 +189,8 @@ pub fn rescale(
             others.push((seat, log));
         }
     }
-    let nodes: Vec<(Seat, &dyn Node)> = mine.iter().map(|(seat, node, _)| (*seat, node.as_ref())).collect();
+    let nodes: Vec<(NodePosition, &dyn Node)> =
+        mine.iter().map(|(seat, node, _)| (*seat, node.as_ref())).collect();
     let plan = distribute(protocol, deployment, number, partitions, &nodes)?;
     let rescaled = Rescaled {
         role: role.to_string(),
@@ -205,12 +206,13 @@ pub fn rescale(
         std::fs::rename(&before, free.expect("numbers do not end")).map_err(io)?;
         sync(&deployment.data_dir).map_err(io)?;
     }
-    let write = |seat: Seat, error: &dyn fmt::Display| {
+    let write = |seat: NodePosition, error: &dyn fmt::Display| {
         RescaleError::Write(deployment.seat_name(seat), error.to_string())
     };
-    let mut retired: Vec<Seat> = mine.iter().map(|(seat, ..)| *seat).collect();
-    let stays =
-        |(_, (seat, _)): &(usize, &(Seat, Vec<u8>))| retired.iter().any(|old| old.instance == seat.instance);
+    let mut retired: Vec<NodePosition> = mine.iter().map(|(seat, ..)| *seat).collect();
+    let stays = |(_, (seat, _)): &(usize, &(NodePosition, Vec<u8>))| {
+        retired.iter().any(|old| old.instance == seat.instance)
+    };
     let records: Vec<_> = plan.records.iter().enumerate().filter(stays).collect();
     retired.extend(seats(&left).into_iter().filter(|seat| deployment.node_dir(*seat).exists()));
     for &(at, (seat, record)) in &records {
@@ -262,7 +264,7 @@ fn check_renamable(
     deployment: &Deployment,
     after: &Deployment,
     role: u16,
-    left: Vec<Seat>,
+    left: Vec<NodePosition>,
 ) -> Result<(), RescaleError> {
     // Data directories are renamed: a link would lose its connection to its disk, and a mount point would fail halfway.
     let device = std::fs::metadata(&deployment.data_dir).map(|data| data.dev()).ok();
@@ -291,7 +293,7 @@ fn check_outboxes(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     role: u16,
-    seat: Seat,
+    seat: NodePosition,
     recovered: &Recovered,
 ) -> Result<(), RescaleError> {
     let tables = protocol.tables();
@@ -316,7 +318,7 @@ fn check_outboxes(
 fn stage(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     node: &dyn Node,
     least: u64,
     staging: &Path,
@@ -334,9 +336,9 @@ fn stage(
 /// Moves the `retired` data directories aside, and the `staged` ones into place.
 fn swap(
     deployment: &Deployment,
-    retired: Vec<Seat>,
+    retired: Vec<NodePosition>,
     after: &Deployment,
-    staged: Vec<Seat>,
+    staged: Vec<NodePosition>,
     reseated: &Directory,
 ) -> std::io::Result<()> {
     let (staging, before) = (deployment.data_dir.join(store::RESCALING), &deployment.data_dir.join(BEFORE));
@@ -365,7 +367,7 @@ fn all_here(protocol: &dyn Protocol, deployment: &Deployment, begun: &Nodes) -> 
     let layout = deployment.layout();
     let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
     let seats = seats.filter(|seat| store::may_lose(protocol, deployment, *seat));
-    let (here, away): (Vec<Seat>, _) = seats.partition(|seat| deployment.node_dir(*seat).exists());
+    let (here, away): (Vec<NodePosition>, _) = seats.partition(|seat| deployment.node_dir(*seat).exists());
     // The node list must have the old numbers of partitions: the deployment file may have changed.
     let with_rows = here.iter().filter(|seat| !Catalog::of(protocol, seat.role).is_empty());
     let mut roles = with_rows.map(|seat| &deployment.roles[usize::from(seat.role)].name);
@@ -395,7 +397,7 @@ fn reseat(
     let [had, has] = [before, after].map(|either| either.roles[usize::from(role)].partitions);
     let names = before.node_names();
     for instance in 0..in_file.instances {
-        let seat = |partition| Seat { role, instance, partition };
+        let seat = |partition| NodePosition { role, instance, partition };
         let old: Vec<u32> = (0..had).map(|partition| before.layout().index(seat(partition)).0).collect();
         let (absent, version) = (known.is_absent(old[0]), known.version(old[0]));
         if old.iter().any(|&node| known.is_absent(node) != absent) {
@@ -452,7 +454,7 @@ fn movable(tables: &[TableInfo], role: u16) -> impl Iterator<Item = &TableInfo> 
 /// suffices.
 pub(crate) fn misplaced(
     protocol: &dyn Protocol,
-    seat: Seat,
+    seat: NodePosition,
     partitions: u32,
     node: &dyn Node,
 ) -> Option<&'static str> {
@@ -527,7 +529,7 @@ fn check(
 fn open(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     least: u64,
 ) -> Result<(Recovered, Log<Box<dyn Disk>>), RescaleError> {
     let failed = |error: StoreError| RescaleError::Open(deployment.seat_name(seat), Box::new(error));
@@ -542,7 +544,7 @@ fn open(
 fn node(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     recovered: Option<Recovered>,
 ) -> Result<Box<dyn Node>, RescaleError> {
     let setup = Setup {
@@ -561,7 +563,7 @@ fn node(
 
 struct Plan {
     /// Each new node, with a WAL record that holds all its rows.
-    records: Vec<(Seat, Vec<u8>)>,
+    records: Vec<(NodePosition, Vec<u8>)>,
     counts: BTreeMap<&'static str, Vec<usize>>,
     moved: usize,
 }
@@ -572,12 +574,13 @@ fn distribute(
     deployment: &Deployment,
     role: u16,
     partitions: u32,
-    nodes: &[(Seat, &dyn Node)],
+    nodes: &[(NodePosition, &dyn Node)],
 ) -> Result<Plan, RescaleError> {
     let size = &deployment.roles[usize::from(role)];
-    let seats = (0..size.instances)
-        .flat_map(|instance| (0..partitions).map(move |partition| Seat { role, instance, partition }));
-    let mut records: Vec<(Seat, Vec<u8>)> = seats.map(|seat| (seat, Vec::new())).collect();
+    let seats = (0..size.instances).flat_map(|instance| {
+        (0..partitions).map(move |partition| NodePosition { role, instance, partition })
+    });
+    let mut records: Vec<(NodePosition, Vec<u8>)> = seats.map(|seat| (seat, Vec::new())).collect();
     let (mut counts, mut moved) = (BTreeMap::new(), 0);
     let tables = protocol.tables();
     for table in movable(&tables, role) {

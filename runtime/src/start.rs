@@ -8,11 +8,11 @@ use crate::store::{self, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
 use anabranch_core::data::StableHasher;
-use anabranch_core::host::{Config, STRANGERS, Speculates};
+use anabranch_core::host::{Config, STRANGERS, SpeculationConfig};
 use anabranch_core::log::{Catalog, RebuildError};
-use anabranch_core::node::{Ids, Layout, Node, NodeIndex, Protocol, Seat, Setup};
+use anabranch_core::node::{Ids, Layout, Node, NodeIndex, NodePosition, Protocol, Setup};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::hello::Who;
+use anabranch_core::session::hello::Dialler;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
@@ -130,7 +130,7 @@ fn bind_free(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// A node's listen address: the one in the deployment, or else any free loopback port.
-pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, seat: Seat) -> SocketAddr {
+pub(crate) fn address_of(deployment: &Deployment, layout: &Layout, seat: NodePosition) -> SocketAddr {
     let role = &deployment.roles[usize::from(seat.role)];
     let first = layout.first(seat.role);
     let at = (layout.index(seat).0 - first) as usize;
@@ -149,7 +149,7 @@ pub(crate) fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result<
 
 /// A node's certificate, if its deployment is encrypted.
 pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Security, StartError> {
-    Security::new(deployment, Who::Node(node.0))
+    Security::new(deployment, Dialler::Node(node.0))
         .map_err(|error| StartError::Tls { node: deployment.node_name(node), error })
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn security(deployment: &Deployment, node: NodeIndex) -> Result<Secur
 pub(crate) fn driver(
     protocol: &Arc<dyn Protocol>,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     listener: TcpListener,
     mut addresses: Vec<SocketAddr>,
     incarnation: u64,
@@ -167,7 +167,7 @@ pub(crate) fn driver(
     observer: Option<Box<dyn Observer>>,
 ) -> Result<Driver, StartError> {
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
-    anabranch_core::store::keep_secret(RandomState::new().hash_one(0));
+    anabranch_core::store::seed_hashes(RandomState::new().hash_one(0));
     let layout = deployment.layout();
     let name = deployment.seat_name(seat);
     let security = security(deployment, layout.index(seat))?;
@@ -285,10 +285,10 @@ pub(crate) fn driver(
 fn recover(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     store: &mut Store,
     node: &mut dyn Node,
-) -> Result<Option<Speculates>, StoreError> {
+) -> Result<Option<SpeculationConfig>, StoreError> {
     let (layout, nodes) = (deployment.layout(), deployment.speculates(protocol));
     let own = nodes[layout.index(seat).0 as usize];
     let recovered = store.recover(protocol, seat, node, own)?;
@@ -300,7 +300,7 @@ fn recover(
         return Err(StoreError::Rebuild(RebuildError::Uncertain));
     }
     let Syncs { every, cut_off, .. } = deployment.syncs;
-    Ok(recovered.map(|(past, ends)| Speculates {
+    Ok(recovered.map(|(past, ends)| SpeculationConfig {
         nodes,
         ends,
         past: Some(past),

@@ -6,7 +6,9 @@
 
 mod fs;
 
-pub use anabranch_core::log::{Cut, Identity, LogError, OpenError, Recovered};
+#[doc(hidden)]
+pub use self::TornTail as Cut;
+pub use anabranch_core::log::{Identity, LogError, OpenError, Recovered, TornTail};
 pub(crate) use fs::LOCK;
 pub use fs::{FsDisk, sync_directories};
 
@@ -192,8 +194,12 @@ impl Wal {
     }
 
     /// The number of bytes that are appended but not yet durable.
-    pub fn unstable_bytes(&self) -> usize {
+    pub fn unsynced_bytes(&self) -> usize {
         self.batch.bytes().len() + self.in_flight.map_or(0, |(_, bytes)| bytes)
+    }
+    #[doc(hidden)]
+    pub fn unstable_bytes(&self) -> usize {
+        self.unsynced_bytes()
     }
 
     /// How long the write in flight has taken so far.
@@ -296,8 +302,12 @@ impl Wal {
     }
 
     /// The error of the last snapshot, if it failed.
-    pub fn no_snapshot(&self) -> Option<&DiskError> {
+    pub fn snapshot_error(&self) -> Option<&DiskError> {
         self.no_snapshot.as_ref()
+    }
+    #[doc(hidden)]
+    pub fn no_snapshot(&self) -> Option<&DiskError> {
+        self.snapshot_error()
     }
 
     /// Makes each snapshot fsync the event file `told` before it replaces any records. The WAL fails if that fsync
@@ -510,7 +520,7 @@ pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Re
 }
 
 /// Atomically and durably writes a file that belongs to no WAL.
-pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
+pub fn write_atomically(file: &Path, text: &str) -> io::Result<()> {
     let path = file.with_added_extension("new");
     let mut new = File::create(&path)?;
     new.write_all(text.as_bytes())?;
@@ -518,6 +528,8 @@ pub fn write_whole(file: &Path, text: &str) -> io::Result<()> {
     std::fs::rename(path, file)?;
     File::open(file.with_file_name("."))?.sync_all()
 }
+#[doc(hidden)]
+pub use self::write_atomically as write_whole;
 
 /// Adds the path to a write error, since the file may be on another disk than the WAL.
 pub(crate) fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {

@@ -8,9 +8,9 @@ use crate::deploy::Deployment;
 use crate::storage::{End, Recovered, Wal, WalOptions};
 use crate::storage::{read_note, summed, write_note};
 use anabranch_core::disk::Disk;
-use anabranch_core::log::{LogOptions, Past, RebuildError, is_settled};
-use anabranch_core::node::{Node, Protocol, Seat};
-use anabranch_core::session::extent::{Extent, Life};
+use anabranch_core::log::{LogOptions, RebuildError, RecoveredHistory, is_settled};
+use anabranch_core::node::{Node, NodePosition, Protocol};
+use anabranch_core::session::extent::{Extent, PeerIncarnation};
 pub(crate) use checks::*;
 pub use error::StoreError;
 pub(crate) use nodes::Nodes;
@@ -57,7 +57,7 @@ pub(crate) struct Store {
     /// All node names, by node number. The numbers change when the deployment grows.
     names: Vec<String>,
     /// The contents of [`MET`] at startup.
-    met: BTreeMap<u32, Life>,
+    met: BTreeMap<u32, PeerIncarnation>,
     /// The small files next to the WAL that must be preserved.
     notes: BTreeMap<&'static str, String>,
     extent: Extent,
@@ -68,7 +68,7 @@ impl Store {
     pub fn open(
         protocol: &dyn Protocol,
         deployment: &Deployment,
-        seat: Seat,
+        seat: NodePosition,
         wake: impl Fn() + Send + 'static,
     ) -> Result<Store, StoreError> {
         if deployment.data_dir.join(RESCALING).exists() {
@@ -136,14 +136,14 @@ impl Store {
     }
 
     /// The peers' incarnations that earlier incarnations of this node have seen.
-    pub fn met(&self) -> BTreeMap<u32, Life> {
+    pub fn met(&self) -> BTreeMap<u32, PeerIncarnation> {
         self.met.clone()
     }
 
     /// Persists the peers' incarnations for later incarnations of this node.
-    pub fn keep_met(&mut self, lives: &BTreeMap<u32, Life>) {
-        let line = |(node, life): (&u32, &Life)| {
-            let Life { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
+    pub fn keep_met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
+        let line = |(node, life): (&u32, &PeerIncarnation)| {
+            let PeerIncarnation { incarnation, boot, seat, stable: Extent { epoch, record } } = life;
             format!("{} {incarnation} {boot} {seat} {epoch} {record}\n", self.names[*node as usize])
         };
         self.note(MET, summed(&lives.iter().map(line).collect::<String>()));
@@ -159,7 +159,7 @@ impl Store {
     pub fn check_routing(
         &mut self,
         protocol: &dyn Protocol,
-        seat: Seat,
+        seat: NodePosition,
         partitions: u32,
         node: &dyn Node,
     ) -> Result<(), StoreError> {
@@ -223,13 +223,13 @@ impl Store {
     pub fn recover(
         &mut self,
         protocol: &dyn Protocol,
-        seat: Seat,
+        seat: NodePosition,
         node: &mut dyn Node,
         speculates: bool,
-    ) -> Result<Option<(Past, Vec<(u64, u64)>)>, StoreError> {
+    ) -> Result<Option<(RecoveredHistory, Vec<(u64, u64)>)>, StoreError> {
         let Some(recovered) = self.recovered.take() else { return Ok(None) };
         // Fencing may discard the records that committed earlier ones.
-        let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.names_others();
+        let uncertain = || recovered.is_uncertain() || self.unsettled && recovered.has_dependencies();
         if speculates && self.renumbered && uncertain() {
             return Err(StoreError::Rebuild(RebuildError::Uncertain));
         }
@@ -284,7 +284,7 @@ impl Store {
     }
 
     pub fn waiting_bytes(&self) -> usize {
-        self.wal.unstable_bytes()
+        self.wal.unsynced_bytes()
     }
 
     /// How long the write in flight has taken so far.
@@ -294,7 +294,9 @@ impl Store {
 
     /// A warning if the last snapshot failed.
     pub fn warning(&self) -> Option<String> {
-        self.wal.no_snapshot().map(|error| format!("the snapshot failed, so its WAL keeps growing: {error}"))
+        self.wal
+            .snapshot_error()
+            .map(|error| format!("the snapshot failed, so its WAL keeps growing: {error}"))
     }
 
     /// Sets the file that receives the node's durable events. It is fsynced before a snapshot replaces their records.

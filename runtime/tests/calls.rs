@@ -111,7 +111,7 @@ fn concurrent_calls_are_limited() {
             Ok::<u64, String>(twice)
         }
     });
-    let (protocol, cluster) = start(1, [work.at_once(3)]).expect("start");
+    let (protocol, cluster) = start(1, [work.max_concurrent(3)]).expect("start");
     let said = said(protocol.as_ref(), &cluster, 0..40);
     assert_eq!(said, (0..40).map(|job| (2 * job).to_string()).collect::<Vec<_>>());
     let most = seen.load(Ordering::SeqCst);

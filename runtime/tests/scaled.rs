@@ -4,7 +4,7 @@ use anabranch::Exit;
 use anabranch::client::CallError;
 use anabranch::core::data::Data;
 use anabranch::core::id::Req;
-use anabranch::core::node::{Layout, NodeIndex, Outbox, Protocol, Seat, Setup, TickArgs};
+use anabranch::core::node::{Layout, NodeIndex, NodePosition, Outbox, Protocol, Setup, TickArgs};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
@@ -142,7 +142,7 @@ fn everything_reaches_its_partition() {
     let layout = cluster.deployment().layout();
     assert_eq!(layout.nodes(), 2 + 2 * 3 + 3 * 4);
     assert_eq!(
-        cluster.deployment().node_name(layout.index(Seat { role: 1, instance: 1, partition: 2 })),
+        cluster.deployment().node_name(layout.index(NodePosition { role: 1, instance: 1, partition: 2 })),
         "counter.1.2"
     );
     for exit in cluster.stop() {
@@ -153,8 +153,8 @@ fn everything_reaches_its_partition() {
 #[test]
 fn rows_come_in_portions() {
     let protocol = unrouted::protocol();
-    let mut node =
-        protocol.node(Setup::first(Arc::new(Layout::of(&[1])), Seat { role: 0, instance: 0, partition: 0 }));
+    let mut node = protocol
+        .node(Setup::first(Arc::new(Layout::of(&[1])), NodePosition { role: 0, instance: 0, partition: 0 }));
     node.begin();
     for x in 0..1000u64 {
         let mut args = Vec::new();
@@ -191,7 +191,7 @@ fn a_partition_restarts_by_itself() {
     runtime().block_on(async {
         let client = works::Client::connect(cluster.deployment()).await.expect("connect");
         let layout = cluster.deployment().layout();
-        cluster.restart(layout.index(Seat { role: 2, instance: 0, partition: 1 })).expect("restart");
+        cluster.restart(layout.index(NodePosition { role: 2, instance: 0, partition: 1 })).expect("restart");
         cluster.wait_ready(Duration::from_secs(20)).expect("all meet");
         for payload in 0..10 {
             assert!(client.begin(payload).await.is_ok());

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// The output format of `anabranch graph`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Picture {
+pub enum GraphFormat {
     /// A standalone SVG image.
     #[default]
     Svg,
@@ -26,7 +26,7 @@ pub struct Graph {
     pub protocol: Option<String>,
     /// Output format; by default taken from the extension of OUT, or else SVG
     #[arg(long, value_enum)]
-    pub format: Option<Picture>,
+    pub format: Option<GraphFormat>,
     /// Output file; standard output by default
     #[arg(short, long, value_name = "OUT")]
     pub output: Option<PathBuf>,

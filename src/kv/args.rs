@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct Kv {
     /// An operation on an existing store; without one, the store is started
     #[command(subcommand)]
-    pub verb: Option<KvVerb>,
+    pub verb: Option<KvCommand>,
     /// Number of nodes in each role: proposers, acceptors and replicas
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub nodes: u32,
@@ -56,7 +56,7 @@ pub struct Kv {
 
 /// The subcommands of `anabranch kv`
 #[derive(Clone, Debug, Subcommand)]
-pub enum KvVerb {
+pub enum KvCommand {
     /// Allow a node that lost its data directory to restart empty and recover from its peers
     Replace {
         /// The node's data directory, such as `data/acceptor.1`

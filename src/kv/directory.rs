@@ -154,7 +154,7 @@ pub(super) fn keep(folder: &Path, file: &Path, text: String) -> io::Result<()> {
     }
     std::fs::create_dir_all(folder)?;
     sync_directories(folder)?;
-    anabranch::storage::write_whole(file, &text)
+    anabranch::storage::write_atomically(file, &text)
 }
 
 /// Binds a port below the ephemeral range, so that no outgoing connection takes it while its node restarts.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct Log {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub verb: LogVerb,
+    pub verb: LogCommand,
 }
 
 /// Identifies a replicated log.
@@ -25,7 +25,7 @@ pub struct LogName {
 
 /// The subcommands of `anabranch log`.
 #[derive(Debug, Subcommand)]
-pub enum LogVerb {
+pub enum LogCommand {
     /// Append a batch of records and print its offset; without records, append the lines of standard input
     Append {
         /// The log to append to.

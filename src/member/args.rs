@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct Member {
     /// The membership change to make.
     #[command(subcommand)]
-    pub verb: MemberVerb,
+    pub verb: MemberCommand,
 }
 
 /// Identifies a node of a running deployment.
@@ -28,7 +28,7 @@ pub struct MemberName {
 
 /// The subcommands of `anabranch member`.
 #[derive(Debug, Subcommand)]
-pub enum MemberVerb {
+pub enum MemberCommand {
     /// Add a node, together with the other parts and partitions of its instance
     Add {
         /// The node to add.

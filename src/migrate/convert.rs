@@ -15,7 +15,7 @@
 use super::relation::{Kind, Relation};
 use anabranch::core::code::{PUT, read_log};
 use anabranch::core::log::format2::Contents;
-use anabranch::core::log::{Stored, push_tick};
+use anabranch::core::log::{SnapshotChunks, push_tick};
 use anabranch::core::node::Node;
 use anabranch::core::wire::{Reader, WireError};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ pub fn convert(role: &str, relations: &[Relation], old: &Contents) -> Result<Con
 /// Recovers a new node from converted contents, as a start would.
 pub fn replay(node: &mut dyn Node, contents: &Contents) -> Result<(), WireError> {
     if let Some((_, body)) = &contents.snapshot {
-        node.restore(Stored::from(body.clone()))?;
+        node.restore(SnapshotChunks::from(body.clone()))?;
     }
     for (_, body) in &contents.records {
         for changes in ticks_of(body)? {

@@ -138,8 +138,10 @@ impl Bundle {
     pub fn write(&self, site: &Site<'_>) -> Result<()> {
         self.texts.iter().try_for_each(|(name, text)| site.put(name, text))?;
         site.put("client.toml", &self.client)?;
-        let (found, missing): (Vec<_>, Vec<_>) =
-            self.certificates_of(site.deployment.holders()).into_iter().partition(|(_, from)| from.exists());
+        let (found, missing): (Vec<_>, Vec<_>) = self
+            .certificates_of(site.deployment.certificate_holders())
+            .into_iter()
+            .partition(|(_, from)| from.exists());
         for (name, from) in found {
             copy(&from, &site.out().join(&name), if is_private(&name) { 0o600 } else { 0o644 })?;
         }

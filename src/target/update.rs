@@ -7,7 +7,7 @@ use super::bundle::Bundle;
 use super::{Site, shell_word};
 use crate::exit::Result;
 use anabranch::core::data::StableHasher;
-use anabranch::core::session::hello::{Who, layout_hash};
+use anabranch::core::session::hello::{Dialler, layout_hash};
 use anabranch::core::session::version::Version;
 use anabranch::deploy::Durability;
 
@@ -16,7 +16,7 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
     let Site { protocol, deployment, .. } = *site;
     let mut agreed = StableHasher::new(StableHasher::of_text(0, &deployment.name));
     agreed.word(layout_hash(&deployment.layout()));
-    Version::new(protocol, Who::Node(0)).messages.iter().for_each(|message| agreed.word(message.hash));
+    Version::new(protocol, Dialler::Node(0)).messages.iter().for_each(|message| agreed.word(message.hash));
     let settings = [
         deployment.tls.is_some(),
         deployment.durability == Durability::Off,

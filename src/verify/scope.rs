@@ -82,7 +82,7 @@ fn usual_layout(
 ) -> Layout {
     let ir = rules_of(protocol, params).ok();
     let wanted = |role: usize| match (&ir, RoleId(role as u32)) {
-        (Some(ir), role) if ir.serves_alone(role) => 1 + u32::from(ir.is_named_to_others(role)),
+        (Some(ir), role) if ir.has_unrelated_instances(role) => 1 + u32::from(ir.is_named_to_others(role)),
         _ => 3,
     };
     let permitted = ir.as_ref().map(|ir| ir.permitted_instances(given, |role| wanted(role.index())));

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub struct Workflows {
     /// The subcommand to run.
     #[command(subcommand)]
-    pub verb: WorkflowsVerb,
+    pub verb: WorkflowsCommand,
 }
 
 /// Identifies a workflow run.
@@ -26,7 +26,7 @@ pub struct RunName {
 
 /// The subcommands of `anabranch workflows`.
 #[derive(Debug, Subcommand)]
-pub enum WorkflowsVerb {
+pub enum WorkflowsCommand {
     /// List all runs, with what each waits for or why it fails
     List {
         /// The deployment file, or the data directory of a running program

@@ -3,7 +3,7 @@
 use crate::args::Format;
 use crate::deploy::{Stop, runtime};
 use crate::deployment::running;
-use crate::exit::{CommandError, Exit, Result, tell};
+use crate::exit::{CommandError, Exit, Result, print_line};
 use crate::http_flags::{self, file, file_flag};
 use crate::node;
 use anabranch::deploy::Deployment;
@@ -51,7 +51,7 @@ pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMat
         let workflows = Arc::new(match &deployment {
             Some(deployment) => {
                 let connected = Workflows::connect(deployment).await.map_err(|error| failure(&error))?;
-                connected.knowing(definitions(&endpoints))
+                connected.with_signatures(definitions(&endpoints))
             }
             None => Workflows::open(dir, definitions(&endpoints)).await.map_err(|error| failure(&error))?,
         });
@@ -64,7 +64,7 @@ pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMat
             Ok(())
         };
         let scheme = access.scheme();
-        tell(&format!("serving the API and the status page at {scheme}://{address}/; Ctrl-C stops it"));
+        print_line(&format!("serving the API and the status page at {scheme}://{address}/; Ctrl-C stops it"));
         let worked = tokio::select! {
             () = http::serve_with(listener, access, workflows.clone()) => Ok(()),
             worked = work => worked,

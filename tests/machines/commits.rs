@@ -8,7 +8,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_verifier::check::{Verdict, commit::atomic_commit};
 use anabranch_verifier::history::Recorder;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,7 +59,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
 }
 
 async fn commit(client: Client, shared: Arc<Shared>, number: u64, seed: u64) -> Vec<Transaction> {
-    let (mut rng, mut transactions) = (Dice::part(seed, 1 + number), Vec::new());
+    let (mut rng, mut transactions) = (Rng::part(seed, 1 + number), Vec::new());
     while !shared.over.load(Relaxed) {
         tokio::time::sleep(Duration::from_millis(rng.below(20) as u64)).await;
         let payload =

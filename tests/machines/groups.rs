@@ -15,7 +15,7 @@ use anabranch::core::node::{NodeIndex, Protocol, fate_groups};
 use anabranch::deploy::Deployment;
 use anabranch_protocols::multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
 use anabranch_protocols::two_pc::two_pc_scaled::two_pc_scaled;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -177,7 +177,7 @@ impl<'a> Cluster<'a> {
         let clients = spawn(move || load(protocol, &deployment, &shared, seed));
         self.wait_served("it does not serve");
         let groups = fate_groups(&protocol.role_infos(), &self.deployment.layout());
-        let (mut rng, mut recoveries) = (Dice::part(seed, 1000), Vec::new());
+        let (mut rng, mut recoveries) = (Rng::part(seed, 1000), Vec::new());
         for turn in 0..faults {
             let fault = option("--fault").unwrap_or(FAULTS[turn % FAULTS.len()].into());
             let group = rng.pick(&groups);

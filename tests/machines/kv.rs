@@ -8,7 +8,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch_verifier::check::{Verdict, linear};
 use anabranch_verifier::history::{Kind, Recorder};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::kv::{Store, commands_and_reads};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +86,7 @@ pub fn load(protocol: &dyn Protocol, deployment: &Deployment, shared: &Arc<Share
 }
 
 async fn ask(client: Client, shared: &Shared, told: &RefCell<Recorded>, number: usize, seed: u64) {
-    let (mut dice, generate) = (Dice::part(seed, 1 + number as u64), commands_and_reads());
+    let (mut dice, generate) = (Rng::part(seed, 1 + number as u64), commands_and_reads());
     while !shared.over.load(Relaxed) {
         tokio::time::sleep(Duration::from_millis(dice.below(20) as u64)).await;
         let round = shared.now() / ROUND.as_millis() as u64;

@@ -7,7 +7,7 @@ use anabranch::core::value::Value;
 use anabranch_log::Logs;
 use anabranch_verifier::check::{Verdict, linear};
 use anabranch_verifier::history::Recorder;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::kv::{Store, commands_and_reads};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -19,19 +19,19 @@ use tokio::time::sleep;
 const CLIENTS: usize = 6;
 
 /// Each client repeats `step` while nodes are killed. Three are down at a time, so a shard may lose its majority.
-async fn under_kills(cluster: &mut Cluster, step: impl AsyncFn(usize, &mut Dice) + 'static) {
+async fn under_kills(cluster: &mut Cluster, step: impl AsyncFn(usize, &mut Rng) + 'static) {
     let (step, is_over, mut clients) = (Rc::new(step), Rc::new(Cell::new(false)), JoinSet::new());
     for client in 0..CLIENTS {
         let (step, is_over) = (step.clone(), is_over.clone());
         clients.spawn_local(async move {
-            let mut dice = Dice::new(client as u64);
+            let mut dice = Rng::new(client as u64);
             while !is_over.get() {
                 step(client, &mut dice).await;
                 sleep(Duration::from_millis(5)).await;
             }
         });
     }
-    let (mut dice, mut down) = (Dice::new(7), VecDeque::new());
+    let (mut dice, mut down) = (Rng::new(7), VecDeque::new());
     for _ in 0..std::env::var("KILLS").map_or(12, |kills| kills.parse().unwrap()) {
         sleep(Duration::from_millis(400)).await;
         let node = cluster.running.keys().nth(dice.below(cluster.running.len())).unwrap().clone();
@@ -68,7 +68,7 @@ fn multi_paxos_is_linearizable() {
             result.is_ok()
         });
         let (calls, commands) = (call.clone(), commands_and_reads());
-        let step = async move |number, dice: &mut Dice| {
+        let step = async move |number, dice: &mut Rng| {
             let (request, args) = commands(dice, count.replace(count.get() + 1));
             calls(number, &request, &args).await;
         };
@@ -96,7 +96,7 @@ fn the_log_keeps_acknowledged_records_in_order() {
             Logs::connect(&anabranch_log::load_running(&cluster.dir.path("d.toml")).unwrap()).await.unwrap();
         let (names, writers, noted, count) =
             (super::log_names(), logs.clone(), appended.clone(), Cell::new(0));
-        let step = async move |_, dice: &mut Dice| {
+        let step = async move |_, dice: &mut Rng| {
             let (log, began) = (&names[dice.below(2)], Instant::now());
             let record = Bytes::from(count.replace(count.get() + 1).to_string());
             if let Ok(offset) = writers.append(log, 0, vec![record.clone()]).await {

@@ -5,12 +5,12 @@
 //!   `ANABRANCH_BATCH_PLACES` injected bugs of a kind;
 //! - `ANABRANCH_BATCH` random programs for speculative durability.
 
-use anabranch_campaigns::campaign::misprints;
+use anabranch_campaigns::campaign::code_mutants;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_codegen::{Options, generate};
 use anabranch_lang::ir::RelId;
 use anabranch_verifier::engine::{Facts, Row};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -123,7 +123,7 @@ fn activity(seed: u64, text: &str) -> usize {
     let (mut had, mut lost, mut rest) = (BTreeSet::new(), BTreeSet::new(), 0);
     for round in 0..3 {
         let mut before = Facts::new();
-        let inputs = Inputs::Drawn(Dice::new(seed * 100 + round), 25);
+        let inputs = Inputs::Drawn(Rng::new(seed * 100 + round), 25);
         run(&program, inputs, None, &mut |_, outcome, resting| {
             had.extend(outcome.facts.keys().copied());
             let gone = |rel: &RelId, rows: &BTreeSet<Row>| {
@@ -139,7 +139,7 @@ fn activity(seed: u64, text: &str) -> usize {
 
 fn candidate(module: String, seed: u64, text: String, places: usize) -> Option<Candidate> {
     let (name, code) = code(&text).ok()?;
-    let (code, kinds) = misprints::plant(&code, places, &mut Dice::part(seed, 4));
+    let (code, kinds) = code_mutants::inject(&code, places, &mut Rng::part(seed, 4));
     let activity = activity(seed, &text);
     Some(Candidate { module: format!("faulty_{module}"), seed, text, name, code, kinds, activity })
 }
@@ -154,7 +154,7 @@ fn chosen(count: usize, places: usize) -> Vec<Candidate> {
         .collect();
     let found: BTreeSet<&str> = pool.iter().flat_map(|c| c.kinds.iter().copied()).collect();
     let nowhere: Vec<&str> =
-        misprints::ALL.iter().map(|m| m.name).filter(|name| !found.contains(name)).collect();
+        code_mutants::ALL.iter().map(|m| m.name).filter(|name| !found.contains(name)).collect();
     assert!(nowhere.is_empty(), "generated code has no place for these faults: {nowhere:?}");
     let mut covered: BTreeSet<&str> = BTreeSet::new();
     let mut out = Vec::new();

@@ -1,36 +1,36 @@
-//! Injects bugs into the shipped text of MultiPaxos. The parameter `mistake` selects one at run time, so that the rules
+//! Injects bugs into the shipped text of MultiPaxos. The parameter `bug` selects one at run time, so that the rules
 //! are compiled only once.
 
 const SHIPPED: &str = "../../protocols/multi_paxos/src/lib.rs";
 
 /// A piece of the shipped text, and its replacement.
 const EDITS: &[(&str, &str)] = &[
-    ("role replica;", "role replica; param mistake: u64 = 0; use crate::{Mistake, all_at_once, damaged};"),
+    ("role replica;", "role replica; param bug: u64 = 0; use crate::{Bug, all_at_once, damaged};"),
     (
         "latest[b, slot].unwrap_or(Err(None))",
-        "latest[b, slot].filter(|_| !Mistake::NoReproposal.is(mistake)).unwrap_or(Err(None))",
+        "latest[b, slot].filter(|_| !Bug::NoReproposal.is(bug)).unwrap_or(Err(None))",
     ),
     (
         "durable var promised(ballot: Max<Ballot>);",
         "var promised(ballot: Max<Ballot>);
          durable var kept(ballot: Max<Ballot>);
          kept(b) <= new promised(b);
-         promised(b) <= start(_), old kept(b), if !Mistake::VolatilePromise.is(mistake);",
+         promised(b) <= start(_), old kept(b), if !Bug::VolatilePromise.is(bug);",
     ),
-    ("won, enough = b.3)", "won, enough = if Mistake::QuorumOfOne.is(mistake) { 1 } else { b.3 })"),
+    ("won, enough = b.3)", "won, enough = if Bug::QuorumOfOne.is(bug) { 1 } else { b.3 })"),
     (
         "if slot - n < at_once.max(1);
         }",
-        "if slot - n < at_once.max(1), if !Mistake::OutOfOrder.is(mistake);
+        "if slot - n < at_once.max(1), if !Bug::OutOfOrder.is(bug);
         }
-        event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Mistake::OutOfOrder.is(mistake);
+        event turn_of(index(slot), slot, v) <= chosen(slot, v), !old log(slot, _), if Bug::OutOfOrder.is(bug);
         kv(n + i, v.ok()) <= turn_of(i, _, v), old kv.next(n);",
     ),
-    ("give(r, n, 0, 1, state, m)", "give(r, n, 0, 1, damaged(&state, mistake), m)"),
-    ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, mistake)"),
+    ("give(r, n, 0, 1, state, m)", "give(r, n, 0, 1, damaged(&state, bug), m)"),
+    ("toward(&m.1, &a, c)", "all_at_once(&m.1, &a, c, bug)"),
     (
         "confirm(b, n, r, q) @ a <~",
-        "confirmed(q, b, n, a) @ r <~ inquire(r, q), running(b), next(b, n), acceptor(a), if Mistake::UnconfirmedRead.is(mistake);
+        "confirmed(q, b, n, a) @ r <~ inquire(r, q), running(b), next(b, n), acceptor(a), if Bug::UnconfirmedRead.is(bug);
          confirm(b, n, r, q) @ a <~",
     ),
 ];

@@ -130,7 +130,7 @@ impl RoleShapes {
     }
 
     /// A node's state between ticks.
-    pub fn resting(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
+    pub fn stored_state(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
         let mut facts = Facts::new();
         for (name, &rel) in &self.names {
             let relation = protocol.relation(rel);
@@ -144,6 +144,10 @@ impl RoleShapes {
             }
         }
         facts
+    }
+    #[doc(hidden)]
+    pub fn resting(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
+        self.stored_state(protocol, node)
     }
 }
 
@@ -214,7 +218,7 @@ impl Engine for Compiled {
         let mut out = Outbox::default();
         self.node.tick(&input.args, &mut out)?;
         if let Some((_, rule)) = out.lost.take().filter(|_| self.insists) {
-            return Err(Broken { message: crate::engine::no_value(rule) });
+            return Err(Broken { message: crate::engine::arithmetic_error(rule) });
         }
         if let Some(fired) = &self.fired {
             self.node.fired().into_iter().for_each(|rule| fired[rule as usize].store(true, Relaxed));
@@ -226,7 +230,7 @@ impl Engine for Compiled {
     }
 
     fn resting(&self) -> Facts {
-        self.shapes.resting(&self.protocol, &*self.node)
+        self.shapes.stored_state(&self.protocol, &*self.node)
     }
 
     fn fork(&self) -> Box<dyn Engine> {

@@ -46,7 +46,7 @@ pub struct Outcome {
     /// The fixpoint (*now*): the rows of all named relations of the role, both events and state. Empty relations and
     /// `RelationKind::Instances` are omitted.
     pub facts: Facts,
-    /// The messages sent, each with a count. The interpreter reports the number of derivations (up to [`MANY`]), which
+    /// The messages sent, each with a count. The interpreter reports the number of derivations (up to [`MAX_DERIVATIONS`]), which
     /// bounds the number of copies that may arrive. Other engines report the number of copies that they sent.
     pub sent: BTreeMap<Sent, u32>,
     /// Responses to requests.
@@ -131,7 +131,7 @@ pub trait Engine {
         false
     }
 
-    /// Makes a tick fail on an arithmetic error ([`no_value`]). The interpreter does not detect these errors, and the
+    /// Makes a tick fail on an arithmetic error ([`arithmetic_error`]). The interpreter does not detect these errors, and the
     /// executor does not detect them in views and sums.
     fn insist(&mut self) {}
 }
@@ -150,9 +150,11 @@ pub fn endless(relation: &str, rows: usize) -> Broken {
 }
 
 /// The message for a rule that dropped a match because of an arithmetic error. `rule` is the rule's location.
-pub fn no_value(rule: &str) -> String {
+pub fn arithmetic_error(rule: &str) -> String {
     format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
 }
+#[doc(hidden)]
+pub use self::arithmetic_error as no_value;
 
 /// Whether a tick failed with [`endless`].
 pub fn is_endless(broken: &Broken) -> bool {
@@ -200,7 +202,8 @@ pub fn difference(
 
 /// Checks that each derived message is sent, with at most as many copies as it has derivations.
 fn sent(ways: &BTreeMap<Sent, u32>, found: &BTreeMap<Sent, u32>) -> Option<String> {
-    let permitted = |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MANY);
+    let permitted =
+        |m: &Sent, copies: u32| ways.get(m).is_some_and(|n| copies <= *n || *n == MAX_DERIVATIONS);
     let missing = ways.keys().any(|m| !found.contains_key(m));
     let wrong = missing || found.iter().any(|(m, copies)| !permitted(m, *copies));
     wrong.then(|| format!("sent: expected (with derivation counts) {ways:?}, found {found:?}"))
@@ -233,7 +236,9 @@ pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
 }
 
 /// Derivations are counted up to this number, since a recursive event has infinitely many.
-pub const MANY: u32 = 8;
+pub const MAX_DERIVATIONS: u32 = 8;
+#[doc(hidden)]
+pub use self::MAX_DERIVATIONS as MANY;
 
 /// For each rule, whether it has ever fired.
 pub type Fired = std::sync::Arc<[std::sync::atomic::AtomicBool]>;

@@ -2,16 +2,18 @@
 
 /// A random number generator (SplitMix64).
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct Rng(u64);
+#[doc(hidden)]
+pub use self::Rng as Dice;
 
-impl Dice {
+impl Rng {
     /// A generator that starts from a seed.
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+    pub fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
     /// Creates the generator for the independent stream `n` of `seed`.
-    pub fn part(seed: u64, n: u64) -> Dice {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ n.wrapping_mul(0xd1b5_4a32_d192_ed03));
+    pub fn part(seed: u64, n: u64) -> Rng {
+        let mut dice = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ n.wrapping_mul(0xd1b5_4a32_d192_ed03));
         dice.word();
         dice
     }
@@ -40,8 +42,10 @@ impl Dice {
     }
 }
 
-/// A compatibility path for [`Dice`], which programs written for release 9982fdd5 use.
+/// A compatibility path for [`Rng`], which programs written for release 9982fdd5 use.
 #[doc(hidden)]
 pub mod dice {
-    pub use super::Dice;
+    #[doc(hidden)]
+    pub use self::Rng as Dice;
+    pub use super::Rng;
 }

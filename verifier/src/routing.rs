@@ -3,7 +3,7 @@
 //! An [engine](crate::engine) reports only the *instance* that a message goes to. Code that runs several nodes uses
 //! this module to map that instance to nodes.
 
-use anabranch_core::node::{Env, Layout, Leaves, NodeIndex, RoleInfo, Seat, partition_of};
+use anabranch_core::node::{Env, Layout, Leaves, NodeIndex, NodePosition, RoleInfo, partition_of};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Expr, Protocol, RelId, Routing};
 
@@ -64,7 +64,7 @@ pub fn receivers(
     if instance >= layout.roles[role.index()].instances {
         return Vec::new();
     }
-    let seat = |partition| Seat { role: role.0 as u16, instance, partition };
+    let seat = |partition| NodePosition { role: role.0 as u16, instance, partition };
     partitions(protocol, leaves, layout, rel, row, parting)
         .into_iter()
         .map(|p| layout.index(seat(p)))
@@ -87,7 +87,7 @@ fn value(
     let fits = |name: &String| of(name).unwrap_or_else(|| panic!("`{name}` is no column of {row:?}"));
     let values: Vec<Value> = e.vars.iter().map(fits).collect();
     // A routing expression reads only the row's columns, so any environment will do.
-    let seat = Seat { role: 0, instance: 0, partition: 0 };
+    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: layout.clone(), seat, params: Default::default() };
     leaves.eval(e.leaf.0, &values, &env)
 }

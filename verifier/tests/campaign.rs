@@ -5,7 +5,7 @@
 use anabranch_campaigns::campaign::faults::Fault;
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_campaigns::campaign::script::{Script, Step};
-use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
+use anabranch_campaigns::campaign::{Options, campaign, executor, inject};
 use anabranch_core::value::Value;
 use anabranch_verifier::engine::{ROWS, is_endless};
 
@@ -171,7 +171,7 @@ fn executor_and_interpreter_agree() {
 #[test]
 fn injected_bugs_are_detected() {
     let options = Options { programs: 3000, seed: 1, ..Options::default() };
-    let results = plant(Fault::ALL, &options);
+    let results = inject(Fault::ALL, &options);
     let missed: Vec<Fault> = results.iter().filter(|p| p.noticed.is_none()).map(|p| p.fault).collect();
     assert!(missed.is_empty(), "not noticed: {missed:?}");
 }

@@ -3,7 +3,7 @@
 
 use crate::Result;
 use anabranch::core::host::client::Client;
-use anabranch::core::host::{Config, Host, Outside, Sock};
+use anabranch::core::host::{Config, Environment, Host, Sock};
 use anabranch::core::node::{Batch, Ids, Layout, Node, NodeIndex, Protocol, Setup};
 use anabranch_measure::{Shape, Workload};
 use std::cell::RefCell;
@@ -71,7 +71,7 @@ struct Network {
     dialled: Vec<(u32, Pipe)>,
 }
 
-impl Outside for Network {
+impl Environment for Network {
     type Sock = Pipe;
     type Error = io::Error;
 

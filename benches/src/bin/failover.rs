@@ -174,7 +174,7 @@ impl Run {
     fn load(&mut self, length: Duration) -> Result<Vec<Instant>> {
         let (until, mut answers, mut done) = (Instant::now() + length, Vec::new(), Vec::new());
         while Instant::now() < until {
-            while self.client.open() < self.clients && !self.client.clogged() {
+            while self.client.open() < self.clients && !self.client.is_backlogged() {
                 let request = self.workload.nth(self.next);
                 self.client.submit(request.tag, &request.args, request.route, self.next);
                 self.next += 1;

@@ -176,7 +176,7 @@ fn drawn(all: &[Curves]) -> String {
             MODES.iter().enumerate().map(|(mode, (_, name))| (name.to_string(), points(mode).collect()));
         Chart { x: "services".into(), y, lines: lines.collect() }
     };
-    chart::drawn(&all.iter().zip(DELAYS).map(chart).collect::<Vec<_>>())
+    chart::to_svg(&all.iter().zip(DELAYS).map(chart).collect::<Vec<_>>())
 }
 
 /// Kills the second of four services, while 16 closed-loop clients send requests through all four.

@@ -1,7 +1,9 @@
 //! Generates the code that reads rows: loops over an index, filters and variable bindings.
 
 use super::context::{Cx, slot};
-use super::storage::{Door, Kind, Physical, Shape, chain_field, event_field, field, group_columns, tuple};
+use super::storage::{
+    AccessPath, Kind, Physical, Shape, chain_field, event_field, field, group_columns, tuple,
+};
 use anabranch_lang::plan::{Access, Class, Col, IndexIx, RelIx, Variable, Version, ViewKind};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
@@ -126,13 +128,19 @@ impl Cx<'_> {
             }
             (Shape::State { .. }, Version::Old) => self.old_rows(rel, index, known),
             (Shape::State { .. }, Version::Now | Version::Work) => {
-                self.door(rel, stored.door(relation, index), known, version == Version::Work)
+                self.rows_by_path(rel, stored.access_path(relation, index), known, version == Version::Work)
             }
         }
     }
 
     /// The candidate rows of a state relation, read through the access path `door`.
-    pub fn door(&self, rel: RelIx, door: Door<'_>, known: &[(usize, TokenStream)], work: bool) -> Candidates {
+    pub fn rows_by_path(
+        &self,
+        rel: RelIx,
+        door: AccessPath<'_>,
+        known: &[(usize, TokenStream)],
+        work: bool,
+    ) -> Candidates {
         let relation = self.rel(rel);
         let arity = relation.columns.len();
         let (k, s, t) = (self.fresh("k"), self.fresh("s"), self.fresh("t"));
@@ -163,7 +171,7 @@ impl Cx<'_> {
                 .collect()
         };
         match door {
-            Door::Index(p) => {
+            AccessPath::Index(p) => {
                 let (key, storage) = (key_of(known, &p.prefix), name(p));
                 let prelude = quote!(let #k = #key;);
                 let columns = place(p, &k, &s);
@@ -192,7 +200,7 @@ impl Cx<'_> {
                 };
                 Candidates { kind, columns, covered }
             }
-            Door::Under(p, length) => {
+            AccessPath::Under(p, length) => {
                 let (head, tail) = p.prefix.split_at(length);
                 let (key, storage) = (key_of(known, head), name(p));
                 let column = |c: usize| {
@@ -214,7 +222,7 @@ impl Cx<'_> {
                     covered: head.to_vec(),
                 }
             }
-            Door::Scan(p) => {
+            AccessPath::Scan(p) => {
                 let storage = name(p);
                 Candidates {
                     columns: place(p, &k, &s),
@@ -232,7 +240,7 @@ impl Cx<'_> {
                     covered: vec![],
                 }
             }
-            Door::Computed => {
+            AccessPath::Computed => {
                 let all: Vec<usize> = (0..arity).collect();
                 let key = key_of(known, &all);
                 let condition = self.computed(rel, &k);
@@ -242,7 +250,7 @@ impl Cx<'_> {
                     covered: all,
                 }
             }
-            Door::CountedRow => {
+            AccessPath::CountedRow => {
                 let (counts, all) = (field("c", rel), (0..arity).collect::<Vec<_>>());
                 let key = key_of(known, &all);
                 Candidates {
@@ -254,7 +262,7 @@ impl Cx<'_> {
                     covered: all,
                 }
             }
-            Door::CountedScan => {
+            AccessPath::CountedScan => {
                 let counts = field("c", rel);
                 Candidates {
                     kind: Loop::For {
@@ -266,7 +274,7 @@ impl Cx<'_> {
                     covered: vec![],
                 }
             }
-            Door::Group => {
+            AccessPath::Group => {
                 let groups = field("g", rel);
                 let Class::View { kind: ViewKind::Aggregate(spec), .. } = &relation.class else {
                     unreachable!("only aggregated views have groups")
@@ -287,7 +295,7 @@ impl Cx<'_> {
                     covered: group_columns(relation).expect("plain"),
                 }
             }
-            Door::GroupScan => {
+            AccessPath::GroupScan => {
                 let groups = field("g", rel);
                 Candidates {
                     kind: Loop::For {

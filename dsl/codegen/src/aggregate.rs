@@ -172,8 +172,11 @@ impl Cx<'_> {
                     let number = format_ident!("__number{j}");
                     return quote!(let #name = &#number;);
                 }
-                let lost =
-                    if matches!(f.function, F::Sum | F::FirstGap) { self.give_up(true) } else { quote!() };
+                let lost = if matches!(f.function, F::Sum | F::FirstGap) {
+                    self.abandon_match(true)
+                } else {
+                    quote!()
+                };
                 let value = self.result_of(f, j, &lost);
                 quote!(let #name = &{ #value };)
             });

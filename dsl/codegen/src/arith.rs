@@ -4,7 +4,7 @@
 //! types and reports the same errors as without the check.
 
 use super::context::begin;
-use anabranch_lang::expr::{METHODS, calculates, may_fail};
+use anabranch_lang::expr::{METHODS, is_call_free, may_fail};
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::parse::{ParseStream, Parser};
@@ -21,7 +21,7 @@ pub fn guarded(tokens: &TokenStream, exit: &TokenStream) -> Option<TokenStream> 
     let mut expr = syn::parse2::<Expr>(tokens.clone()).ok()?;
     let mut words = std::collections::BTreeSet::new();
     anabranch_lang::expr::idents(tokens, &mut words);
-    let (calls, keeps) = (!calculates(tokens), words.contains("let") || words.contains("mut"));
+    let (calls, keeps) = (!is_call_free(tokens), words.contains("let") || words.contains("mut"));
     let writes = words.iter().any(|word| word == "mut" || word.ends_with("_mut"));
     let mut guards = Guards { exit, closures: 0, calls, keeps, writes, found: false };
     guards.visit_expr_mut(&mut expr);
@@ -66,7 +66,7 @@ fn is_place(expr: &Expr) -> bool {
         Expr::Field(e) => is_place(&e.base),
         Expr::Paren(e) => is_place(&e.expr),
         Expr::Unary(e) => matches!(e.op, syn::UnOp::Deref(_)) && is_place(&e.expr),
-        Expr::Index(e) => is_place(&e.expr) && calculates(&e.index.to_token_stream()),
+        Expr::Index(e) => is_place(&e.expr) && is_call_free(&e.index.to_token_stream()),
         _ => false,
     }
 }

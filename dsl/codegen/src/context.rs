@@ -154,7 +154,7 @@ impl<'a> Cx<'a> {
         quote!(let __w = #weight; #code)
     }
     /// Generates code that abandons the current match, and records the error if `counted`. Empty outside a match.
-    pub fn give_up(&self, counted: bool) -> TokenStream {
+    pub fn abandon_match(&self, counted: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
         let count = counted.then(|| match self.weighted.get() {
             true => quote!(self.__lost.weigh(#place, __w);),

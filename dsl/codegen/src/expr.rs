@@ -112,7 +112,7 @@ impl Cx<'_> {
         let holes: Vec<_> = holes.collect();
         let place = begin(&expr.tokens.0);
         // Initial values of variables are constants, and belong to no match.
-        let lost = if may_fail(&tokens) { self.give_up(!early) } else { quote!() };
+        let lost = if may_fail(&tokens) { self.abandon_match(!early) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
         // Evaluate holes first, because their lookups may use names that the bindings shadow.
         let value = |tokens: TokenStream| {

@@ -11,7 +11,7 @@
 //! - one of them is wide, since each key reserves space for a row of every table.
 
 use super::context::Cx;
-use super::storage::{Accumulator, Door, Kind, Physical, Place, Shape, Stored, tuple};
+use super::storage::{AccessPath, Accumulator, Kind, Physical, Place, Shape, Stored, tuple};
 use anabranch_lang::plan::{
     Access, Class, Col, Emit, Op, PExpr, Pipeline, RelIx, RolePlan, Slot, Source, Start, Step,
 };
@@ -57,7 +57,7 @@ fn candidates(plan: &RolePlan, stored: &[Stored]) -> BTreeSet<RelIx> {
         });
         for (rel, index) in operations(p).map(|a| (a.rel, a.index)).chain(deletions) {
             if found.contains(&rel)
-                && matches!(stored[rel.index()].door(plan.relation(rel), index), Door::Scan(_))
+                && matches!(stored[rel.index()].access_path(plan.relation(rel), index), AccessPath::Scan(_))
             {
                 found.remove(&rel);
             }

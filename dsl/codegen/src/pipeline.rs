@@ -3,7 +3,7 @@
 use super::access::field_ref;
 use super::context::{Cx, begin, slot, slot_span, sure_type};
 use super::heads::Mode;
-use super::storage::{Accumulator, Door, Kind, Shape, event_field, field};
+use super::storage::{AccessPath, Accumulator, Kind, Shape, event_field, field};
 use anabranch_lang::plan::lower::is_event;
 use anabranch_lang::plan::{
     Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Tail,
@@ -67,8 +67,8 @@ impl Cx<'_> {
             Shape::Instances(_) => true,
             Shape::Event { .. } => false,
             Shape::State { .. } if a.version != Version::Now => a.version == Version::Old,
-            Shape::State { .. } => match stored.door(relation, a.index) {
-                Door::Index(p) => match p.kind {
+            Shape::State { .. } => match stored.access_path(relation, a.index) {
+                AccessPath::Index(p) => match p.kind {
                     Kind::Set => true,
                     Kind::Map => p.rest.iter().all(|&c| self.is_copy(&relation.columns[c])),
                     _ => false,
@@ -203,9 +203,12 @@ impl Cx<'_> {
                 let known = [];
                 let rows = match &stored.shape {
                     Shape::Instances(_) => self.candidates(rel, Version::Now, IndexIx(0), &known),
-                    _ => {
-                        self.door(rel, stored.scan().expect("a scanned relation has storage"), &known, false)
-                    }
+                    _ => self.rows_by_path(
+                        rel,
+                        stored.scan().expect("a scanned relation has storage"),
+                        &known,
+                        false,
+                    ),
                 };
                 let columns = &rows.columns;
                 rows.open(quote!(let #row = &(#(::core::clone::Clone::clone(#columns),)*); #body))

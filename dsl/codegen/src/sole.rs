@@ -12,7 +12,7 @@ use proc_macro2::TokenStream;
 use quote::quote;
 
 /// A late deletion: a pipeline that only deletes the table rows named by an event's rows.
-pub struct Late {
+pub struct LateDeletion {
     /// The event that requests the deletions.
     pub event: RelIx,
     /// For each table column that is given a value, the event's column that supplies it.
@@ -40,7 +40,7 @@ fn tests_deleted_row(op: &Op, table: RelIx, args: &[Option<PExpr>]) -> bool {
 impl Cx<'_> {
     /// Returns the late deletion that a pipeline amounts to, if any. The keys then stay in the event until deletions
     /// are applied. The table only grows until then, so no earlier existence test is needed.
-    pub fn deletes_late(&self, p: &Pipeline) -> Option<Late> {
+    pub fn deletes_late(&self, p: &Pipeline) -> Option<LateDeletion> {
         let (Start::Rows { rel: event, source: Source::All, cols }, [tail]) = (&p.start, &p.tails[..]) else {
             return None;
         };
@@ -58,7 +58,7 @@ impl Cx<'_> {
         });
         let from = from.collect::<Option<Vec<_>>>()?;
         let at_once = self.whole_rows(*table, &columns) || self.delete_groups(*table, &columns).is_some();
-        at_once.then_some(Late { event: *event, from, table: *table, by: (index.0, columns) })
+        at_once.then_some(LateDeletion { event: *event, from, table: *table, by: (index.0, columns) })
     }
     /// Whether `columns` are all columns of a table that has no key.
     pub fn whole_rows(&self, table: RelIx, columns: &[usize]) -> bool {
@@ -87,7 +87,7 @@ impl Cx<'_> {
         quote!(let mut __again: __core::store::EventSet<#row_ty> = #rows.collect();)
     }
     /// All late deletions of the plan.
-    pub fn late_deletions(&self) -> Vec<Late> {
+    pub fn late_deletions(&self) -> Vec<LateDeletion> {
         let run = self.plan.steps.iter().filter_map(|step| match step {
             Step::Run(pipelines) => Some(pipelines),
             _ => None,
@@ -95,7 +95,7 @@ impl Cx<'_> {
         run.flatten().filter_map(|p| self.deletes_late(p)).collect()
     }
     /// Runs `each` for every row of the event, with the key to delete bound to `name`.
-    pub fn for_late(&self, late: &Late, name: &TokenStream, each: &TokenStream) -> TokenStream {
+    pub fn for_late(&self, late: &LateDeletion, name: &TokenStream, each: &TokenStream) -> TokenStream {
         let events = event_field(late.event);
         let slice = match self.store(late.event).shape {
             Shape::Event { set: true } => quote!(.as_slice()),
@@ -119,7 +119,7 @@ impl Cx<'_> {
     /// Whether only tracing can observe that a view loses rows while a tick's deletions are applied. This holds if the
     /// view stores no rows, the same is true of the views derived from it, and it gains no rows in that phase that a
     /// deletion might have to retract.
-    pub fn loses_unnoticed(&self, view: RelIx) -> bool {
+    pub fn deletions_are_unobserved(&self, view: RelIx) -> bool {
         let relation = self.rel(view);
         let kept = match &self.store(view).shape {
             Shape::State { accumulator: Accumulator::Sizes | Accumulator::Pending, indexes } => {
@@ -134,7 +134,7 @@ impl Cx<'_> {
                 && p.tails.iter().all(|t| match &t.emit {
                     Emit::Row { rel, .. } => {
                         super::storage::only_delta(self.plan, *rel).is_some_and(|(of, _)| of == view)
-                            && self.loses_unnoticed(*rel)
+                            && self.deletions_are_unobserved(*rel)
                     }
                     _ => false,
                 })
@@ -151,11 +151,11 @@ impl Cx<'_> {
     }
     /// Whether a table's rows are only ever deleted in whole groups of its first index. During deletions, the size of a
     /// group can then only drop to zero.
-    pub fn goes_by_groups(&self, table: RelIx) -> bool {
+    pub fn is_deleted_by_groups(&self, table: RelIx) -> bool {
         let Shape::State { indexes, .. } = &self.store(table).shape else { return false };
         let Some(first) = indexes.first() else { return false };
         matches!(first.kind, Kind::Multi | Kind::Ranges)
-            && self.goes_for_good(table)
+            && self.deletions_are_final(table)
             && self.deleted(table).iter().all(|(_, columns)| *columns == first.prefix)
     }
 }

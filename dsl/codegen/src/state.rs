@@ -54,7 +54,7 @@ impl Cx<'_> {
     ) -> Option<TokenStream> {
         let stored = self.store(rel);
         let rows = match &stored.shape {
-            Shape::State { .. } => self.door(rel, stored.scan()?, &[], false),
+            Shape::State { .. } => self.rows_by_path(rel, stored.scan()?, &[], false),
             _ => self.candidates(
                 rel,
                 anabranch_lang::plan::Version::Now,
@@ -149,12 +149,12 @@ impl Cx<'_> {
     }
     /// Whether a deleted row of a table cannot return in the same tick. Only `<+` or a lattice merge could bring it
     /// back.
-    pub fn goes_for_good(&self, rel: RelIx) -> bool {
+    pub fn deletions_are_final(&self, rel: RelIx) -> bool {
         !self.rel(rel).columns.iter().any(|c| c.lattice.is_some()) && !self.scheduled(rel)
     }
     /// Releases the timer handles in a value that was removed from the first index.
     fn drop_handles(&self, rel: RelIx, p: &Physical, value: &TokenStream) -> TokenStream {
-        let gone = if self.goes_for_good(rel) { quote!(cease) } else { quote!(minus) };
+        let gone = if self.deletions_are_final(rel) { quote!(cease) } else { quote!(minus) };
         let all = p.handles.iter().enumerate().map(|(i, a)| {
             let (queue, i) = (field("timer", a.timer), syn::Index::from(p.rest.len() + i));
             quote!(self.#queue.#gone(#value.#i);)
@@ -583,7 +583,7 @@ impl Cx<'_> {
                 let sizes = self.sizes_of(rel).map(|view| {
                     let group = quote!(::core::clone::Clone::clone(&__key));
                     let sized = self.sized(view, group, quote!(__group.len() as u64), quote!(0));
-                    match self.loses_unnoticed(view) && self.goes_by_groups(rel) {
+                    match self.deletions_are_unobserved(view) && self.is_deleted_by_groups(rel) {
                         true => quote!(if self.__trace { #sized }),
                         false => sized,
                     }

@@ -114,7 +114,7 @@ pub enum Accumulator {
 
 /// An access path: the physical operation that implements an access to a relation's index.
 #[derive(Clone, Debug)]
-pub enum Door<'a> {
+pub enum AccessPath<'a> {
     /// A lookup in an index.
     Index(&'a Physical),
     /// The rows of a split table under a key of its shared map. The number is the length of that key.
@@ -257,28 +257,28 @@ impl Stored {
     }
 
     /// The access path for an access by `index`.
-    pub fn door(&self, relation: &Relation, index: IndexIx) -> Door<'_> {
+    pub fn access_path(&self, relation: &Relation, index: IndexIx) -> AccessPath<'_> {
         let Shape::State { accumulator, indexes } = &self.shape else { unreachable!("only state has doors") };
         if self.computed {
-            return Door::Computed;
+            return AccessPath::Computed;
         }
         let columns = &relation.indexes[index.index()].columns;
         let member = columns.len() == relation.columns.len();
         if let Some(exact) = indexes.iter().find(|p| p.prefix == *columns && !p.prefix.is_empty()) {
-            return Door::Index(exact);
+            return AccessPath::Index(exact);
         }
         if let (true, Some(one)) = (columns.is_empty(), indexes.iter().find(|p| p.kind == Kind::One)) {
-            return Door::Index(one);
+            return AccessPath::Index(one);
         }
         if !self.self_probed {
             match accumulator {
-                Accumulator::Counted | Accumulator::GroupsCounted if member => return Door::CountedRow,
+                Accumulator::Counted | Accumulator::GroupsCounted if member => return AccessPath::CountedRow,
                 Accumulator::Counted | Accumulator::GroupsCounted if columns.is_empty() => {
-                    return Door::CountedScan;
+                    return AccessPath::CountedScan;
                 }
-                Accumulator::Groups if columns.is_empty() => return Door::GroupScan,
+                Accumulator::Groups if columns.is_empty() => return AccessPath::GroupScan,
                 Accumulator::Groups if group_columns(relation).as_deref() == Some(columns) => {
-                    return Door::Group;
+                    return AccessPath::Group;
                 }
                 _ => {}
             }
@@ -291,23 +291,23 @@ impl Stored {
             && known(&first.prefix[..*key])
             && part.is_none_or(|part| part.prefix.len() < *key)
         {
-            return Door::Under(first, *key);
+            return AccessPath::Under(first, *key);
         }
         if let Some(part) = part
             && (!part.prefix.is_empty() || part.kind == Kind::One || member)
         {
-            return Door::Index(part);
+            return AccessPath::Index(part);
         }
-        Door::Scan(indexes.first().expect("a probed relation has storage"))
+        AccessPath::Scan(indexes.first().expect("a probed relation has storage"))
     }
 
     /// The access path that enumerates all rows, if there is one.
-    pub fn scan(&self) -> Option<Door<'_>> {
+    pub fn scan(&self) -> Option<AccessPath<'_>> {
         let Shape::State { accumulator, indexes } = &self.shape else { return None };
         match (indexes.first(), accumulator) {
-            (Some(first), _) => Some(Door::Scan(first)),
-            (None, Accumulator::Counted | Accumulator::GroupsCounted) => Some(Door::CountedScan),
-            (None, Accumulator::Groups) => Some(Door::GroupScan),
+            (Some(first), _) => Some(AccessPath::Scan(first)),
+            (None, Accumulator::Counted | Accumulator::GroupsCounted) => Some(AccessPath::CountedScan),
+            (None, Accumulator::Groups) => Some(AccessPath::GroupScan),
             _ => None,
         }
     }
@@ -684,7 +684,7 @@ mod tests {
             let rules = format!("table {table}; out(x) @ me <~ d(x), {row};");
             let scanned = ask(&rules, "t", |cx, t| {
                 let last = cx.rel(t).indexes.len() - 1;
-                matches!(cx.store(t).door(cx.rel(t), IndexIx(last as u32)), Door::Scan(_))
+                matches!(cx.store(t).access_path(cx.rel(t), IndexIx(last as u32)), AccessPath::Scan(_))
             });
             assert!(!scanned, "{table}");
         }

@@ -320,7 +320,7 @@ pub fn branches(tokens: &TokenStream) -> bool {
 }
 
 /// Whether an expression uses only operators and calls nothing, so that it is safe to evaluate again.
-pub fn calculates(tokens: &TokenStream) -> bool {
+pub fn is_call_free(tokens: &TokenStream) -> bool {
     let all: Vec<TokenTree> = tokens.clone().into_iter().collect();
     all.iter().enumerate().all(|(i, token)| match token {
         TokenTree::Group(g) => {
@@ -336,12 +336,14 @@ pub fn calculates(tokens: &TokenStream) -> bool {
                 }
                 Some(_) => true,
             };
-            !called && g.delimiter() == Delimiter::Parenthesis && calculates(&g.stream())
+            !called && g.delimiter() == Delimiter::Parenthesis && is_call_free(&g.stream())
         }
         TokenTree::Punct(p) => p.as_char() != '?',
         TokenTree::Ident(_) | TokenTree::Literal(_) => true,
     })
 }
+#[doc(hidden)]
+pub use self::is_call_free as calculates;
 
 /// Collects all identifiers in tokens, and those that a format string may capture.
 pub fn idents(tokens: &TokenStream, out: &mut BTreeSet<String>) {
@@ -363,7 +365,7 @@ mod tests {
 
     #[test]
     fn a_comparison_is_no_call() {
-        let only = |text: &str| calculates(&text.parse().unwrap());
+        let only = |text: &str| is_call_free(&text.parse().unwrap());
         assert!(only("x > (x - 2)") && only("x >> (y - 1)") && !only("f::<u8>(x - 1)"));
     }
 
@@ -382,7 +384,7 @@ mod tests {
 
     #[test]
     fn calculates_rejects_calls_and_indexing() {
-        let calculates = |text: &str| calculates(&text.parse().expect("tokens"));
+        let calculates = |text: &str| is_call_free(&text.parse().expect("tokens"));
         assert!(calculates("(a + b) * 2 > c.0 && !(d || e != f)"));
         for text in
             ["f(a) + 1", "a.len() + 1", "matches!(a, 1)", "f::<u8>(a)", "xs[0]", "{ a + 1 }", "a? + 1"]

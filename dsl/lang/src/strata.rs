@@ -9,7 +9,7 @@
 //! connected components in an order of evaluation.
 
 use crate::components::components;
-use crate::expr::{branches, calculates, may_fail};
+use crate::expr::{branches, is_call_free, may_fail};
 use crate::ir::query::{body_exprs, body_vars, expr_vars, has_aggregate, head_exprs, holes};
 use crate::ir::summary::{Generated, Mention, mentions};
 use crate::ir::{
@@ -151,7 +151,7 @@ fn with_rules<'p, 'r>(
 ) -> Cow<'r, [Literal]> {
     let mut body = Cow::Borrowed(body);
     for other in block.filter(|r| !std::ptr::eq(*r, rule)) {
-        let guards = guarding(other);
+        let guards = fallible_prefix_exprs(other);
         let (Some(last), Some((_, prefix))) = (guards.last(), other.on) else { continue };
         let conditions =
             other.body[prefix..].iter().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None });
@@ -164,7 +164,7 @@ fn with_rules<'p, 'r>(
 }
 
 /// The expressions that a rule of an `on` block computes from the prefix alone, and that may cause an arithmetic error.
-pub fn guarding(rule: &Rule) -> Vec<&Expr> {
+pub fn fallible_prefix_exprs(rule: &Rule) -> Vec<&Expr> {
     let Some((_, n)) = rule.on else { return Vec::new() };
     // Once a rule reads another relation, later errors cancel only that rule.
     let (bound, own) = (body_vars(&rule.body[..n]), &rule.body[n..]);
@@ -176,10 +176,12 @@ pub fn guarding(rule: &Rule) -> Vec<&Expr> {
     }
     all.retain(|e| {
         let told = e.holes.is_empty() && e.vars.iter().all(|v| bound.iter().any(|b| b.name == *v));
-        told && may_fail(&e.tokens.0) && calculates(&e.tokens.0)
+        told && may_fail(&e.tokens.0) && is_call_free(&e.tokens.0)
     });
     all
 }
+#[doc(hidden)]
+pub use self::fallible_prefix_exprs as guarding;
 
 /// Whether a rule uses a lattice column other than in a monotone comparison.
 fn reads_exactly(p: &Protocol, atom: &Atom, head: &Head, body: &[Literal]) -> bool {

@@ -3,7 +3,7 @@
 use anabranch::Data;
 use anabranch::core::node::Layout;
 use anabranch::core::value::Value;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{Options, must_pass};
 use anabranch_verifier::sim::{Tester, Workload};
 use ledger::Op;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Generates a request on four accounts, some of which may never be opened. Keys are occasionally reused.
-fn ask(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
-    let account = |dice: &mut Dice| ["ada", "bob", "eve", "kim"][dice.below(4)].to_string();
+fn ask(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
+    let account = |dice: &mut Rng| ["ada", "bob", "eve", "kim"][dice.below(4)].to_string();
     let (from, to) = (account(dice), account(dice));
     let n = dice.below(20) as i64;
     let op = match dice.below(if number < 12 { 6 } else { 12 }) {

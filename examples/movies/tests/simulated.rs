@@ -1,7 +1,7 @@
 //! Runs the real workflow functions in deterministic simulation, with many reviews while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
-use anabranch_workflows_testing::{Ask, Told, Worlds};
+use anabranch_workflows_testing::{Ask, Simulations, Told};
 use movies::films::{self, ADD_MOVIE, Movie};
 use movies::reviews::{self, Rating};
 use movies::{Draft, REVIEW, REVIEW_APART, functions, users};
@@ -92,10 +92,10 @@ fn check(told: &Told<'_>) -> Result<(), String> {
 
 #[test]
 fn a_review_appears_everywhere_or_nowhere() {
-    Worlds::new(all_functions(), |_, n| ask(REVIEW, n), check).pass(6);
+    Simulations::new(all_functions(), |_, n| ask(REVIEW, n), check).pass(6);
 }
 
 #[test]
 fn without_a_transaction_it_is_seen_in_one_place_and_not_in_another() {
-    Worlds::new(all_functions(), |_, n| ask(REVIEW_APART, n), check).fail(300);
+    Simulations::new(all_functions(), |_, n| ask(REVIEW_APART, n), check).fail(300);
 }

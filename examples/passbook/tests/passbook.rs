@@ -1,6 +1,6 @@
 //! The office crashes repeatedly. The passbook must roll back exactly the sales that the office lost.
 
-use anabranch::client::{CallError, Client, Participant, Undone};
+use anabranch::client::{CallError, Client, Participant, RolledBack};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
@@ -57,7 +57,7 @@ fn the_passbook_rolls_back_with_the_office() {
             assert!(kept, "{certain:?} was certain, and now it is {sold:?}");
             match outcome {
                 Ok(seat) => assert!(sold.contains_key(&seat.expect("drawn"))),
-                Err(Undone) => {
+                Err(RolledBack) => {
                     assert!(dies, "nobody had died");
                     undone += 1;
                 }

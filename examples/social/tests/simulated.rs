@@ -1,7 +1,7 @@
 //! Runs the real workflow functions in deterministic simulation, with many posts while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
-use anabranch_workflows_testing::{Ask, Told, Worlds};
+use anabranch_workflows_testing::{Ask, Simulations, Told};
 use social::graph::FOLLOW;
 use social::posts::{self, Post, Timeline};
 use social::{Draft, POST, POST_APART, functions};
@@ -83,10 +83,10 @@ fn check(told: &Told<'_>) -> Result<(), String> {
 
 #[test]
 fn a_post_reaches_all_or_nobody() {
-    Worlds::new(all_functions(), |_, n| ask(POST, n), check).pass(6);
+    Simulations::new(all_functions(), |_, n| ask(POST, n), check).pass(6);
 }
 
 #[test]
 fn without_a_transaction_some_read_it_before_others_can() {
-    Worlds::new(all_functions(), |_, n| ask(POST_APART, n), check).fail(300);
+    Simulations::new(all_functions(), |_, n| ask(POST_APART, n), check).fail(300);
 }

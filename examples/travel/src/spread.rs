@@ -3,7 +3,7 @@
 
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
-use anabranch_measure::chart::{Chart, drawn};
+use anabranch_measure::chart::{Chart, to_svg};
 use anabranch_measure::report::median;
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows, protocol};
 use std::error::Error;
@@ -64,7 +64,7 @@ pub async fn measure(picture: Option<&String>) -> Result<(), Box<dyn Error>> {
         charts.push(Chart { x: "steps".into(), y, lines: lines.into() });
     }
     std::fs::remove_dir_all(folder)?;
-    picture.map_or(Ok(()), |file| Ok(std::fs::write(file, drawn(&charts))?))
+    picture.map_or(Ok(()), |file| Ok(std::fs::write(file, to_svg(&charts))?))
 }
 
 async fn start(

@@ -1,7 +1,9 @@
 //! Runs the real workflow functions in deterministic simulation, with many bookings while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
-use anabranch_workflows_testing::{Ask, Dice, Did, Run, Told, Transaction, Worlds, strictly_serializable};
+use anabranch_workflows_testing::{
+    Ask, Operation, Rng, Run, Simulations, Told, Transaction, strictly_serializable,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use travel::money::{Account, cents};
 use travel::stock::{CAPACITY, taken};
@@ -108,27 +110,27 @@ fn check(told: &Told<'_>) -> Result<(), String> {
 
 #[test]
 fn no_room_is_booked_twice_and_no_money_is_made_or_lost() {
-    Worlds::new(all_functions(), |_, n| ask(BOOK, n), check).pass(6);
+    Simulations::new(all_functions(), |_, n| ask(BOOK, n), check).pass(6);
 }
 
 /// A client books, retries the booking, and reads.
 #[test]
 fn a_booking_happens_once_wherever_a_node_crashes() {
-    let ask = |_: &mut Dice, n| match n {
+    let ask = |_: &mut Rng, n| match n {
         0 | 1 => Ask::run(BOOK, "order", trip(0, "Ada", 0)),
         _ => Ask::run(LOOK, "look", 0),
     };
-    let worlds = Worlds::new(all_functions(), ask, check).requests(3).die_at_every_step();
+    let worlds = Simulations::new(all_functions(), ask, check).requests(3).crash_at_every_step();
     println!("{worlds} worlds");
 }
 
 #[test]
 fn without_a_transaction_rooms_are_seen_without_seats() {
-    Worlds::new(all_functions(), |_, n| ask(BOOK_APART, n), check).fail(300);
+    Simulations::new(all_functions(), |_, n| ask(BOOK_APART, n), check).fail(300);
 }
 
 /// Every third request reads a day that the others book until it is full.
-fn rush(book: Workflow<Trip, Outcome>, dice: &mut Dice, n: u32) -> Ask {
+fn rush(book: Workflow<Trip, Outcome>, dice: &mut Rng, n: u32) -> Ask {
     let (key, day) = (format!("order-{n}"), n / 40);
     match n % 3 {
         0 => Ask::run(LOOK, &key, day),
@@ -143,12 +145,12 @@ fn serial(told: &Told<'_>) -> Result<(), String> {
         let maybe = run.result.is_none() || is_booked(&run);
         let Trip { hotel, flight, day, .. } = &run.args;
         let rows = [row(hotel, *day), row(flight, *day)];
-        maybe.then(|| run.did(rows.map(|row| Did::Append(row, run.key.clone())).into()))
+        maybe.then(|| run.did(rows.map(|row| Operation::Append(row, run.key.clone())).into()))
     };
     let looked = |run: Run<u32, Seen>| -> Option<Transaction> {
         let (rooms, seats, ..) = run.result.as_ref()?;
         let read = |(what, taken): (&str, &BTreeMap<u32, String>)| {
-            Did::Read(row(what, run.args), taken.values().cloned().collect())
+            Operation::Read(row(what, run.args), taken.values().cloned().collect())
         };
         let all = HOTELS.into_iter().zip(rooms).chain(FLIGHTS.into_iter().zip(seats));
         Some(run.did(all.map(read).collect()))
@@ -159,10 +161,10 @@ fn serial(told: &Told<'_>) -> Result<(), String> {
 
 #[test]
 fn bookings_are_strictly_serializable_under_full_load() {
-    Worlds::new(all_functions(), |dice, n| rush(BOOK, dice, n), serial).requests(80).pass(10);
+    Simulations::new(all_functions(), |dice, n| rush(BOOK, dice, n), serial).requests(80).pass(10);
 }
 
 #[test]
 fn bookings_without_a_transaction_are_not_serializable() {
-    Worlds::new(all_functions(), |dice, n| rush(BOOK_APART, dice, n), serial).requests(80).fail(300);
+    Simulations::new(all_functions(), |dice, n| rush(BOOK_APART, dice, n), serial).requests(80).fail(300);
 }

@@ -70,5 +70,5 @@ pub fn protocol() -> &'static dyn Protocol {
     });
     // The model that `verify` and transcripts use instead of HTTP: every receiver accepts.
     let post = post.model(|_: (Id, String, String)| Ok(200_u16));
-    equip(webhooks::protocol(), [post.within(Duration::from_secs(10)).at_once(32)])
+    equip(webhooks::protocol(), [post.within(Duration::from_secs(10)).max_concurrent(32)])
 }

@@ -173,7 +173,7 @@ impl Store {
                     row.key.escape_ascii().to_string()
                 ))
             };
-            commands(&row, b"aside", now, |_, op, args| op.has_room(args).map_err(refused))?;
+            commands(&row, b"aside", now, |_, op, args| op.check_size(args).map_err(refused))?;
         }
         self.put_back(all(), now).map_err(|error| {
             Error::other(format!(

@@ -109,9 +109,13 @@ impl Op {
     /// Whether repeating the command can produce a long reply each time, so that the limit on reply size applies.
     /// `SPOP` can, if the set is copied again each time. `Versions` is exempt: its reply is shorter than its request,
     /// and the RESP proxy would parse an error as version numbers.
-    pub fn repeats(self) -> bool {
+    pub fn has_unbounded_reply(self) -> bool {
         (self.reads() && self != Op::Versions)
             || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
+    }
+    #[doc(hidden)]
+    pub fn repeats(self) -> bool {
+        self.has_unbounded_reply()
     }
     /// The arguments that are keys. A command without key arguments applies to the whole keyspace.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
@@ -125,7 +129,7 @@ impl Op {
         args.iter().skip(first).take(most).step_by(step).copied()
     }
     /// Checks the size limits for the keys that the command may write, and for its other arguments.
-    pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
+    pub fn check_size(self, args: &[&[u8]]) -> Result<(), &'static str> {
         let all: usize = args.iter().map(|arg| arg.len()).sum();
         // The sum may be longer than the increment, and a restore must fit the sum and its field into one request.
         let sum = if matches!(self, Op::HIncrBy | Op::HIncrByFloat) { KEY_BYTES } else { 0 };
@@ -143,6 +147,10 @@ impl Op {
         } else {
             Ok(())
         }
+    }
+    #[doc(hidden)]
+    pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
+        self.check_size(args)
     }
     /// For commands with fixed key positions: how many leading arguments may be keys, and the step between keys.
     fn key_places(self) -> (usize, usize) {

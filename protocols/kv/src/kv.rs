@@ -232,8 +232,11 @@ impl Machine for KvStore {
             if !reads {
                 return;
             }
-            let done =
-                if op.repeats() && out.is_long() { Err(TOO_LONG.into()) } else { self.read(op, args, out) };
+            let done = if op.has_unbounded_reply() && out.is_long() {
+                Err(TOO_LONG.into())
+            } else {
+                self.read(op, args, out)
+            };
             if let Err(why) = done {
                 out.error(&why);
             }
@@ -634,7 +637,7 @@ impl KvStore {
             Op::GetEx | Op::SPop | Op::SPopByHash if within && out.is_long() => {
                 self.execute(op, args, &mut Replies::default()).and(Err(TOO_LONG.into()))
             }
-            _ if op.repeats() && out.is_long() => Err(TOO_LONG.into()),
+            _ if op.has_unbounded_reply() && out.is_long() => Err(TOO_LONG.into()),
             _ => self.execute(op, args, out),
         };
         if let Err(why) = done {

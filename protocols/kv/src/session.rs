@@ -157,7 +157,7 @@ impl Session {
         if self.select_refused && op != Op::Time {
             return Err(NO_DATABASE);
         }
-        op.has_room(args)?;
+        op.check_size(args)?;
         // Any shard can respond to `TIME`.
         if self.shards <= 1 || op == Op::Time {
             return Ok(self.chosen.unwrap_or(0));

@@ -259,7 +259,7 @@ fn a_start_at_the_old_address_does_not_fence_a_node_that_has_moved() {
     cluster.crash(vault);
     move_to("127.0.0.9:9".parse().expect("an address"));
     cluster.crash(NodeIndex(0));
-    let untold = |address| Survey::take(protocol.as_ref(), &deployment).move_untold(vault, address);
+    let untold = |address| Survey::take(protocol.as_ref(), &deployment).move_offline(vault, address);
     untold(deployment.addresses().expect("it ran")[0]).expect_err("the desk is there");
     untold(old).expect("logs are there");
     [NodeIndex(0), vault].into_iter().for_each(|node| cluster.restart(node).expect("restart"));

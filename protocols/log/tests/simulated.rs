@@ -5,7 +5,7 @@ use anabranch_core::data::{Bytes, Data};
 use anabranch_core::node::{Layout, Protocol, partition_of};
 use anabranch_core::value::Value;
 use anabranch_log::steps::Entry;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, must_pass};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::{
@@ -128,7 +128,7 @@ const LOGS: [&str; 2] = ["a", "b"];
 
 /// Two logs. Epochs increase during a run, and some writers use an outdated one.
 fn workload(protocol: &'static dyn Protocol) -> Workload {
-    let ask = |dice: &mut Dice, number: u32| {
+    let ask = |dice: &mut Rng, number: u32| {
         let log = Value::str(LOGS[dice.below(2)]);
         let int = |n: usize| Value::Int(n as i128);
         match dice.below(12) {

@@ -91,12 +91,14 @@ impl Counted {
 
 /// The access path to the values.
 #[derive(Clone)]
-pub enum Way {
+pub enum AccessPath {
     /// Directly on the storage, without the shims.
     Plain(Arc<dyn Storage>),
     /// Through transactions.
     Shim(Client),
 }
+#[doc(hidden)]
+pub use self::AccessPath as Way;
 
 /// The header of a value: its writer's time and ID, and all keys that the writer's transaction writes.
 type Stamp = (Version, Vec<String>);
@@ -173,7 +175,7 @@ fn failed(error: impl ToString) -> Error {
 }
 
 /// Runs one transaction. Returns whether it violated read-your-writes, and whether it had a fractured read.
-async fn transaction(way: &Way, load: &Load, keys: &mut Keys) -> Result<(bool, bool), Error> {
+async fn transaction(way: &AccessPath, load: &Load, keys: &mut Keys) -> Result<(bool, bool), Error> {
     let mut beside: Vec<String> = Vec::new();
     while beside.len() < (load.functions * load.writes) as usize {
         let key = keys.draw();
@@ -189,8 +191,8 @@ async fn transaction(way: &Way, load: &Load, keys: &mut Keys) -> Result<(bool, b
     let value = Bytes::from(value);
 
     let open = match way {
-        Way::Plain(storage) => Open::Plain(storage),
-        Way::Shim(client) => Open::Shim(client.begin().await?),
+        AccessPath::Plain(storage) => Open::Plain(storage),
+        AccessPath::Shim(client) => Open::Shim(client.begin().await?),
     };
     let (mut own, mut seen, mut written) = (false, Vec::new(), 0);
     for function in 0..load.functions {
@@ -218,11 +220,11 @@ async fn transaction(way: &Way, load: &Load, keys: &mut Keys) -> Result<(bool, b
 }
 
 /// Runs the workload and counts anomalies. The written keys stay in the storage.
-pub async fn count(way: &Way, load: &Load) -> Result<Counted, Error> {
+pub async fn count(way: &AccessPath, load: &Load) -> Result<Counted, Error> {
     let upto = Keys::weights(load);
     let (clients, started) = (load.clients.max(1), Instant::now());
     // Uses separate keys, because the shims would read a directly written key as version 0.
-    let prefix = if matches!(way, Way::Plain(_)) { "anomalies/plain/" } else { KEYS };
+    let prefix = if matches!(way, AccessPath::Plain(_)) { "anomalies/plain/" } else { KEYS };
     let mut tasks = JoinSet::new();
     for client in 0..clients {
         let (way, load) = (way.clone(), load.clone());

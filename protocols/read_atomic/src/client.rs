@@ -237,9 +237,13 @@ impl Client {
     }
 
     /// Returns the statistics of all shims, or the storage's current error.
-    pub async fn figures(&self) -> Result<Figures, Error> {
+    pub async fn stats(&self) -> Result<Figures, Error> {
         let (commits, kept, superseded, lag) = self.briefly().figures().await?;
         Ok(Figures { commits, kept, superseded, lag: Duration::from_millis(lag) })
+    }
+    #[doc(hidden)]
+    pub async fn figures(&self) -> Result<Figures, Error> {
+        self.stats().await
     }
 
     /// Returns a transaction's status. If its own shim has crashed, another shim looks in the storage.

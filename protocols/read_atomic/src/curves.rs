@@ -1,9 +1,9 @@
 //! Benchmarks of latency and throughput as the workload and the shims' configuration vary.
 
-use crate::anomalies::{Counted, Load, Way, count};
+use crate::anomalies::{AccessPath, Counted, Load, count};
 use crate::client::Error;
 use crate::service::{CACHE, Service};
-use crate::storage::{Patient, Storage};
+use crate::storage::{Retrying, Storage};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use std::sync::Arc;
@@ -76,11 +76,11 @@ pub async fn measure(
     let mut nodes = Chart::new("nodes", "thousands a second that they allow");
     let load = Load { transactions, pause: Duration::ZERO, ..Load::default() };
     // The nodes retry failed operations, so the baseline must too.
-    let plain = Way::Plain(Arc::new(Patient::new(storage.clone())));
+    let plain = AccessPath::Plain(Arc::new(Retrying::new(storage.clone())));
     for _ in 0..rounds {
         for (name, cache) in [("with a cache", CACHE), ("without", 0)] {
             let service = start(storage, 1, cache, true)?;
-            let shim = Way::Shim(service.client().await?);
+            let shim = AccessPath::Shim(service.client().await?);
             for read in 0..=5 {
                 let load = Load { writes: 5 - read, reads: read, ..load.clone() };
                 reads.add(name, read * 20, median(&count(&shim, &load).await?));
@@ -98,7 +98,7 @@ pub async fn measure(
         for n in [1, 2, 4, 8] {
             for (name, collects) in [("old versions deleted", true), ("all kept", false)] {
                 let service = start(storage, n, CACHE, collects)?;
-                let shim = Way::Shim(service.client().await?);
+                let shim = AccessPath::Shim(service.client().await?);
                 let load = Load { transactions: 4 * transactions, clients: 256, ..load.clone() };
                 nodes.add(name, n, allowed(&service, &shim, &load).await?.1 / 1000.0);
             }
@@ -109,7 +109,7 @@ pub async fn measure(
 
 /// Runs the workload. Returns its results, and the transactions per second that the shims could sustain with one CPU
 /// each, estimated from the CPU time of the busiest shim.
-pub async fn allowed(service: &Service, way: &Way, load: &Load) -> Result<(Counted, f64), Error> {
+pub async fn allowed(service: &Service, way: &AccessPath, load: &Load) -> Result<(Counted, f64), Error> {
     let before = service.cpu();
     let counted = count(way, load).await?;
     let busiest = service.cpu().into_iter().zip(before).map(|(now, before)| now.saturating_sub(before)).max();

@@ -116,7 +116,7 @@ async fn condition(client: &Client, versions: Option<&Versions>) -> Result<Answe
     if let Some(why) = versions.and_then(Versions::trouble) {
         return Err(Error::Storage(why));
     }
-    let text = match client.figures().await {
+    let text = match client.stats().await {
         Ok(figures) => told(&figures, versions),
         Err(error @ Error::Storage(_)) => return Err(error),
         Err(_) => "transactions are accepted; the collector, which counts them, does not respond\n".into(),

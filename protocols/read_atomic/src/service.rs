@@ -1,7 +1,7 @@
 //! Runs the shims and the collector, either as threads that share one storage connection, or as separate processes.
 
 use crate::client::{self, Client};
-use crate::storage::{self, Answer, Change, Patient, Storage};
+use crate::storage::{self, Answer, Change, Retrying, Storage};
 use crate::versions::{Versions, protocol};
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
@@ -53,7 +53,7 @@ pub const STORAGE: &str = "ANABRANCH_STORAGE";
 /// if that is `None`, to the URL in [`STORAGE`].
 pub fn processes(url: Option<String>) -> &'static dyn Protocol {
     let storage = Arc::new(Later { url, opened: OnceCell::new() });
-    protocol(&Arc::new(Versions::new(Arc::new(Patient::new(storage)), CACHE)))
+    protocol(&Arc::new(Versions::new(Arc::new(Retrying::new(storage)), CACHE)))
 }
 
 /// A storage that connects on first use. If connecting fails, the next call tries again.
@@ -105,7 +105,7 @@ impl Service {
         cache: usize,
         change: impl FnOnce(Deployment) -> Deployment,
     ) -> Result<Service, StartError> {
-        let versions = Arc::new(Versions::new(Arc::new(Patient::new(storage)), cache));
+        let versions = Arc::new(Versions::new(Arc::new(Retrying::new(storage)), cache));
         let protocol: Arc<dyn Protocol> = Arc::new(protocol(&versions));
         let deployment = change(Deployment::local(protocol.as_ref(), &[shims, 1]));
         Ok(Service { cluster: LocalCluster::start(protocol, deployment)?, versions })

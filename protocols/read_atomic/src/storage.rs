@@ -174,12 +174,14 @@ impl Progress {
 ///
 /// If the retries fail too, it logs that once, and logs again on recovery. Reads, writes and deletions are tracked
 /// separately, because a full storage, for example, still serves reads.
-pub struct Patient {
+pub struct Retrying {
     storage: Arc<dyn Storage>,
     reads: Health,
     writes: Health,
     deletes: Health,
 }
+#[doc(hidden)]
+pub use self::Retrying as Patient;
 
 /// The health of one kind of operation.
 struct Health {
@@ -205,11 +207,11 @@ const PAUSES: [Duration; 5] = [
     Duration::from_millis(2560),
 ];
 
-impl Patient {
+impl Retrying {
     /// Wraps `storage` with retries.
-    pub fn new(storage: Arc<dyn Storage>) -> Patient {
+    pub fn new(storage: Arc<dyn Storage>) -> Retrying {
         let health = |what| Health { what, fails: Mutex::default(), faltered: Mutex::default() };
-        Patient { storage, reads: health("reads"), writes: health("writes"), deletes: health("deletes") }
+        Retrying { storage, reads: health("reads"), writes: health("writes"), deletes: health("deletes") }
     }
 }
 
@@ -258,7 +260,7 @@ impl Health {
     }
 }
 
-impl Storage for Patient {
+impl Storage for Retrying {
     fn trouble(&self) -> Option<String> {
         let fails = self.writes.fails.lock().unwrap_or_else(PoisonError::into_inner);
         fails.as_ref().filter(|(_, at, _)| at.elapsed() < STILL).map(|(.., why)| why.clone())

@@ -722,7 +722,7 @@ fn function<A: Data, R: Data>(
         })
         // A backstop: the engines have their own timeouts.
         .within(Duration::from_secs(300))
-        .at_once(4096)
+        .max_concurrent(4096)
 }
 
 /// Returns the protocol, with its calls bound to `versions`.

@@ -12,7 +12,7 @@ use anabranch::{Bytes, Data};
 use anabranch_read_atomic::client::{Client, Error, Transaction};
 use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
-use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Patient, Storage};
+use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Retrying, Storage};
 use anabranch_read_atomic::versions::Versions;
 use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
 use anabranch_test_support::TempDir;
@@ -650,7 +650,7 @@ fn the_collector_names_the_shim_that_blocks_deletion() {
 #[test]
 fn no_record_is_left_without_its_versions() {
     let storage = Arc::new(Flaky::default());
-    let versions = Versions::new(Arc::new(Patient::new(storage.clone())), 1 << 20);
+    let versions = Versions::new(Arc::new(Retrying::new(storage.clone())), 1 << 20);
     runtime().block_on(async {
         versions.write((1, 1), None, vec![("a".into(), "new".into())]).await.expect("it takes it");
         let written = storage.list(OWN.into(), String::new(), 10).await.expect("listed");
@@ -696,7 +696,7 @@ fn lost_commits_are_detected() {
             let at = commit("lost").await;
             let records = service.versions().list((0, 0)).await.expect("listed");
             all_know(&client, "lost", "1").await;
-            assert!(client.figures().await.is_ok());
+            assert!(client.stats().await.is_ok());
             for (version, _) in records {
                 assert_eq!(version.0, at);
                 service.versions().erase(version, vec![], vec![]).await.expect("now it is lost");
@@ -706,7 +706,7 @@ fn lost_commits_are_detected() {
                 commit("lost").await;
             }
             let began = Instant::now();
-            while !matches!(client.figures().await, Err(Error::Storage(why)) if why.contains("storage has lost")) {
+            while !matches!(client.stats().await, Err(Error::Storage(why)) if why.contains("storage has lost")) {
                 assert!(began.elapsed() < Duration::from_secs(30), "nobody says so");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -808,7 +808,7 @@ fn nodes_stop_serving_if_the_storage_identity_changes() {
         (0..2).for_each(|node| alarms(&service, node, &[]));
         assert_eq!(begin(), Ok(()));
         let began = Instant::now();
-        while let Err(error) = runtime.block_on(client.figures()) {
+        while let Err(error) = runtime.block_on(client.stats()) {
             assert!(began.elapsed() < Duration::from_secs(30), "the storage is back, but: {error}");
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -7,7 +7,7 @@ use anabranch::core::node::{Layout, Protocol};
 use anabranch::core::value::Value;
 use anabranch_read_atomic::read_atomic;
 use anabranch_read_atomic::versions::{Versions, over};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::{Check, Faults, Shape, Tester, Workload};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The workload: each client runs one transaction after another.
 fn workload(protocol: &'static dyn Protocol, layout: Arc<Layout>) -> Workload {
-    let generator = |dice: &mut Dice, number: u32| {
+    let generator = |dice: &mut Rng, number: u32| {
         let (client, n) = (number % CLIENTS, number / CLIENTS);
         let txn = Value::Int(i128::from(1 + client + CLIENTS * (n / STEPS)));
         let &key = dice.pick(&KEYS);

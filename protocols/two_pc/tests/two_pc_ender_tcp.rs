@@ -8,7 +8,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch::observe::{Observer, Told};
+use anabranch::observe::{DurableEvent, Observer};
 use anabranch_test_support::TempDir;
 use anabranch_two_pc::two_pc_ender::two_pc_ender::{self, Client};
 use anabranch_two_pc::two_pc_scaled::two_pc_scaled;
@@ -101,7 +101,7 @@ fn parts_crash_and_nothing_is_lost() {
     let hearer = told.clone();
     let observer = move |_| {
         let told = hearer.clone();
-        let observer = move |row: &Told<'_>| {
+        let observer = move |row: &DurableEvent<'_>| {
             let Value::Tuple(columns) = row.decode().expect("a row") else { panic!("a tuple") };
             told.lock().expect("lock").entry(columns[1].clone()).or_default().insert(row.seat.instance);
         };

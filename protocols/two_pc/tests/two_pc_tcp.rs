@@ -8,7 +8,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch::observe::{Observer, Told};
+use anabranch::observe::{DurableEvent, Observer};
 use anabranch_test_support::TempDir;
 use anabranch_two_pc::two_pc::{self, Client};
 use std::sync::{Arc, Mutex};
@@ -97,7 +97,7 @@ fn applied_events_are_delivered_again_after_a_restart() {
     let hearer = told.clone();
     let observer = move |_| {
         let told = hearer.clone();
-        let observer = move |row: &Told<'_>| {
+        let observer = move |row: &DurableEvent<'_>| {
             let Value::Tuple(columns) = row.decode().expect("a row") else { panic!("a tuple") };
             told.lock().expect("lock").push((row.seat.instance, columns[1].clone()));
         };

@@ -4,7 +4,7 @@ use anabranch::Bytes;
 use anabranch::core::data::Data;
 use anabranch::core::id::{Id, Req};
 use anabranch::core::log::{Catalog, Recovered, push_tick};
-use anabranch::core::node::{Answer, Layout, Node, NodeIndex, Outbox, Seat, Setup, TickArgs};
+use anabranch::core::node::{Answer, Layout, Node, NodeIndex, NodePosition, Outbox, Setup, TickArgs};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
 use anabranch_two_pc::two_pc;
@@ -186,7 +186,7 @@ fn thunks_evaluate_the_programs_expressions() {
     let protocol = two_pc::protocol();
     let env = anabranch::core::node::Env {
         layout: Arc::new(Layout::of(&[1, 3])),
-        seat: Seat { role: 1, instance: 2, partition: 0 },
+        seat: NodePosition { role: 1, instance: 2, partition: 0 },
         params: [("patience".to_string(), Value::Int(500))].into(),
     };
     let payload = |text: &'static [u8]| [Value::Bytes(Bytes::from_static(text))];
@@ -274,7 +274,10 @@ fn a_later_version_goes_on_from_what_was_logged() {
         let protocol = later::two_pc::protocol();
         let mut node = protocol.node(Setup {
             incarnation: 2,
-            ..Setup::first(Arc::new(Layout::of(&[1, 1, 3])), Seat { role: 2, instance: 0, partition: 0 })
+            ..Setup::first(
+                Arc::new(Layout::of(&[1, 1, 3])),
+                NodePosition { role: 2, instance: 0, partition: 0 },
+            )
         });
         assert_eq!(recovered.rebuild(protocol, 2, node.as_mut()), Ok(Vec::new()));
         node.begin();
@@ -301,7 +304,7 @@ fn a_later_version_goes_on_from_what_was_logged() {
     let protocol = later::two_pc::protocol();
     let mut node = protocol.node(Setup {
         incarnation: 2,
-        ..Setup::first(Arc::new(Layout::of(&[1, 1, 3])), Seat { role: 1, instance: 0, partition: 0 })
+        ..Setup::first(Arc::new(Layout::of(&[1, 1, 3])), NodePosition { role: 1, instance: 0, partition: 0 })
     });
     let gone = vec!["`owed` is gone, and its rows with it".to_string()];
     assert_eq!(recovered.rebuild(protocol, 1, node.as_mut()), Ok(gone));

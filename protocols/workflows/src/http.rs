@@ -193,7 +193,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                     return (StatusCode::SERVICE_UNAVAILABLE, why);
                 }
                 wrong(format!(
-                    "nothing says that `{function}` waits for `{signal}`: if that is its name, register the function with `.hears(..)`"
+                    "nothing says that `{function}` waits for `{signal}`: if that is its name, register the function with `.with_signal(..)`"
                 ))
             })?;
             let value = shape
@@ -311,7 +311,7 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
 fn gave(given: &Given) -> String {
     match given {
         Given::Nothing => String::new(),
-        Given::Value(value) => match kept::shape(value).and_then(|schema| read(&schema, value).ok()) {
+        Given::Value(value) => match kept::schema_of(value).and_then(|schema| read(&schema, value).ok()) {
             Some(value) => value.to_string(),
             None => format!("{} bytes", value.len()),
         },

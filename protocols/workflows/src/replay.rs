@@ -12,7 +12,7 @@ use crate::step::{
     ABORT, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write, marked, shown,
 };
 use crate::workers::Elsewhere;
-use anabranch::calls::{CallId, Function, equip, panicked};
+use anabranch::calls::{CallId, Function, equip, panic_message};
 use anabranch::core::data::StableHasher;
 use anabranch::core::id::Req;
 use anabranch::core::node::Protocol;
@@ -99,9 +99,13 @@ impl Definition {
 
     /// Declares that the function waits for `signal`, so that `anabranch workflows signal` and the HTTP API can send
     /// it.
-    pub fn hears<T: Data>(mut self, signal: Signal<T>) -> Definition {
+    pub fn with_signal<T: Data>(mut self, signal: Signal<T>) -> Definition {
         self.shapes.push((answer_to(signal.name(), self.signature.name), Shape::of::<T>()));
         self
+    }
+    #[doc(hidden)]
+    pub fn hears<T: Data>(self, signal: Signal<T>) -> Definition {
+        self.with_signal(signal)
     }
 
     /// Declares that the function accepts signals of any name, with JSON values.
@@ -170,7 +174,7 @@ pub fn with_rules(
                 Ok::<_, String>(next.unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)))
             }
         });
-        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).at_once(AT_ONCE)
+        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(AT_ONCE)
     };
     let mut advance = function("advance", false).early();
     for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
@@ -182,7 +186,7 @@ pub fn with_rules(
         async move { Ok::<_, String>(elsewhere.meet(report).await) }
     });
     let nobody = |_: (u64, Req, Report)| Ok(Vec::<(u64, Turn)>::new());
-    equip(rules, [advance, outside, meet.model(nobody).early().at_once(usize::MAX)])
+    equip(rules, [advance, outside, meet.model(nobody).early().max_concurrent(usize::MAX)])
 }
 
 /// Runs functions.
@@ -245,7 +249,7 @@ impl Worker {
         let Some(mut replay) = self.resume(kept, turn)? else { return Ok((Next::Forgotten, None)) };
         let mut polled = |cx: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| replay.poll(cx)));
         let next =
-            poll_fn(|cx| polled(cx).unwrap_or_else(|panic| Poll::Ready(Err(panicked(&*panic))))).await?;
+            poll_fn(|cx| polled(cx).unwrap_or_else(|panic| Poll::Ready(Err(panic_message(&*panic))))).await?;
         let over = replay.over || matches!(next, Next::Fails(..));
         Ok((next, (!over).then_some(replay)))
     }

@@ -7,11 +7,11 @@ use crate::rules::workflows::{self, Client};
 use crate::signature::Shape;
 use crate::step::{Given, NoResult, Run, State, Text, Told};
 use anabranch::client::{CallError, ConnectError};
-use anabranch::control::{AskError, Control};
+use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch::embed::{LocalCluster, Tended};
+use anabranch::embed::{LocalCluster, SupervisedCluster};
 use anabranch::{Bytes, Data, StartError, kept};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -39,7 +39,7 @@ const HEAD: usize = 4096;
 pub struct Workflows {
     client: Client,
     /// The embedded node, if any, and the file that [`tell_tools`] has locked.
-    node: Option<(Tended, File)>,
+    node: Option<(SupervisedCluster, File)>,
     deployment: Deployment,
     /// The protocol, with the functions that this process knows.
     protocol: &'static dyn Protocol,
@@ -123,7 +123,7 @@ impl Workflows {
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
         let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;
-        Ok(Workflows { node: Some((node.tended()?, told)), protocol, shapes, ..found })
+        Ok(Workflows { node: Some((node.supervised()?, told)), protocol, shapes, ..found })
     }
 
     /// Connects to the nodes of a deployment, which have their own functions.
@@ -144,9 +144,13 @@ impl Workflows {
 
     /// Registers the types of functions that run in other processes, so that the [HTTP API](crate::http) can convert
     /// their values.
-    pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
+    pub fn with_signatures(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
         let (protocol, shapes) = with(definitions);
         Workflows { protocol, shapes, ..self }
+    }
+    #[doc(hidden)]
+    pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
+        self.with_signatures(definitions)
     }
 
     /// Makes this process a worker until `stop` completes. It then finishes the steps that it has begun, and returns.
@@ -346,7 +350,7 @@ impl Workflows {
     /// Queries all nodes. Returns the responses, and the reason for each node that did not respond.
     async fn of_nodes<T: Send + 'static>(
         &self,
-        ask: fn(&mut Control) -> Result<T, AskError>,
+        ask: fn(&mut Control) -> Result<T, QueryError>,
     ) -> (Vec<T>, Vec<String>) {
         let (protocol, deployment) = (self.protocol, &self.deployment);
         let ask = |node: NodeIndex| {
@@ -356,11 +360,11 @@ impl Workflows {
         let all: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(|n| (n, ask(n))).collect();
         let (mut answers, mut silent) = (Vec::new(), Vec::new());
         for (node, answer) in all {
-            match answer.await.unwrap_or_else(|error| Err(AskError::Malformed(error.to_string()))) {
+            match answer.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
                     // For an embedded node, this process knows why it stopped.
-                    let why = self.node.as_ref().and_then(|(own, _)| own.why_ended(node));
+                    let why = self.node.as_ref().and_then(|(own, _)| own.exit_reason(node));
                     let why = why.unwrap_or_else(|| error.to_string());
                     let name = format!("{}: ", deployment.node_name(node));
                     silent.push(format!("{name}{}", why.trim_start_matches(&name)));
@@ -371,11 +375,15 @@ impl Workflows {
     }
 
     /// Returns the error of a run whose function is failing. The function is retried with backoff.
-    pub async fn trouble(&self, key: &str) -> Option<String> {
+    pub async fn last_error(&self, key: &str) -> Option<String> {
         match self.show(key).await?.state {
             State::Fails(why) => Some(why),
             _ => None,
         }
+    }
+    #[doc(hidden)]
+    pub async fn trouble(&self, key: &str) -> Option<String> {
+        self.last_error(key).await
     }
 
     /// Stops the embedded node, if there is one. Its runs continue when the data directory is next opened.

@@ -8,7 +8,7 @@ use crate::replay::{KEPT, TURN_TIMEOUT, Worker};
 use crate::rules::workflows::Client;
 use crate::service::PAUSE;
 use crate::step::{NO_WORKER, Next, Report, Text, Told, Turn, WORKER_GONE, shown};
-use anabranch::calls::panicked;
+use anabranch::calls::panic_message;
 use anabranch::client::{CallError, ConnectError};
 use anabranch::core::node::{NodeIndex, instance_of, partition_of};
 use anabranch::deploy::Deployment;
@@ -263,7 +263,7 @@ fn lanes(deployment: &Deployment) -> Vec<(String, u64)> {
     let layout = deployment.layout();
     let size = &layout.roles[0];
     let seats = (0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node)));
-    let lane = |seat: anabranch::core::node::Seat| {
+    let lane = |seat: anabranch::core::node::NodePosition| {
         let goes = |lane: &u64| {
             let route = lane.route();
             (instance_of(route, size.instances), partition_of(route.into(), size.partitions))
@@ -348,7 +348,7 @@ impl Lane {
                 Ok(_) => match timeout(TURN_TIMEOUT, task).await {
                     Ok(Ok(next)) => next,
                     Ok(Err(error)) => {
-                        Err(error.try_into_panic().map_or("its worker ends".into(), |p| panicked(&*p)))
+                        Err(error.try_into_panic().map_or("its worker ends".into(), |p| panic_message(&*p)))
                     }
                     Err(_) => Err(format!("no response within {TURN_TIMEOUT:?}")),
                 },

@@ -84,7 +84,7 @@ impl Server {
 
 #[test]
 fn a_run_is_started_signalled_and_shown() {
-    served("http", vec![ORDER.is(order).hears(APPROVED)], async |server: Server| {
+    served("http", vec![ORDER.is(order).with_signal(APPROVED)], async |server: Server| {
         server.json("PUT /call/order/a%20b", json!(["book", 12])).await;
         let found = server.waits("a%20b", "signal approved").await;
         assert_eq!(found["run"], "a b");
@@ -136,7 +136,7 @@ fn a_signal_is_delivered_or_refused() {
     const MAP: Signal<BTreeMap<u64, u64>> = Signal::new("map");
     let length = Workflow::<(), u64>::new("length");
     let length = length.is(async |mut ctx: Ctx, _: ()| ctx.signal(TEXT).await.len() as u64);
-    served("http-signal", vec![length.hears(TEXT).hears(MAP)], async |server: Server| {
+    served("http-signal", vec![length.with_signal(TEXT).with_signal(MAP)], async |server: Server| {
         server.json("PUT /call/length/a", Value::Null).await;
         for name in ["", "a%2Fb", "a/b"] {
             server.refused(&format!("POST /runs/a/signal/{name}"), "1", 400, "must not be empty").await;
@@ -252,7 +252,7 @@ fn a_person_sees_and_answers_runs_on_the_page() {
             ctx.run("outside", outside).await
         }
     };
-    served("page", vec![ORDER.is(order).hears(APPROVED), FRAGILE.is(fragile)], |server| async move {
+    served("page", vec![ORDER.is(order).with_signal(APPROVED), FRAGILE.is(fragile)], |server| async move {
         for run in ["order-1", "order-2"] {
             server.json(&format!("PUT /call/order/{run}"), json!(["book", 1200])).await;
             server.waits(run, "signal approved").await;

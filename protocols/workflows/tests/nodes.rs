@@ -18,7 +18,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions, child};
 use anabranch_test_support::TempDir;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_workflows::{Ctx, Table, Workflow, Workflows, protocol};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -159,7 +159,7 @@ fn test() {
         |name: &str| args.iter().position(|arg| arg == name).and_then(|i| args.get(i + 1)?.parse().ok());
     let folder = TempDir::new("workflows-kill");
     std::fs::create_dir_all(folder.join("paid")).expect("a folder");
-    run(&folder, option("--rounds").unwrap_or(5), Dice::new(option("--seed").unwrap_or(1)));
+    run(&folder, option("--rounds").unwrap_or(5), Rng::new(option("--seed").unwrap_or(1)));
     // After a failure, the directory is kept for debugging.
 }
 
@@ -172,7 +172,7 @@ struct Done {
 
 /// Executes one run after another, and retries each request until it has the result.
 async fn client(workflows: Arc<Workflows>, done: Arc<Done>, client: u64) {
-    let mut random = Dice::new(client);
+    let mut random = Rng::new(client);
     for n in 0.. {
         if done.over.load(Ordering::Relaxed) {
             return;
@@ -210,7 +210,7 @@ fn begin(port: &str, paid: &Path) -> Child {
     Command::new(program).args(["elsewhere", port]).arg(paid).spawn().expect("a process")
 }
 
-fn run(folder: &Path, rounds: u64, mut random: Dice) {
+fn run(folder: &Path, rounds: u64, mut random: Rng) {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let port = free.expect("a port").port().to_string();
     let paid: PathBuf = folder.join("paid");

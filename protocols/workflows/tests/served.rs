@@ -1,7 +1,7 @@
 //! Tests workflows as programs use them, with a data directory that is closed and reopened.
 
 use anabranch::calls::CallId;
-use anabranch::core::node::{NodeIndex, Seat, partition_of};
+use anabranch::core::node::{NodeIndex, NodePosition, partition_of};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
@@ -121,7 +121,7 @@ fn a_changed_function_leaves_its_runs_alone() {
 /// Waits until a run fails, and returns the error.
 async fn trouble(workflows: &Workflows, run: &str) -> String {
     loop {
-        if let Some(why) = workflows.trouble(run).await {
+        if let Some(why) = workflows.last_error(run).await {
             return why;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -405,7 +405,7 @@ fn a_step_keeps_its_id_when_the_function_changes() {
     run(async {
         let workflows = folder.open([version(&["charge"], false)]).await;
         assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
-        while workflows.trouble("a").await.is_none() {
+        while workflows.last_error("a").await.is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         workflows.close();
@@ -774,9 +774,9 @@ fn the_no_worker_error_clears_when_a_step_begins() {
     run(async {
         let workflows = folder.open([]).await;
         workflows.start(ORDER, "order-1", "book".into()).await.expect("it begins");
-        while workflows.trouble("order-1").await.is_none() {}
+        while workflows.last_error("order-1").await.is_none() {}
         let stop = async {
-            while workflows.trouble("order-1").await.is_some() {}
+            while workflows.last_error("order-1").await.is_some() {}
             assert_eq!(workflows.show("order-1").await.map(|run| run.state), Some(State::Runs));
             ends.notify_one();
         };
@@ -817,7 +817,8 @@ fn a_lost_data_directory_leaves_no_row_locked() {
     });
     cluster.stop();
     let (protocol, deployment) = nodes(true);
-    replace(protocol, &deployment, Seat { role: 0, instance: 0, partition: 1 }).expect("it is stopped");
+    replace(protocol, &deployment, NodePosition { role: 0, instance: 0, partition: 1 })
+        .expect("it is stopped");
     let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("they start");
     run(async {
         let workflows = Workflows::connect(cluster.deployment()).await.expect("they run");

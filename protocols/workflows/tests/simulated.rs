@@ -5,7 +5,7 @@ use anabranch::core::host::Breach;
 use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::kept;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, Report, campaign};
 use anabranch_verifier::sim::{RunEnd, Runtime, Shape, Tester, Workload};
 use anabranch_workflows::{Ctx, Definition, Signal, Table, Tx, Workflow, protocol, with_rules};
@@ -102,7 +102,7 @@ async fn balance(tx: &mut Tx<'_>, account: u64) -> i64 {
 }
 
 /// Every fifth request duplicates the previous one, and so names the same run.
-fn ask(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
+fn ask(_: &mut Rng, number: u32) -> (String, Vec<Value>) {
     let run = if number % 5 == 4 { number - 1 } else { number };
     let (function, args) = match run % 5 {
         0 | 3 => (COUNT.name(), kept::encode(&())),
@@ -116,13 +116,13 @@ fn ask(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
     ("run".into(), vec![Value::str(&format!("run-{run}")), Value::str(function), Value::Bytes(args)])
 }
 
-fn ask_limits(_: &mut Dice, number: u32) -> (String, Vec<Value>) {
+fn ask_limits(_: &mut Rng, number: u32) -> (String, Vec<Value>) {
     let key = Value::str(&format!("run-{}", number / 4));
     ("run".into(), vec![key, Value::str(LIMITS.name()), Value::Bytes(kept::encode(&()))])
 }
 
 /// Every third request cancels the run of the previous request, or ends it by force.
-fn ask_and_cancel(dice: &mut Dice, number: u32) -> (String, Vec<Value>) {
+fn ask_and_cancel(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
     if number % 3 != 2 {
         return ask(dice, number);
     }
@@ -163,7 +163,7 @@ struct Case {
     fault: Option<&'static str>,
     runtime: Runtime,
     speculates: bool,
-    ask: fn(&mut Dice, u32) -> (String, Vec<Value>),
+    ask: fn(&mut Rng, u32) -> (String, Vec<Value>),
     /// One in this many simulations is compared with the interpreter; see [`Options::compare`].
     compare: u64,
     /// The number of seeds to skip.

@@ -1,6 +1,6 @@
 //! Monotonicity analysis: relations that only grow, and conditions that stay true once they hold.
 
-use super::against::Against;
+use super::against::Violation;
 use super::sides::Sides;
 use super::walk::{self, Form};
 use anabranch_lang::ir::{
@@ -33,13 +33,13 @@ pub fn grows(p: &Protocol, table: RelId) -> bool {
 /// The monotonicity analysis, with memoized results.
 pub struct Growing<'s, 'p> {
     s: &'s Sides<'p>,
-    known: BTreeMap<RelId, Result<Growth, Against>>,
+    known: BTreeMap<RelId, Result<Growth, Violation>>,
     /// Deletions that only remove rows which can no longer matter.
     pub harmless: BTreeSet<RuleId>,
     /// Views whose rows each appear once, and disappear when they are answered.
     pub answers: BTreeSet<RelId>,
     /// Why other deletions are not harmless.
-    pub because: BTreeMap<RuleId, Against>,
+    pub because: BTreeMap<RuleId, Violation>,
     open: BTreeSet<RelId>,
 }
 
@@ -57,7 +57,7 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 
     /// Whether and how a relation grows.
-    pub fn relation(&mut self, rel: RelId) -> Result<Growth, Against> {
+    pub fn relation(&mut self, rel: RelId) -> Result<Growth, Violation> {
         if self.s.is_static(rel) || self.answers.contains(&rel) || !self.open.insert(rel) {
             // Recursion among views that otherwise grow.
             return Ok(Growth::Rows);
@@ -74,7 +74,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         answer
     }
 
-    fn look(&mut self, rel: RelId) -> Result<Growth, Against> {
+    fn look(&mut self, rel: RelId) -> Result<Growth, Violation> {
         let relation = self.s.relation(rel);
         let writers = walk::writers(self.s.p, rel);
         match relation.kind {
@@ -87,7 +87,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                             if let Some(why) = self.because.get(&id) {
                                 return Err(why.clone());
                             }
-                            return Err(Against::new(
+                            return Err(Violation::new(
                                 "forgets",
                                 rule.place,
                                 format!("rows of `{}` are deleted, so a fact that crosses the split late may miss them", relation.name),
@@ -96,7 +96,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                             .help("delete only rows that are spent or answered, and keep a tombstone (see the documentation of the rewrites)"));
                         }
                         Head::Next { .. } if relation.key.is_some() && !merges => {
-                            return Err(Against::new(
+                            return Err(Violation::new(
                                 "replaces",
                                 rule.place,
                                 format!(
@@ -111,7 +111,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     }
                 }
                 if matches!(relation.kind, RelationKind::Var(_)) && !merges {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "replaces",
                         relation.place,
                         format!("`{}` has one row, which changes", relation.name),
@@ -128,7 +128,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                                 "`{}` may have two rows for a key while its counts grow",
                                 relation.name
                             );
-                            return Err(Against::new("aggregate", relation.place, message)
+                            return Err(Violation::new("aggregate", relation.place, message)
                                 .here("the original skips such counts")
                                 .help("make its grouping columns its key"));
                         }
@@ -139,25 +139,27 @@ impl<'s, 'p> Growing<'s, 'p> {
                 Ok(growth)
             }
             RelationKind::MachineNext(_) | RelationKind::Instances(_) => {
-                Err(Against::new("grows", relation.place, format!("`{}` changes its value", relation.name)))
+                Err(Violation::new("grows", relation.place, format!("`{}` changes its value", relation.name)))
             }
-            _ => {
-                Err(Against::new("grows", relation.place, format!("`{}` lasts for one tick", relation.name)))
-            }
+            _ => Err(Violation::new(
+                "grows",
+                relation.place,
+                format!("`{}` lasts for one tick", relation.name),
+            )),
         }
     }
 
     /// Checks that a rule's derived rows persist: its body stays true, and its head keeps its values.
-    pub fn rule(&mut self, id: RuleId) -> Result<(), Against> {
+    pub fn rule(&mut self, id: RuleId) -> Result<(), Violation> {
         let rule = self.s.rule(id);
         self.holds(rule, &rule.body)?;
         let looked_up = |m: &walk::Mention<'_>| m.form == Form::Lookup && !self.s.is_static(m.rel);
         walk::mentions(rule).into_iter().find(looked_up).map_or(Ok(()), |m| Err(self.lookup(&m)))
     }
 
-    fn lookup(&self, m: &walk::Mention<'_>) -> Against {
+    fn lookup(&self, m: &walk::Mention<'_>) -> Violation {
         let name = self.s.name(m.rel);
-        Against::new(
+        Violation::new(
             "lookup",
             m.place,
             format!("a look-up in `{name}` sees only the rows that have arrived so far"),
@@ -167,12 +169,12 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 
     /// Checks that a match of a body persists: the body has only positive atoms over growing relations, and thresholds.
-    pub fn body(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Against> {
+    pub fn body(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Violation> {
         self.holds(self.s.rule(id), body)
     }
 
     /// Like [`Growing::body`], for the rows of a timer. A reader of the timer counts as reading all of its columns.
-    pub fn rows(&mut self, timer: RelId, rows: &[Literal]) -> Result<(), Against> {
+    pub fn rows(&mut self, timer: RelId, rows: &[Literal]) -> Result<(), Violation> {
         let relation = self.s.relation(timer);
         let args = relation.columns.iter().map(|c| Expr::variable(&c.name, relation.place)).collect();
         let Some(id) = walk::readers(self.s.p, timer).first().copied() else { return Ok(()) };
@@ -185,7 +187,7 @@ impl<'s, 'p> Growing<'s, 'p> {
         self.holds(&told, rows)
     }
 
-    fn holds(&mut self, rule: &Rule, body: &[Literal]) -> Result<(), Against> {
+    fn holds(&mut self, rule: &Rule, body: &[Literal]) -> Result<(), Violation> {
         let body = &anabranch_lang::strata::with_block(self.s.p, rule, body)[..];
         for m in walk::body_mentions(body) {
             if self.s.is_static(m.rel) {
@@ -195,7 +197,7 @@ impl<'s, 'p> Growing<'s, 'p> {
             match m.form {
                 Form::Lookup => return Err(self.lookup(&m)),
                 Form::Atom { negated: true, .. } => {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "negation",
                         m.place,
                         format!(
@@ -207,7 +209,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     .help("negate it in the part that owns it, and send the result across the split"));
                 }
                 Form::Atom { version: Version::Old, .. } => {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "old",
                         m.place,
                         format!("`old {name}` depends on the tick in which it arrives"),
@@ -219,14 +221,14 @@ impl<'s, 'p> Growing<'s, 'p> {
         }
         for expr in walk::body_exprs(body) {
             if walk::holes(expr).iter().any(|h| matches!(h, Hole::Unique | Hole::NowMs | Hole::Random)) {
-                return Err(Against::new("pure", expr.place, "this value depends on the tick").here("here"));
+                return Err(Violation::new("pure", expr.place, "this value depends on the tick").here("here"));
             }
         }
         Ok(())
     }
 
     /// Checks that an atom of a body stays true once it holds.
-    pub fn atom(&mut self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
+    pub fn atom(&mut self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Violation> {
         let name = self.s.name(atom.rel);
         match self
             .relation(atom.rel)
@@ -239,7 +241,7 @@ impl<'s, 'p> Growing<'s, 'p> {
 
     /// Refuses `new` of a count or a lattice column, which fires for every intermediate value, although the original
     /// skips some. It is allowed if the value is fixed at its maximum, or projected out.
-    pub fn edge(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Against> {
+    pub fn edge(&mut self, id: RuleId, body: &[Literal]) -> Result<(), Violation> {
         let rule = self.s.rule(id);
         for m in walk::body_mentions(body).into_iter().filter(|m| m.drives(self.s.p)) {
             let (Some(atom), relation) = (m.atom, self.s.relation(m.rel)) else { continue };
@@ -249,7 +251,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                 .zip(&relation.columns)
                 .any(|(p, c)| c.lattice.is_some() && !matches!(p, Pattern::Wild(_)));
             if merges {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "exported-lattice",
                     atom.place,
                     format!("`new {}` fires for every intermediate value", relation.name),
@@ -267,7 +269,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     equals(pattern, body, &format!("{}.len()", self.s.p.role(role).name))
                 });
                 if !matches!(pattern, Pattern::Wild(_)) && !pinned {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "exported-count",
                         atom.place,
                         format!("`new {}` fires for every intermediate count", relation.name),
@@ -282,11 +284,11 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 
     /// Checks that lattice columns are only used in monotone comparisons.
-    fn merged(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
+    fn merged(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Violation> {
         for (pattern, column) in atom.args.iter().zip(&self.s.relation(atom.rel).columns) {
             let Some(lattice) = column.lattice else { continue };
             if !matches!(pattern, Pattern::Wild(_)) && !tested(rule, pattern, body, lattice) {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "exported-lattice",
                     atom.place,
                     format!("`{}` takes intermediate values that the original skips", column.name),
@@ -300,7 +302,7 @@ impl<'s, 'p> Growing<'s, 'p> {
     }
 
     /// Checks that a count is only tested: `n >= k`, or `n == r.len()` if it counts distinct addresses of `r`.
-    fn threshold(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Against> {
+    fn threshold(&self, rule: &Rule, atom: &Atom, body: &[Literal]) -> Result<(), Violation> {
         let view = walk::writers(self.s.p, atom.rel);
         let by = self.s.rule(view[0]);
         for (pattern, count) in counted(by, atom) {
@@ -331,7 +333,7 @@ impl<'s, 'p> Growing<'s, 'p> {
                     "test with `>=`, or with `== r.len()` a count of different addresses of `r`",
                 )
             };
-            return Err(Against::new(item, atom.place, message)
+            return Err(Violation::new(item, atom.place, message)
                 .here("counted")
                 .label(rule.place, "in this rule")
                 .help(help));
@@ -367,7 +369,7 @@ fn counted<'a>(by: &'a Rule, atom: &'a Atom) -> Vec<(&'a Pattern, &'a anabranch_
 }
 
 /// Whether a view's rule counts. Refuses other aggregates, which never grow row by row.
-fn counts(rule: &Rule) -> Result<Option<Growth>, Against> {
+fn counts(rule: &Rule) -> Result<Option<Growth>, Violation> {
     let mut found = None;
     for expr in anabranch_lang::ir::query::head_exprs(&rule.head) {
         for hole in walk::holes(expr) {
@@ -375,7 +377,7 @@ fn counts(rule: &Rule) -> Result<Option<Growth>, Against> {
             let whole = expr.holes.len() == 1 && expr.tokens.0.to_string() == "__hole0";
             let plain = matches!(a.function, AggregateFn::Count | AggregateFn::CountDistinct);
             if !plain || !whole {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "aggregate",
                     a.place,
                     "the exact value of an aggregate changes as facts arrive",

@@ -6,7 +6,7 @@ use anabranch_lang::ir::Place;
 
 /// Why an item of a precondition fails, with source locations and a suggested fix.
 #[derive(Clone, Debug)]
-pub struct Against {
+pub struct Violation {
     /// The item's name: `one-atom`.
     pub item: &'static str,
     /// The message, in one sentence.
@@ -21,28 +21,35 @@ pub struct Against {
     pub help: Option<String>,
 }
 
-impl Against {
+impl Violation {
     /// Creates a failure at a source location.
-    pub fn new(item: &'static str, place: Place, message: impl Into<String>) -> Against {
-        Against { item, message: message.into(), place, here: String::new(), labels: Vec::new(), help: None }
+    pub fn new(item: &'static str, place: Place, message: impl Into<String>) -> Violation {
+        Violation {
+            item,
+            message: message.into(),
+            place,
+            here: String::new(),
+            labels: Vec::new(),
+            help: None,
+        }
     }
     /// Sets the label of the primary location.
-    pub fn here(mut self, text: impl Into<String>) -> Against {
+    pub fn here(mut self, text: impl Into<String>) -> Violation {
         self.here = text.into();
         self
     }
     /// Adds another labelled location.
-    pub fn label(mut self, place: Place, text: impl Into<String>) -> Against {
+    pub fn label(mut self, place: Place, text: impl Into<String>) -> Violation {
         self.labels.push((place, text.into()));
         self
     }
     /// Sets the suggested fix.
-    pub fn help(mut self, text: impl Into<String>) -> Against {
+    pub fn help(mut self, text: impl Into<String>) -> Violation {
         self.help = Some(text.into());
         self
     }
     /// Attributes the failure to another item.
-    pub fn under(mut self, item: &'static str) -> Against {
+    pub fn under(mut self, item: &'static str) -> Violation {
         self.item = item;
         self
     }

@@ -15,7 +15,7 @@
 //!
 //! Roles that are already partitioned are not covered, since their partitions are separate nodes.
 
-use super::against::Against;
+use super::against::Violation;
 use crate::cohash::{find_keys, uses::Scope, uses::Uses};
 use crate::keys::{Read, Term};
 use crate::routing::{Routings, is_input};
@@ -29,11 +29,13 @@ use std::collections::{BTreeMap, BTreeSet};
 const TRIES: usize = 64;
 
 /// The key column of each message and request, and of each state relation that has one.
-pub type Apart = BTreeMap<RelId, usize>;
+pub type KeyColumns = BTreeMap<RelId, usize>;
+#[doc(hidden)]
+pub use self::KeyColumns as Apart;
 
 /// The keys that divide a protocol, or the reason why none does.
-pub fn apart(p: &Protocol) -> Result<Apart, Against> {
-    let mut choices: Vec<Vec<Apart>> = Vec::new();
+pub fn apart(p: &Protocol) -> Result<KeyColumns, Violation> {
+    let mut choices: Vec<Vec<KeyColumns>> = Vec::new();
     for role in (0..p.roles.len() as u32).map(RoleId) {
         let mut first = None;
         let mut found = Vec::new();
@@ -49,7 +51,7 @@ pub fn apart(p: &Protocol) -> Result<Apart, Against> {
             let role = p.role(role);
             let why = first.map_or("nothing to route by".to_string(), |r| r.diagnostic.message.clone());
             let message = format!("`{}` has no key: {why}", role.name);
-            return Err(Against::new("column", role.place, message));
+            return Err(Violation::new("column", role.place, message));
         }
         choices.push(found);
     }
@@ -57,7 +59,7 @@ pub fn apart(p: &Protocol) -> Result<Apart, Against> {
     let mut first = None;
     for number in 0..all.min(TRIES) {
         let mut rest = number;
-        let mut keys = Apart::new();
+        let mut keys = KeyColumns::new();
         for of in &choices {
             keys.extend(of[rest % of.len()].clone());
             rest /= of.len();
@@ -71,8 +73,8 @@ pub fn apart(p: &Protocol) -> Result<Apart, Against> {
 }
 
 /// The columns that a role's relations are routed by. `None` if an input is routed otherwise.
-fn columns(p: &Protocol, role: RoleId, routings: &Routings) -> Option<Apart> {
-    let mut keys = Apart::new();
+fn columns(p: &Protocol, role: RoleId, routings: &Routings) -> Option<KeyColumns> {
+    let mut keys = KeyColumns::new();
     for (rel, relation) in own(p, role) {
         let column = match routings.0.get(&rel) {
             Some(Routing::By(e)) => {
@@ -95,7 +97,7 @@ fn own(p: &Protocol, role: RoleId) -> impl Iterator<Item = (RelId, &Relation)> {
 }
 
 /// Checks that the outputs of rules keep the key, and that each invariant reads one key at a time.
-fn whole(p: &Protocol, keys: &mut Apart) -> Result<(), Against> {
+fn whole(p: &Protocol, keys: &mut KeyColumns) -> Result<(), Violation> {
     let mut all: Vec<Uses<'_>> = (0..p.roles.len() as u32).map(|r| Uses::of(p, RoleId(r))).collect();
     spread(p, keys, &mut all);
     for uses in &mut all {
@@ -111,7 +113,7 @@ fn whole(p: &Protocol, keys: &mut Apart) -> Result<(), Against> {
 }
 
 /// Finds key columns for relations that co-hashing need not route: events that rules read alone, and unread tables.
-fn spread(p: &Protocol, keys: &mut Apart, all: &mut [Uses<'_>]) {
+fn spread(p: &Protocol, keys: &mut KeyColumns, all: &mut [Uses<'_>]) {
     loop {
         let before = keys.len();
         for uses in &mut *all {
@@ -131,12 +133,17 @@ fn spread(p: &Protocol, keys: &mut Apart, all: &mut [Uses<'_>]) {
 }
 
 /// The key of the facts that a scope reads.
-fn met(keys: &Apart, same: &BTreeSet<RelId>, reads: &[Read]) -> Option<Term> {
+fn met(keys: &KeyColumns, same: &BTreeSet<RelId>, reads: &[Read]) -> Option<Term> {
     let routed = |r: &Read| (!same.contains(&r.rel)).then(|| keys.get(&r.rel).map(|c| r.columns[*c]))?;
     reads.iter().find_map(routed)
 }
 
-fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope<'_>) -> Result<(), Against> {
+fn carried(
+    p: &Protocol,
+    keys: &KeyColumns,
+    same: &BTreeSet<RelId>,
+    scope: &mut Scope<'_>,
+) -> Result<(), Violation> {
     let reads = scope.closure.reads.clone();
     let met = met(keys, same, &reads);
     for read in reads.iter().filter(|r| !same.contains(&r.rel)) {
@@ -147,7 +154,7 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
         };
         if !alike {
             let message = format!("`{}` may have another key than what it meets", p.relation(read.rel).name);
-            return Err(Against::new("carried", read.place, message));
+            return Err(Violation::new("carried", read.place, message));
         }
     }
     let Some((_, rule)) = scope.rule else { return Ok(()) };
@@ -165,7 +172,7 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
         Head::Now { .. } | Head::Next { .. } | Head::Delete { .. } | Head::Nothing => return Ok(()),
     };
     let against = |what: &str| {
-        Err(Against::new("carried", rule.place, format!("{what} may have another key than what is read")))
+        Err(Violation::new("carried", rule.place, format!("{what} may have another key than what is read")))
     };
     match (leaves, met) {
         (Some((Some(term), relation)), Some(met)) if !scope.closure.routed_alike(term, met) => {
@@ -177,8 +184,13 @@ fn carried(p: &Protocol, keys: &Apart, same: &BTreeSet<RelId>, scope: &mut Scope
 }
 
 /// Checks that an invariant's atoms over state share a variable, each in a column that holds the key.
-fn asked(p: &Protocol, keys: &Apart, all: &mut [Uses<'_>], invariant: &Invariant) -> Result<(), Against> {
-    let against = |message: String| Err(Against::new("asked", invariant.place, message));
+fn asked(
+    p: &Protocol,
+    keys: &KeyColumns,
+    all: &mut [Uses<'_>],
+    invariant: &Invariant,
+) -> Result<(), Violation> {
+    let against = |message: String| Err(Violation::new("asked", invariant.place, message));
     let mut common: Option<BTreeSet<String>> = None;
     for literal in &invariant.body {
         let (atom, exprs) = match literal {
@@ -217,7 +229,7 @@ fn asked(p: &Protocol, keys: &Apart, all: &mut [Uses<'_>], invariant: &Invariant
 }
 
 /// Whether a column of an unrouted relation always holds the key of the facts that the row was derived from.
-fn written(keys: &Apart, uses: &mut Uses<'_>, rel: RelId, column: usize) -> bool {
+fn written(keys: &KeyColumns, uses: &mut Uses<'_>, rel: RelId, column: usize) -> bool {
     let same = uses.same.clone();
     uses.scopes.iter_mut().filter(|s| s.writes == Some(rel)).all(|scope| {
         let reads = scope.closure.reads.clone();

@@ -5,7 +5,7 @@
 //! fires a row exactly when the rewritten protocol does. Each rewrite must check that such a rule reads nothing else of
 //! the cone.
 
-use super::against::Against;
+use super::against::Violation;
 use super::sides::{Side, Sides};
 use super::walk::{Form, Mention};
 use anabranch_lang::ir::{Head, Literal, RelId, RelationKind, RuleId};
@@ -82,12 +82,12 @@ pub fn down(s: &Sides<'_>) -> Side {
 
 /// A `forget` rule may run late, but not early. Checks that it does not depend on the absence of facts that may be in
 /// flight.
-pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Against> {
+pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str) -> Result<(), Violation> {
     let drives = |literal: &&Literal| {
         super::walk::body_mentions(std::slice::from_ref(*literal)).iter().any(|m| m.drives(s.p))
     };
     if s.rule(id).body.iter().filter(drives).count() > 1 {
-        return Err(Against::new(
+        return Err(Violation::new(
             "one-atom",
             s.rule(id).place,
             "two events from different ticks may be joined here",
@@ -99,7 +99,7 @@ pub fn forgets_early(s: &Sides<'_>, cone: &Cone, id: RuleId, item: &'static str)
     let Some(m) = s.reads(id).into_iter().find(|m| absent(m) && cone.relations.contains(&m.rel)) else {
         return Ok(());
     };
-    Err(Against::new(
+    Err(Violation::new(
         item,
         m.place,
         format!("`{}` may be in flight, so its absence cannot justify a `forget`", s.name(m.rel)),

@@ -4,7 +4,7 @@
 //! the cone's rules. An *echo* is a message that is only triggered by a message with the same key that the cone sends,
 //! or by another echo. So an echo cannot arrive before the fact that caused it has crossed.
 
-use super::against::Against;
+use super::against::Violation;
 use super::cone::Cone;
 use super::sides::{Sides, local_head};
 use super::walk::{self, Form};
@@ -32,12 +32,12 @@ pub fn bound_rules(s: &Sides<'_>, cone: &Cone) -> Vec<RuleId> {
 }
 
 /// Follows a column of the crossing event through the cone.
-pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result<Places, Against> {
+pub fn column(s: &Sides<'_>, cone: &Cone, event: RelId, column: usize) -> Result<Places, Violation> {
     let rules = bound_rules(s, cone);
     let mut at = Places::from([(event, column)]);
     let name = &s.relation(event).columns[column].name;
     let lost = |place: Place, what: String| {
-        Against::new(
+        Violation::new(
             "key",
             place,
             format!("`{name}` of `{}` is not a common key of the part's rules", s.name(event)),
@@ -99,8 +99,8 @@ fn again(
     s: &Sides<'_>,
     rules: &[RuleId],
     mut at: Places,
-    lost: impl Fn(Place, String) -> Against,
-) -> Result<Places, Against> {
+    lost: impl Fn(Place, String) -> Violation,
+) -> Result<Places, Violation> {
     for id in rules {
         let seen = seen(s, walk::mentions(s.rule(*id)));
         let head = written(s, *id);
@@ -114,7 +114,7 @@ fn again(
 }
 
 /// Finds a relation in which facts of two keys could conflict, because its own key does not include the key column.
-pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Against> {
+pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Violation> {
     let beside = |(rel, column): &(&RelId, &usize)| {
         **rel != event && s.relation(**rel).key.is_some_and(|key| **column >= key)
     };
@@ -122,7 +122,7 @@ pub fn meets(s: &Sides<'_>, event: RelId, at: &Places) -> Option<Against> {
     let relation = s.relation(*rel);
     let name = &relation.columns[*column].name;
     let message = format!("`{}` has one row for several values of `{name}`", relation.name);
-    let why = Against::new("key", relation.place, message);
+    let why = Violation::new("key", relation.place, message);
     Some(
         why.here(
             "the first and the last value may arrive here in one tick, although the original has them in two",
@@ -168,7 +168,7 @@ fn seen(s: &Sides<'_>, mentions: Vec<walk::Mention<'_>>) -> Vec<Seen> {
 }
 
 /// The relations of the cone that may have rows for a key before its fact has crossed. Messages do not count: they must be echoes.
-pub fn stirring(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
+pub fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
     let mut found = BTreeSet::new();
     loop {
         let waits = |reads: Vec<walk::Mention<'_>>| {
@@ -191,10 +191,12 @@ pub fn stirring(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
         };
     }
 }
+#[doc(hidden)]
+pub use self::active_before_crossing as stirring;
 
 /// A rule that may give the crossing fact's macro-step a second tick. Echoes and timers come after that step.
 pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
-    let mut found = stirring(s, cone);
+    let mut found = active_before_crossing(s, cone);
     found.insert(event);
     let rules = bound_rules(s, cone);
     loop {
@@ -224,7 +226,7 @@ pub fn lookup(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
 }
 
 /// Checks that a message is an echo. `keys` has the positions of each key column.
-pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Result<(), Against> {
+pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Result<(), Violation> {
     fn go(
         s: &Sides<'_>,
         cone: &Cone,
@@ -233,11 +235,11 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
         keys: &[Places],
         seen: &mut BTreeSet<(RelId, Vec<usize>)>,
         top: RelId,
-    ) -> Result<(), Against> {
+    ) -> Result<(), Violation> {
         // No rule sends a call's result or a `gone` notice, so they may arrive without any trigger.
         if s.relation(message).call.is_some() {
             let text = format!("`{}` may arrive before the message that it responds to", s.name(message));
-            return Err(Against::new("echo", s.relation(message).place, text)
+            return Err(Violation::new("echo", s.relation(message).place, text)
                 .here("it is an external input")
                 .help("read it in the part that stays"));
         }
@@ -247,7 +249,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
         for id in walk::writers(s.p, message) {
             let rule = s.rule(id);
             let Head::Send { args, .. } = &rule.head else { continue };
-            let mut why = Against::new(
+            let mut why = Violation::new(
                 "echo",
                 rule.place,
                 format!("`{}` may arrive before the message that it responds to", s.name(top)),
@@ -297,7 +299,7 @@ pub fn echoes(s: &Sides<'_>, cone: &Cone, message: RelId, keys: &[Places]) -> Re
     let at: Option<Vec<usize>> = keys.iter().map(|k| k.get(&message).copied()).collect();
     let Some(at) = at else {
         let place = s.relation(message).place;
-        return Err(Against::new("echo", place, format!("`{}` does not carry the key", s.name(message)))
+        return Err(Violation::new("echo", place, format!("`{}` does not carry the key", s.name(message)))
             .help("add the key's columns"));
     };
     go(s, cone, message, &at, keys, &mut BTreeSet::new(), message)

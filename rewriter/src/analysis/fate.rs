@@ -14,8 +14,8 @@
 //! Not implemented: the exception for a part without tables whose sender keeps each event until it is fully
 //! acknowledged.
 
-use super::against::Against;
-use super::sides::{Crossing, Side, Sides, Way};
+use super::against::Violation;
+use super::sides::{Crossing, CrossingKind, Side, Sides};
 use super::walk;
 use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Column, Expr, Head, Literal, Pattern, Place, Protocol, RelId, RelationKind,
@@ -44,7 +44,7 @@ impl Fate {
 }
 
 /// Decides the fate of the parts.
-pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
+pub fn fate(s: &Sides<'_>) -> Result<Fate, Violation> {
     let (shared, because) = match lost(s.p, s.role, |r| s.is_static(r)) {
         Some(what) => (true, format!("{what}, so the parts share fate")),
         // Only one part records a lost disk. The other parts must then have lost their disks too, and nothing more.
@@ -67,14 +67,14 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
     };
     let mut out = Fate { shared, because, logged: BTreeSet::new(), durable: BTreeSet::new() };
     for (n, crossing) in s.crossings.iter().enumerate() {
-        if crossing.way == Way::Level {
+        if crossing.way == CrossingKind::Level {
             match durability(s, crossing.rel) {
                 Durability::Durable => {
                     new_at_once(s, crossing)?;
                     out.durable.insert(n);
                 }
                 Durability::Mixed => {
-                    return Err(Against::new(
+                    return Err(Violation::new(
                         "durable",
                         crossing.place,
                         format!("a crash loses only some rows of `{}`", s.name(crossing.rel)),
@@ -87,7 +87,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
                     let message = format!(
                         "`{name}` feeds a durable table, so it is sent again after a crash that has emptied it"
                     );
-                    return Err(Against::new("durable", crossing.place, message)
+                    return Err(Violation::new("durable", crossing.place, message)
                         .here("it crosses the split as state")
                         .help(format!("make `{name}` durable, or let an event cross to the durable table")));
                 }
@@ -110,7 +110,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
         if out.logged.contains(&n) {
             let message =
                 format!("after a crash, the receiver of `{name}` would run a tick that its sender never ran");
-            return Err(Against::new("durable", s.rule(ahead).place, message)
+            return Err(Violation::new("durable", s.rule(ahead).place, message)
                 .here("this happens in a later tick")
                 .label(lasts, "and so does this, which the crash prevents")
                 .help("write durable state in the first tick, or keep these rules together"));
@@ -126,7 +126,7 @@ pub fn fate(s: &Sides<'_>) -> Result<Fate, Against> {
 
 /// All parts of a role that share fate lose their disks together. So if a disk may be lost, this refuses a step that
 /// adds a part to others that already share fate.
-pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
+pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
     let all = || before.roles.iter().zip((0..).map(RoleId));
     let shares = |name: &str| after.roles.iter().any(|role| role.name == name && role.shares_fate);
     for (role, id) in all().filter(|(role, _)| !role.shares_fate && shares(&role.name)) {
@@ -137,7 +137,7 @@ pub fn keeps_disks(before: &Protocol, after: &Protocol) -> Result<(), Against> {
                 "`{}` would share fate with `{}`, and both would lose their disks together",
                 role.name, other.name
             );
-            return Err(Against::new("durable", role.place, message)
+            return Err(Violation::new("durable", role.place, message)
                 .label(other.place, "shares fate already")
                 .help("declare both `shares fate`, and verify that with `--faults all,replace`"));
         }
@@ -295,7 +295,7 @@ pub(crate) fn stored(s: &Sides<'_>, rel: RelId) -> Vec<RelId> {
 
 /// Durable state is sent when it is `new`, and rows that survive a crash are not `new`. So this checks that a row is
 /// `new` in the tick that makes it durable.
-fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
+fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Violation> {
     let writers = stored(s, crossing.rel).into_iter().flat_map(|rel| walk::writers(s.p, rel));
     let Some(defers) = writers.map(|id| s.rule(id)).find(|rule| matches!(rule.head, Head::Next { .. }))
     else {
@@ -305,7 +305,7 @@ fn new_at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
         "a crash between two ticks would keep a row of `{}` that was never sent",
         s.name(crossing.rel)
     );
-    Err(Against::new("durable", defers.place, message)
+    Err(Violation::new("durable", defers.place, message)
         .here("durable in this tick, but visible only in the next")
         .label(crossing.place, "it crosses the split as state")
         .help("write it with `<=`, or move it together with the rules that read it"))
@@ -368,15 +368,18 @@ fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> O
         written.collect()
     };
     let [there, here] = [crossing.to, crossing.to.other()].map(|side| s.rules_on(side).collect::<Vec<_>>());
-    let taken = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
-    let ahead = walk::set_off(s.p, &there, deferred(&mut taken.iter())).into_iter().next()?;
+    let taken = walk::triggered_by(s.p, &there, BTreeSet::from([crossing.rel]));
+    let ahead = walk::triggered_by(s.p, &there, deferred(&mut taken.iter())).into_iter().next()?;
     let mut changed = deferred(&mut here.iter());
-    let later = walk::set_off(s.p, &here, changed.clone());
+    let later = walk::triggered_by(s.p, &here, changed.clone());
     changed.extend(later.iter().flat_map(|id| walk::changes(s.p, s.rule(*id))));
     let writes = later.iter().find(|id| super::units::durable_head(s, **id).is_some());
     let is_late = |other: &&Crossing| {
-        let mut joined =
-            other.rules.iter().flat_map(|id| s.reads(*id)).filter(|_| matches!(other.way, Way::Join(_)));
+        let mut joined = other
+            .rules
+            .iter()
+            .flat_map(|id| s.reads(*id))
+            .filter(|_| matches!(other.way, CrossingKind::Join(_)));
         other.to == crossing.to && (changed.contains(&other.rel) || joined.any(|m| changed.contains(&m.rel)))
     };
     let sends = logged.iter().map(|n| &s.crossings[*n]).find(is_late);
@@ -385,19 +388,19 @@ fn runs_ahead(s: &Sides<'_>, crossing: &Crossing, logged: &BTreeSet<usize>) -> O
 
 /// A logged fact is not resent once the tick that received it is durable. So this checks that its durable effects
 /// happen in that tick.
-fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
+fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Violation> {
     let there: Vec<RuleId> = s.rules_on(crossing.to).collect();
-    let led = walk::set_off(s.p, &there, BTreeSet::from([crossing.rel]));
+    let led = walk::triggered_by(s.p, &there, BTreeSet::from([crossing.rel]));
     let lasts = |id: &RuleId| {
         super::units::durable_head(s, *id).is_some()
             && !matches!(s.rule(*id).head, Head::Delete { forget: true, .. })
     };
     for defers in led.into_iter().map(|id| s.rule(id)) {
         let (Head::Next { rel, .. } | Head::Delete { rel, .. }) = defers.head else { continue };
-        if let Some(id) = walk::set_off(s.p, &there, BTreeSet::from([rel])).into_iter().find(lasts) {
+        if let Some(id) = walk::triggered_by(s.p, &there, BTreeSet::from([rel])).into_iter().find(lasts) {
             let message =
                 format!("a crash after the tick that receives `{}` would lose this", s.name(crossing.rel));
-            return Err(Against::new("durable", s.rule(id).place, message)
+            return Err(Violation::new("durable", s.rule(id).place, message)
                 .here("durable only with a later tick")
                 .label(defers.place, "takes effect in the next tick")
                 .help(
@@ -409,7 +412,7 @@ fn at_once(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
 }
 
 /// Checks that the effects of a logged fact involve only durable state.
-fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
+fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Violation> {
     let (relations, durable) = reached(s, crossing);
     let lost = |rel: RelId| {
         let relation = s.relation(rel);
@@ -434,7 +437,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     };
     for id in &s.rules_on(crossing.to).filter(leads).collect::<Vec<_>>() {
         if let Some(m) = s.reads(*id).into_iter().find(|m| lost(m.rel) && m.rel != crossing.rel) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "durable",
                 m.place,
                 format!("`{name}` is sent again after a crash, and `{}` is then empty", s.name(m.rel)),
@@ -452,7 +455,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     };
     if let Some(id) = s.rules_on(crossing.to).find(to_fellow).filter(|_| shares_fate(s.role)) {
         let message = format!("`{name}` is sent again after a crash that would have dropped this message");
-        return Err(Against::new("durable", s.rule(id).place, message)
+        return Err(Violation::new("durable", s.rule(id).place, message)
             .here("its receiver shares fate with the sender")
             .help("keep this rule in the part that stays"));
     }
@@ -462,7 +465,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
     if let (None, Some(view)) = (written, view) {
         let message =
             format!("`{name}` may arrive only after a crash, which loses some rows of `{}`", s.name(*view));
-        return Err(Against::new("durable", s.relation(*view).place, message)
+        return Err(Violation::new("durable", s.relation(*view).place, message)
             .here("derived from both durable and volatile rows")
             .help("derive it from durable tables alone, or from volatile ones alone"));
     }
@@ -473,7 +476,7 @@ fn unmixed(s: &Sides<'_>, crossing: &Crossing) -> Result<(), Against> {
                 .into_iter()
                 .find(|id| !matches!(s.rule(*id).head, Head::Delete { .. }));
             let place = by.map_or(s.relation(*table).place, |id| s.rule(id).place);
-            Err(Against::new(
+            Err(Violation::new(
                 "durable",
                 place,
                 format!("`{name}` feeds a durable table, so it is sent again after a crash, and this rule also receives it again"),

@@ -9,7 +9,7 @@
 //! Not supported: a timer that also reads `r`.
 
 use super::accumulate::{Growing, grows, keeps_key};
-use super::against::Against;
+use super::against::Violation;
 use super::rust;
 use super::sides::Sides;
 use super::walk::{self, Form};
@@ -43,7 +43,7 @@ pub struct Forgetting {
     /// The assumptions that these deletions need.
     pub assumptions: Vec<Assumption>,
     /// Why other deletions are not harmless.
-    pub against: BTreeMap<RuleId, Against>,
+    pub against: BTreeMap<RuleId, Violation>,
 }
 
 /// Classifies all deletions from relations of the cone.
@@ -64,7 +64,7 @@ pub fn forgetting(s: &Sides<'_>, cone: &BTreeSet<RelId>) -> Forgetting {
         let Some(trigger) = trigger(s, *id) else {
             out.against.insert(
                 *id,
-                Against::new(
+                Violation::new(
                     "forgets",
                     s.rule(*id).place,
                     format!("rows of `{}` may be deleted too early", s.name(*rel)),
@@ -131,7 +131,7 @@ fn var(pattern: &Pattern) -> Option<&str> {
 
 /// The columns of the deleted relation that the trigger fixes, and the matching columns of the trigger. The deletion
 /// must match any value in the other columns.
-fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<usize>), Against> {
+fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<usize>), Violation> {
     let rule = s.rule(id);
     let Head::Delete { rel, args, .. } = &rule.head else { unreachable!("a deletion") };
     let own = rule.body.iter().find_map(|l| match l {
@@ -140,7 +140,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
     });
     let (mut key, mut by_key) = (Vec::new(), Vec::new());
     let vague = |e: &Expr| {
-        Against::new(
+        Violation::new(
             "forgets",
             e.place,
             format!("this deletes only some of the rows of `{}` under its key", s.name(*rel)),
@@ -163,7 +163,7 @@ fn key_of(s: &Sides<'_>, id: RuleId, trigger: &Atom) -> Result<(Vec<usize>, Vec<
         }
     }
     if key.is_empty() {
-        return Err(Against::new(
+        return Err(Violation::new(
             "forgets",
             rule.place,
             format!(
@@ -212,11 +212,11 @@ fn spent(
     rel: RelId,
     trigger: &Atom,
     together: &BTreeSet<RuleId>,
-) -> Result<Found, Against> {
+) -> Result<Found, Violation> {
     let by = trigger.rel;
     let rule = s.rule(id);
     let not = |place: anabranch_lang::ir::Place, message: String| {
-        Against::new("forgets", place, message)
+        Violation::new("forgets", place, message)
             .label(rule.place, "deleted here")
             .help("everything derived from it must feed the table that the deletion waits for")
     };
@@ -352,11 +352,11 @@ fn answered(
     rel: RelId,
     trigger: &Atom,
     together: &BTreeSet<RuleId>,
-) -> Result<Found, Against> {
+) -> Result<Found, Violation> {
     let view = trigger.rel;
     let rule = s.rule(id);
     let not = |place: anabranch_lang::ir::Place, message: String| {
-        Against::new("forgets", place, message).label(rule.place, "deleted here").help(
+        Violation::new("forgets", place, message).label(rule.place, "deleted here").help(
             "answer through a view that joins the request with its result and negates a tombstone; write the tombstone with the response",
         )
     };

@@ -3,19 +3,19 @@
 //! A map must not generate values. Two equal facts that arrive in one tick of the new part would generate one value,
 //! where the original generated two.
 
-use super::against::Against;
+use super::against::Violation;
 use super::sides::Sides;
 use super::walk::{self, Form};
 use anabranch_lang::ir::{Hole, RuleId, Version};
 
 /// Checks that a rule is a map. Examines the body and the head's expressions, but not the kind of head.
-pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     pure(s, id)?;
     // The index of the literal with the mapped fact, and that fact's source location.
     let mut found: Option<(usize, anabranch_lang::ir::Place)> = None;
     let second = |first: anabranch_lang::ir::Place, second: anabranch_lang::ir::Place, name: &str| {
-        Against::new(
+        Violation::new(
             "one-atom",
             second,
             "a moved rule may read one fact that crosses the split, and nothing else that changes",
@@ -46,7 +46,7 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
                     Form::Atom { version: Version::Old, .. } => "it is read as `old`",
                     Form::Atom { .. } => "it is state",
                 };
-                return Err(Against::new(
+                return Err(Violation::new(
                     "one-atom",
                     m.place,
                     format!(
@@ -68,12 +68,12 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
     }
     match found {
         Some(_) => Ok(()),
-        None => Err(Against::new("one-atom", rule.place, "this rule reads nothing that crosses the split")),
+        None => Err(Violation::new("one-atom", rule.place, "this rule reads nothing that crosses the split")),
     }
 }
 
 /// Checks that a rule has no aggregate, generates no value, and does not read the clock.
-pub fn pure(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
+pub fn pure(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
     let rule = s.rule(id);
     for expr in walk::exprs(rule) {
         for hole in walk::holes(expr) {
@@ -84,7 +84,7 @@ pub fn pure(s: &Sides<'_>, id: RuleId) -> Result<(), Against> {
                 Hole::NowMs => ("reads `now_ms()`", expr.place),
                 Hole::Lookup { .. } => continue,
             };
-            return Err(Against::new(
+            return Err(Violation::new(
                 "pure",
                 place,
                 format!("this {what}, but facts that cross the split are regrouped into different ticks"),

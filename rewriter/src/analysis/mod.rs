@@ -1,4 +1,4 @@
-//! Analyses of a role that rewrites depend on. Each returns its evidence, or an [`Against`] that says why it fails.
+//! Analyses of a role that rewrites depend on. Each returns its evidence, or an [`Violation`] that says why it fails.
 //!
 //! - [`sides`]: how a cut divides a role, and which facts cross.
 //! - [`cone`]: the rules and relations that depend on crossing facts.
@@ -25,7 +25,11 @@ pub mod sides;
 pub mod units;
 pub mod walk;
 
-pub use against::Against;
+#[doc(hidden)]
+pub use self::CrossingKind as Way;
+#[doc(hidden)]
+pub use self::Violation as Against;
+pub use against::Violation;
 pub use cone::Cone;
 pub use fate::Fate;
-pub use sides::{Crossing, Side, Sides, Way, local_head};
+pub use sides::{Crossing, CrossingKind, Side, Sides, local_head};

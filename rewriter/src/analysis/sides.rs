@@ -4,7 +4,7 @@
 //! the role does not write (a message, request, timer or `start`) is on the side that reads it, or upstream if both do.
 //! Static relations, which never change, are on both sides.
 
-use super::against::Against;
+use super::against::Violation;
 use super::walk::{self, Form, Mention, ids};
 use crate::cut::Cut;
 pub use anabranch_lang::ir::summary::local_head;
@@ -34,7 +34,7 @@ impl Side {
 
 /// The form in which a relation crosses the split.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Way {
+pub enum CrossingKind {
     /// As an event, which lasts for one tick.
     Event,
     /// `new r(..)`, evaluated upstream; `true` marks the columns that the reader projects out.
@@ -44,14 +44,16 @@ pub enum Way {
     /// As state.
     Level,
 }
+#[doc(hidden)]
+pub use self::CrossingKind as Way;
 
 /// A relation of one side that the other one reads.
 #[derive(Clone, Debug)]
 pub struct Crossing {
-    /// The relation; for [`Way::Join`] the first one of the join.
+    /// The relation; for [`CrossingKind::Join`] the first one of the join.
     pub rel: RelId,
     /// How it is read.
-    pub way: Way,
+    pub way: CrossingKind,
     /// The side that reads it.
     pub to: Side,
     /// The rules that read it in this way.
@@ -91,19 +93,19 @@ pub struct Sides<'p> {
 
 impl<'p> Sides<'p> {
     /// Cuts a role; `up` is the side that takes the inputs that both read.
-    pub fn of(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
+    pub fn of(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
         Sides::cut(p, cut, up, false)
     }
 
     /// Like [`Sides::of`], but facts cross in a stream, and the upstream side receives all messages and requests.
-    pub fn relayed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
+    pub fn relayed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
         let sides = Sides::cut(p, cut, up, true)?;
         Ok(Sides { streamed: true, ..sides })
     }
 
     /// Cuts a role so that facts cross in a stream. The upstream side is the one that reads nothing of the other, or
     /// the remaining part if that holds for both.
-    pub fn fed(p: &'p Protocol, cut: &Cut) -> Result<Sides<'p>, Against> {
+    pub fn fed(p: &'p Protocol, cut: &Cut) -> Result<Sides<'p>, Violation> {
         let one_way = |s: &Sides<'_>| s.crossings.iter().all(|c| c.to != s.up);
         let stays = Sides::cut(p, cut, Side::Stays, false)?;
         let sides = if one_way(&stays) {
@@ -134,11 +136,11 @@ impl<'p> Sides<'p> {
 
     /// Like [`Sides::of`], but facts cross in a stream. Kept for programs of release 9982fdd5.
     #[doc(hidden)]
-    pub fn streamed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Against> {
+    pub fn streamed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
         Ok(Sides { streamed: true, ..Sides::of(p, cut, up)? })
     }
 
-    fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Against> {
+    fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Violation> {
         let role = role_named(p, cut)?;
         let moved = moved_rules(p, role, cut)?;
         let mut sides = Sides { up, relayed, ..Sides::whole(p, role) };
@@ -147,13 +149,13 @@ impl<'p> Sides<'p> {
         sides.empty_blocks();
         if sides.rules.values().all(|s| *s == Side::Moves) {
             let place = p.role(role).place;
-            return Err(Against::new("cut", place, format!("no rule of `{}` would stay", cut.role))
+            return Err(Violation::new("cut", place, format!("no rule of `{}` would stay", cut.role))
                 .help("leave at least one rule in the original role"));
         }
         let is_copied =
             |id: RuleId| sides.rule(id).head.relation().is_some_and(|rel| sides.statics.contains(&rel));
         if moved.iter().all(|id| is_copied(*id)) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "cut",
                 p.role(role).place,
                 "nothing moves: constant relations are copied to every part that reads them",
@@ -295,21 +297,22 @@ impl<'p> Sides<'p> {
     }
 
     fn cross(&mut self) {
-        let mut found: BTreeMap<(RelId, Side, Way), Crossing> = BTreeMap::new();
-        let mut add = |rel: RelId, to: Side, way: Way, reader: Result<RuleId, RelId>, place: Place| {
-            let entry = found.entry((rel, to, way.clone())).or_insert_with(|| Crossing {
-                rel,
-                way,
-                to,
-                rules: BTreeSet::new(),
-                timers: BTreeSet::new(),
-                place,
-            });
-            match reader {
-                Ok(rule) => entry.rules.insert(rule),
-                Err(timer) => entry.timers.insert(timer),
+        let mut found: BTreeMap<(RelId, Side, CrossingKind), Crossing> = BTreeMap::new();
+        let mut add =
+            |rel: RelId, to: Side, way: CrossingKind, reader: Result<RuleId, RelId>, place: Place| {
+                let entry = found.entry((rel, to, way.clone())).or_insert_with(|| Crossing {
+                    rel,
+                    way,
+                    to,
+                    rules: BTreeSet::new(),
+                    timers: BTreeSet::new(),
+                    place,
+                });
+                match reader {
+                    Ok(rule) => entry.rules.insert(rule),
+                    Err(timer) => entry.timers.insert(timer),
+                };
             };
-        };
         for (id, side) in &self.rules {
             let rule = self.rule(*id);
             if rule.head.relation().is_some_and(|h| self.statics.contains(&h)) {
@@ -319,7 +322,7 @@ impl<'p> Sides<'p> {
             for literal in &rule.body {
                 let inside = self.moving(walk::body_mentions(std::slice::from_ref(literal)));
                 if let Some((rel, text)) = self.crossing_join(literal, *side) {
-                    add(rel, *side, Way::Join(text), Ok(*id), inside[0].place);
+                    add(rel, *side, CrossingKind::Join(text), Ok(*id), inside[0].place);
                     continue;
                 }
                 for m in inside.iter().filter(|m| foreign(m.rel)) {
@@ -334,7 +337,7 @@ impl<'p> Sides<'p> {
         for (rel, side) in &self.relations {
             for m in self.timer_reads(*rel) {
                 if self.side(m.rel).is_some_and(|s| s != *side) {
-                    add(m.rel, *side, Way::Level, Err(*rel), m.place);
+                    add(m.rel, *side, CrossingKind::Level, Err(*rel), m.place);
                 }
             }
         }
@@ -344,28 +347,28 @@ impl<'p> Sides<'p> {
 
 /// The form in which a mention of the other side's relation crosses. Does not cover a `new (..)` that crosses as a
 /// whole.
-pub fn way(p: &Protocol, m: &Mention<'_>) -> Way {
+pub fn way(p: &Protocol, m: &Mention<'_>) -> CrossingKind {
     if p.relation(m.rel).is_event() {
-        return Way::Event;
+        return CrossingKind::Event;
     }
     match (m.form, m.atom) {
         (Form::Atom { version: Version::New, negated: false, joined: false }, Some(atom)) => {
-            Way::Edge(atom.args.iter().map(|a| matches!(a, Pattern::Wild(_))).collect())
+            CrossingKind::Edge(atom.args.iter().map(|a| matches!(a, Pattern::Wild(_))).collect())
         }
-        _ => Way::Level,
+        _ => CrossingKind::Level,
     }
 }
 
-fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Against> {
+fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Violation> {
     let found = p.roles.iter().position(|r| r.name == cut.role);
     let Some(role) = found else {
         let roles: Vec<&str> = p.roles.iter().map(|r| r.name.as_str()).collect();
-        return Err(Against::new("cut", p.place, format!("there is no role `{}`", cut.role))
+        return Err(Violation::new("cut", p.place, format!("there is no role `{}`", cut.role))
             .help(format!("the roles are {}", roles.join(", "))));
     };
     let role = RoleId(role as u32);
     if p.role(role).partitioned {
-        return Err(Against::new(
+        return Err(Violation::new(
             "cut",
             p.role(role).place,
             format!("`{}` is partitioned already", cut.role),
@@ -374,18 +377,18 @@ fn role_named(p: &Protocol, cut: &Cut) -> Result<RoleId, Against> {
     }
     if p.role(role).held {
         let message = format!("`{}` is held: its output waits for its stream", cut.role);
-        return Err(Against::new("cut", p.role(role).place, message)
+        return Err(Violation::new("cut", p.role(role).place, message)
             .help("do all other splits before the asymmetric step"));
     }
     if p.role(role).sequencer {
         let message = format!("`{}` is a sequencer: its steps form a single order", cut.role);
-        return Err(Against::new("cut", p.role(role).place, message)
+        return Err(Violation::new("cut", p.role(role).place, message)
             .help("split a role first, then partition its parts"));
     }
     Ok(role)
 }
 
-fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>, Against> {
+fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>, Violation> {
     let mut moved = BTreeSet::new();
     for wanted in &cut.heads {
         let named = |rel: RelId| {
@@ -412,14 +415,16 @@ fn moved_rules(p: &Protocol, role: RoleId, cut: &Cut) -> Result<BTreeSet<RuleId>
                 }
                 _ => format!("no rule of `{}` has the head `{}`", cut.role, wanted.head),
             };
-            return Err(Against::new("cut", p.role(role).place, message).help(
+            return Err(Violation::new("cut", p.role(role).place, message).help(
                 "a head is a relation of the role, a message that it sends, or a request that it answers",
             ));
         }
         moved.extend(found);
     }
     if moved.is_empty() {
-        return Err(Against::new("cut", p.role(role).place, "nothing moves").help("name the heads that move"));
+        return Err(
+            Violation::new("cut", p.role(role).place, "nothing moves").help("name the heads that move")
+        );
     }
     Ok(moved)
 }

@@ -2,18 +2,18 @@
 //! advice.
 
 use super::accumulate::Growing;
-use super::against::Against;
-use super::sides::{Sides, Way, local_head};
+use super::against::Violation;
+use super::sides::{CrossingKind, Sides, local_head};
 use super::walk;
 use anabranch_lang::ir::{Head, Hole, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
-pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Against> {
-    match s.crossings.iter().find(|c| c.way == Way::Level) {
+pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Violation> {
+    match s.crossings.iter().find(|c| c.way == CrossingKind::Level) {
         None => Ok(()),
         Some(c) => {
-            Err(Against::new("level", c.place, format!("`{}` crosses the split as state", s.name(c.rel)))
+            Err(Violation::new("level", c.place, format!("`{}` crosses the split as state", s.name(c.rel)))
                 .here("read here")
                 .help(help))
         }
@@ -21,11 +21,11 @@ pub fn levels(s: &Sides<'_>, help: &str) -> Result<(), Against> {
 }
 
 /// Refuses a rule that feeds another stream.
-pub fn streams(s: &Sides<'_>, id: RuleId, help: &str) -> Result<(), Against> {
+pub fn streams(s: &Sides<'_>, id: RuleId, help: &str) -> Result<(), Violation> {
     match &s.rule(id).head {
         Head::Send { rel, .. } if s.relation(*rel).delivery.ordered => {
             let message = format!("`{}` is ordered, and one stream would wait for another", s.name(*rel));
-            Err(Against::new("ordered", s.rule(id).place, message).here("sent in units").help(help))
+            Err(Violation::new("ordered", s.rule(id).place, message).here("sent in units").help(help))
         }
         _ => Ok(()),
     }
@@ -130,7 +130,7 @@ pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: 
 /// A relation that crosses the cut as state. Kept for programs of release 9982fdd5.
 #[doc(hidden)]
 pub fn level<'a>(s: &'a Sides<'_>) -> Option<&'a super::Crossing> {
-    s.crossings.iter().find(|c| c.way == Way::Level)
+    s.crossings.iter().find(|c| c.way == CrossingKind::Level)
 }
 
 /// Where a rule reads the clock. Kept for programs of release 9982fdd5.

@@ -48,7 +48,7 @@ pub fn is_driven(p: &Protocol, rule: &Rule) -> bool {
 
 /// The rules in `among` that a change of these relations triggers within its macro-step, transitively: through an event
 /// or an edge, or because they need no event.
-pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
+pub fn triggered_by(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> BTreeSet<RuleId> {
     let mut out = BTreeSet::new();
     loop {
         let follows = |id: &&RuleId| {
@@ -62,6 +62,8 @@ pub fn set_off(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>) -> 
         changed.extend(changes(p, &p.rules[id.index()]));
     }
 }
+#[doc(hidden)]
+pub use self::triggered_by as set_off;
 
 /// The relations that a rule changes at its node: its head and, if the head feeds a state machine, that machine's
 /// outputs.

@@ -1,7 +1,7 @@
 //! Connects a role's rules to the modules of `carry.anabranch`.
 
 use super::check::{Carried, Visit};
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::obligations::Effects;
 use crate::split::{finish, no_protocol, plain};
 use anabranch_lang::fresh::Names;
@@ -48,7 +48,7 @@ fn read_old_rows(
     original: &Protocol,
     carried: &Carried,
     installed: &Installed,
-) -> Result<(), Against> {
+) -> Result<(), Violation> {
     let effects = Effects::of(original);
     let grows = |rel: RelId| {
         let is_now = |id: &RuleId| matches!(original.rules[id.index()].head, Head::Now { .. });
@@ -91,7 +91,7 @@ fn read_old_rows(
                         "`{}` is carried and grows by `<=`, so this rule cannot read its old rows",
                         original.relation(atom.rel).name
                     );
-                    return Err(Against::new("unwatched", atom.place, message)
+                    return Err(Violation::new("unwatched", atom.place, message)
                         .help("derive an event from the old rows of the table, and read that event here"));
                 }
             }
@@ -165,7 +165,7 @@ pub(super) fn build(
     role: RoleId,
     carried: &Carried,
     installed: &Installed,
-) -> Result<Protocol, Against> {
+) -> Result<Protocol, Violation> {
     read_old_rows(&mut p, original, carried, installed)?;
     let (mut names, role) = (Names::of(&p), p.role(role).name.clone());
     let [away, returned, bid, turn, round] =

@@ -1,7 +1,7 @@
 //! The precondition of `carry`, as far as it goes beyond co-hashing.
 
 use super::flow::{Access, Flow, Source};
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::obligations::has_req;
 use crate::routing::routable;
 use anabranch_lang::ir::{Head, Place, Protocol, RelId, RelationKind, RoleId, RuleId, Tokens, Version};
@@ -52,7 +52,7 @@ pub(super) fn several_keys(p: &Protocol, accesses: &[Access]) -> BTreeMap<RelId,
 }
 
 impl Carried {
-    pub fn of(p: &Protocol, role: RoleId, key: &str) -> Result<Carried, Against> {
+    pub fn of(p: &Protocol, role: RoleId, key: &str) -> Result<Carried, Violation> {
         let flow = Flow::of(p, role, key);
         let accesses = flow.accesses();
         let several = several_keys(p, &accesses);
@@ -64,7 +64,7 @@ impl Carried {
                 let names =
                     Vec::from_iter(columns.iter().map(|i| format!("`{}`", relation.columns[*i].name)));
                 let message = format!("`{}` has more than two keys: {}", relation.name, names.join(", "));
-                return Err(Against::new("two-keys", relation.place, message)
+                return Err(Violation::new("two-keys", relation.place, message)
                     .help("keep related rows under one key, or use the module `transactions`"));
             };
             let dependent = flow.dependent(*input);
@@ -86,7 +86,7 @@ impl Carried {
         }
         let Some(first) = visits.first() else {
             let message = format!("no input of `{}` uses rows under two keys", p.role(role).name);
-            return Err(Against::new("needless", p.role(role).place, message)
+            return Err(Violation::new("needless", p.role(role).place, message)
                 .help("partition it by co-hashing; if that is refused, change the rule that it names"));
         };
         let key_type = p.relation(first.input).columns[first.keys[0]].ty.clone();
@@ -123,20 +123,20 @@ impl Carried {
     }
 }
 
-fn unknown_key(p: &Protocol, access: &Access) -> Against {
+fn unknown_key(p: &Protocol, access: &Access) -> Violation {
     let name = &p.relation(access.rel).name;
-    Against::new("carried-key", access.place, format!("`{name}` is carried, and this key is no column of an input of the same tick"))
+    Violation::new("carried-key", access.place, format!("`{name}` is carried, and this key is no column of an input of the same tick"))
         .here("its row may be in another partition")
         .help("use the table in the tick in which a request or message names the key; let a timer send a message to `me`, and act on that")
 }
 
 /// A rule that runs at the partition of the greater key must need nothing else of that partition.
-fn stays_local(p: &Protocol, id: RuleId) -> Result<(), Against> {
+fn stays_local(p: &Protocol, id: RuleId) -> Result<(), Violation> {
     let rule = &p.rules[id.index()];
     let Some(head) = rule.head.relation().map(|rel| p.relation(rel)) else { return Ok(()) };
     let is_call = head.call.is_some() && !matches!(rule.head, Head::Send { .. });
     match is_call || head.delivery.ordered {
-        true => Err(Against::new(
+        true => Err(Violation::new(
             "carried-effect",
             rule.place,
             format!("`{}` is a call or `ordered`, and follows from an input with two keys", head.name),
@@ -146,7 +146,7 @@ fn stays_local(p: &Protocol, id: RuleId) -> Result<(), Against> {
     }
 }
 
-fn can_move(p: &Protocol, table: RelId, place: Place) -> Result<(), Against> {
+fn can_move(p: &Protocol, table: RelId, place: Place) -> Result<(), Violation> {
     let relation = p.relation(table);
     let (why, help) = if relation.ghost {
         ("is a ghost", "leave it out")
@@ -167,19 +167,19 @@ fn can_move(p: &Protocol, table: RelId, place: Place) -> Result<(), Against> {
     } else {
         return Ok(());
     };
-    Err(Against::new("one-row", place, format!("`{}` cannot be carried: it {why}", relation.name))
+    Err(Violation::new("one-row", place, format!("`{}` cannot be carried: it {why}", relation.name))
         .here("an input with two keys uses it here")
         .label(relation.place, "declared here")
         .help(help))
 }
 
 /// Refuses `new` and timers over carried state, since arriving rows would look new.
-fn is_unwatched(p: &Protocol, role: RoleId, state: &BTreeSet<RelId>) -> Result<(), Against> {
+fn is_unwatched(p: &Protocol, role: RoleId, state: &BTreeSet<RelId>) -> Result<(), Violation> {
     let is_edge = |m: &walk::Mention<'_>| m.joined || m.atom.is_some_and(|atom| atom.version == Version::New);
     let edges = p.rules_of(role).flat_map(|(_, rule)| walk::mentions(rule)).filter(is_edge);
     let timers = (0..p.relations.len() as u32).flat_map(|rel| walk::timer_mentions(p, RelId(rel)));
     match edges.chain(timers).find(|m| state.contains(&m.rel)) {
-        Some(m) => Err(Against::new(
+        Some(m) => Err(Violation::new(
             "unwatched",
             m.place,
             format!("`{}` is carried, and `new` or a timer watches it", p.relation(m.rel).name),
@@ -191,7 +191,7 @@ fn is_unwatched(p: &Protocol, role: RoleId, state: &BTreeSet<RelId>) -> Result<(
 }
 
 /// An input waits in memory while its key is away.
-fn can_wait(p: &Protocol, input: RelId) -> Result<(), Against> {
+fn can_wait(p: &Protocol, input: RelId) -> Result<(), Violation> {
     let relation = p.relation(input);
     let why = if relation.delivery.ordered || relation.delivery.logged || relation.delivery.sealed {
         "is `ordered` or `logged`"
@@ -202,7 +202,7 @@ fn can_wait(p: &Protocol, input: RelId) -> Result<(), Against> {
     } else {
         return Ok(());
     };
-    Err(Against::new(
+    Err(Violation::new(
         "waits",
         relation.place,
         format!("`{}` cannot wait for a key that is away: it {why}", relation.name),
@@ -210,11 +210,11 @@ fn can_wait(p: &Protocol, input: RelId) -> Result<(), Against> {
     .help("let another input use the carried tables"))
 }
 
-fn has_type(p: &Protocol, rel: RelId, column: usize, wanted: &Tokens) -> Result<(), Against> {
+fn has_type(p: &Protocol, rel: RelId, column: usize, wanted: &Tokens) -> Result<(), Violation> {
     let (relation, column) = (p.relation(rel), &p.relation(rel).columns[column]);
     match column.ty == *wanted {
         true => Ok(()),
-        false => Err(Against::new(
+        false => Err(Violation::new(
             "two-keys",
             column.place,
             format!(
@@ -227,7 +227,7 @@ fn has_type(p: &Protocol, rel: RelId, column: usize, wanted: &Tokens) -> Result<
 }
 
 /// Whether the carried tables are durable. A crash must keep all rows that are in flight, or none.
-fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bool, Against> {
+fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bool, Violation> {
     let find =
         |durable: bool| tables.iter().map(|rel| p.relation(*rel)).find(|table| table.durable == durable);
     if let Some((durable, volatile)) = find(true).zip(find(false)) {
@@ -235,14 +235,14 @@ fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bo
             "`{}` and `{}` are carried together, but only one is durable",
             durable.name, volatile.name
         );
-        return Err(Against::new("durable", volatile.place, message)
+        return Err(Violation::new("durable", volatile.place, message)
             .here("its rows would survive a crash while they are in flight")
             .help(format!("make `{}` durable", volatile.name)));
     }
     if let Some(replaced) = p.role(role).replaced {
         let place =
             walk::readers(p, replaced).first().map_or(p.role(role).place, |id| p.rules[id.index()].place);
-        return Err(Against::new(
+        return Err(Violation::new(
             "durable",
             place,
             "a partition that loses its disk would lose the rows of other partitions",
@@ -253,14 +253,14 @@ fn durability(p: &Protocol, role: RoleId, tables: &BTreeSet<RelId>) -> Result<bo
 }
 
 /// A crash loses the messages between nodes that share fate, so a durable visit must not keep one.
-pub(super) fn outlives_no_message(p: &Protocol, role: RoleId, carried: &Carried) -> Result<(), Against> {
+pub(super) fn outlives_no_message(p: &Protocol, role: RoleId, carried: &Carried) -> Result<(), Violation> {
     let messages =
         carried.visits.iter().filter(|visit| p.relation(visit.input).kind == RelationKind::Message);
     let mut senders = messages.flat_map(|visit| walk::writers(p, visit.input)).map(|id| &p.rules[id.index()]);
     match senders
         .find(|rule| carried.is_durable && p.family(rule.role) == p.family(role) && p.role(role).shares_fate)
     {
-        Some(rule) => Err(Against::new(
+        Some(rule) => Err(Violation::new(
             "durable",
             rule.place,
             "this message is lost when its role restarts, but would survive while it is carried",

@@ -27,7 +27,7 @@ mod build;
 mod check;
 mod flow;
 
-use crate::analysis::Against;
+use crate::analysis::Violation;
 use crate::cohash::infer::Start;
 use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume, ghosts};
@@ -95,14 +95,14 @@ pub fn carry(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
 }
 
 fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Outcome {
-    let refuse = |why: Against| why.refuse(NAME);
+    let refuse = |why: Violation| why.refuse(NAME);
     let has_key = |r: &&anabranch_lang::ir::Relation| {
         r.role == Some(role) && r.columns.iter().any(|column| column.name == key)
     };
     if p.relations.iter().find(has_key).is_none() {
         let message = format!("no relation of `{}` has a column `{key}`", p.role(role).name);
         return Err(refuse(
-            Against::new("key", p.role(role).place, message)
+            Violation::new("key", p.role(role).place, message)
                 .help("the key of `carry` is a column of the tables"),
         ));
     }
@@ -112,7 +112,7 @@ fn with_all_ghosts(p: &Protocol, role: RoleId, key: &str, assume: Assume) -> Out
     if assume.crashes && !carried.is_durable {
         let message = "a crash of one partition would lose volatile rows that are in flight, and their keys would stay away";
         return Err(refuse(
-            Against::new("durable", p.role(role).place, message)
+            Violation::new("durable", p.role(role).place, message)
                 .help("do not assume `crashes`, or make the carried tables durable"),
         ));
     }

@@ -1,7 +1,7 @@
 //! The precondition, item by item, for given routings.
 
 use super::uses::{Scope, Uses};
-use crate::analysis::{Against, rust};
+use crate::analysis::{Violation, rust};
 use crate::dependencies::Dependencies;
 use crate::keys::{Closure, Mode, Read, Term, aggregates_of, in_words, needs_request};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
@@ -97,7 +97,7 @@ pub(crate) fn owed<'p>(uses: &Uses<'p>) -> Result<Cutting<'p>, Box<Refusal>> {
             ));
         }
     }
-    obligations::check(&cutting).map_err(|why: Against| why.refuse(super::NAME))?;
+    obligations::check(&cutting).map_err(|why: Violation| why.refuse(super::NAME))?;
     Ok(cutting)
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn check(
     routings: &Routings,
 ) -> Result<Justification, Box<Refusal>> {
     let mut justification = meet(uses, routings)?;
-    let refuse = |why: Against| why.refuse(super::NAME);
+    let refuse = |why: Violation| why.refuse(super::NAME);
     let (owed, assumed) = obligations::answers(cutting, super::NAME).map_err(refuse)?;
     justification.established.splice(0..0, owed);
     justification.assumptions.extend(assumed);

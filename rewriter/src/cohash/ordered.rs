@@ -92,7 +92,7 @@ fn beside(p: &Protocol, role: RoleId, sender: RoleId) -> Option<&Relation> {
 /// The rules of a role that its incoming streams trigger.
 fn set_off(p: &Protocol, role: RoleId) -> impl Iterator<Item = RuleId> {
     let own: Vec<RuleId> = p.rules_of(role).map(|(id, _)| id).collect();
-    walk::set_off(p, &own, inputs(p, role, true).collect()).into_iter()
+    walk::triggered_by(p, &own, inputs(p, role, true).collect()).into_iter()
 }
 
 /// A stream-triggered rule with a durable effect. A crash may keep that effect, and lose an earlier unit of another

@@ -1,6 +1,6 @@
 //! The summary that `anabranch explain` prints first: a table of possible rewrites, followed by the obstacles.
 
-use super::{CUTS_EXAMINED, Obstacle, Outlook, Way, heads};
+use super::{CUTS_EXAMINED, Obstacle, Outlook, RewriteOption, heads};
 use crate::carry;
 use crate::plan::{Rewrite, auto};
 use std::collections::BTreeSet;
@@ -31,7 +31,8 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
         };
         let mut name = role.role.clone();
         let mut row = |what: String, moves: String| rows.push([std::mem::take(&mut name), what, moves]);
-        let can: Vec<&Way> = role.ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).collect();
+        let can: Vec<&RewriteOption> =
+            role.ways.iter().filter(|way| way.verdict.is_ok() && way.relieves()).collect();
         let key = can.iter().find(|way| way.partitions());
         match (key, &role.nearly) {
             (Some(way), nearly) => {
@@ -63,8 +64,9 @@ pub fn table(protocol: &str, file: &str, roles: &[Outlook]) -> String {
             },
         }
         // A stream of ticks would confine a part to one node.
-        let split =
-            |way: &&&Way| !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine");
+        let split = |way: &&&RewriteOption| {
+            !way.partitions() && (key.is_none() || way.rewrite.name() != "state_machine")
+        };
         let mut seen = BTreeSet::new();
         let splits = can.iter().filter(split).filter(|way| seen.insert(what(way)));
         for way in splits.take(SPLITS) {
@@ -140,7 +142,7 @@ fn grouped<'a>(role: &Outlook, obstacles: Vec<&'a Obstacle>) -> Vec<Vec<&'a Obst
     groups
 }
 
-fn what(way: &Way) -> String {
+fn what(way: &RewriteOption) -> String {
     match &way.rewrite {
         Rewrite::Cohash { key, .. } => match carry::key_of(&way.rewrite) {
             Some(key) => format!("partition by `{key}`, with `carry`"),
@@ -152,7 +154,7 @@ fn what(way: &Way) -> String {
     }
 }
 
-fn gain(way: &Way) -> String {
+fn gain(way: &RewriteOption) -> String {
     let unasked = way.verdict.as_ref().is_ok_and(auto::accepts);
     let trust = if unasked { "" } else { "; only under the assumptions in the details" };
     way.gain.map_or(String::new(), |gain| format!("{gain}{trust}"))

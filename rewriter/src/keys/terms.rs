@@ -7,7 +7,7 @@
 use super::{ARGUMENT, Closure, Mode, Read, Term};
 use crate::analysis::rust;
 use anabranch_lang::ir::{AggregateFn, Expr, Hole, Pattern, Protocol, Relation, Tokens, Version};
-use anabranch_lang::resolve::types::{INTEGERS, is_everybodys};
+use anabranch_lang::resolve::types::{INTEGERS, is_builtin};
 use egg::SymbolLang;
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
@@ -414,11 +414,7 @@ impl Closure<'_> {
                 }
                 let made = last.starts_with(char::is_uppercase);
                 if !made
-                    && !path
-                        .path
-                        .segments
-                        .first()
-                        .is_some_and(|ty| is_everybodys(self.p, &ty.ident.to_string()))
+                    && !path.path.segments.first().is_some_and(|ty| is_builtin(self.p, &ty.ident.to_string()))
                 {
                     self.functions.insert(function.clone());
                 }

@@ -19,7 +19,7 @@
 use super::effects::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
 use crate::analysis::guards::Guards;
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
 use anabranch_lang::ir::query::head_exprs;
@@ -28,11 +28,11 @@ use anabranch_lang::ir::{
     Tokens, Version,
 };
 use anabranch_lang::keys::{Keys, Span};
-use anabranch_lang::resolve::types::is_everybodys;
+use anabranch_lang::resolve::types::is_builtin;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
+pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Violation> {
     let p = c.p;
     let mut out = Vec::new();
     let answering = |id: &RuleId| c.effects[id.index()].answers;
@@ -66,12 +66,12 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
                 let message = format!(
                     "`{name}` may be answered by two partitions, in either order: its `Req` travels in messages"
                 );
-                return Err(Against::new("answers", rule.place, message)
+                return Err(Violation::new("answers", rule.place, message)
                     .here("one response")
                     .label(rival.place, "the other")
                     .help("keep the `Req` in a table at the node that received the request, and send an id from `unique()` in its place"));
             }
-            return Err(Against::new(
+            return Err(Violation::new(
                 "answers",
                 rule.place,
                 format!(
@@ -93,7 +93,7 @@ pub(super) fn check(c: &Cutting<'_>) -> Result<Vec<Assumption>, Against> {
             continue;
         }
         if resent && !recorded(p, rule) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "answers",
                 rule.place,
                 format!("`{name}` may be retried, and the response to the retry may arrive first"),
@@ -255,9 +255,7 @@ fn holds(p: &Protocol, ty: TokenStream) -> Holds {
         TokenTree::Ident(name) if name == "Req" => Holds::Req,
         TokenTree::Ident(name) => match p.aliases.iter().find(|alias| name == alias.name) {
             Some(alias) => holds(p, alias.ty.0.clone()),
-            None if is_everybodys(p, &name.to_string()) || p.roles.iter().any(|r| name == r.name) => {
-                Holds::None
-            }
+            None if is_builtin(p, &name.to_string()) || p.roles.iter().any(|r| name == r.name) => Holds::None,
             None => Holds::Unknown,
         },
         TokenTree::Group(inner) => holds(p, inner.stream()),

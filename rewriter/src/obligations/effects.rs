@@ -9,8 +9,8 @@ use anabranch_lang::ir::{
     AggregateFn, Expr, GroupId, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, Rule,
     RuleId, Version,
 };
-use anabranch_lang::resolve::types::{INTEGERS, is_everybodys};
-use anabranch_lang::strata::guarding;
+use anabranch_lang::resolve::types::{INTEGERS, is_builtin};
+use anabranch_lang::strata::fallible_prefix_exprs;
 use anabranch_lang::token::cursor::{is_member, is_punct};
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use std::collections::BTreeSet;
@@ -120,7 +120,7 @@ fn lot(p: &Protocol, rule: &Rule, what: &Expr) -> Option<String> {
         }
         _ => None,
     });
-    let ty = bound.filter(|ty| is_everybodys(p, ty))?;
+    let ty = bound.filter(|ty| is_builtin(p, ty))?;
     match ty.as_str() {
         "Req" | "Id" => Some(ty),
         number if INTEGERS.contains(&number) => Some("u64".into()),
@@ -168,7 +168,7 @@ impl FirstTick {
 /// prefix that may fail.
 pub(crate) fn all_or_nothing(p: &Protocol, group: GroupId) -> bool {
     let rules = || p.rules.iter().filter(|r| r.on.is_some_and(|(g, _)| g == group));
-    rules().count() > 1 && rules().any(|rule| !guarding(rule).is_empty())
+    rules().count() > 1 && rules().any(|rule| !fallible_prefix_exprs(rule).is_empty())
 }
 
 /// Whether a rule is `t(..) <= replaced()`, where `t` is durable and never read with `old` or `new`. The row could then

@@ -45,7 +45,7 @@ pub(crate) use answers::{commute, has_req};
 pub(crate) use effects::{Effects, all_or_nothing};
 
 use crate::analysis::rust::has_bare_number;
-use crate::analysis::{Against, Cone, Side, Sides, walk};
+use crate::analysis::{Cone, Side, Sides, Violation, walk};
 use crate::cohash::Assume;
 use crate::routing::is_input;
 use crate::verdict::{Assumption, Evidence, Item};
@@ -104,7 +104,7 @@ pub(crate) struct Cutting<'p> {
 }
 
 /// The name of an obligation, and the function that checks it.
-type Obligation = (&'static str, fn(&Cutting<'_>) -> Result<(), Against>);
+type Obligation = (&'static str, fn(&Cutting<'_>) -> Result<(), Violation>);
 
 /// All obligations except `answers`, which may also return assumptions.
 const OBLIGATIONS: &[Obligation] = &[
@@ -124,7 +124,7 @@ const OBLIGATIONS: &[Obligation] = &[
 ];
 
 /// Checks all obligations except `answers`.
-pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Against> {
+pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
     OBLIGATIONS.iter().try_for_each(|(_, check)| check(c))
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Against> {
 pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
-) -> Result<(Vec<Evidence>, Vec<Assumption>), Against> {
+) -> Result<(Vec<Evidence>, Vec<Assumption>), Violation> {
     let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
     // Mention these obligations only for protocols that use the feature.
     let said = |name: &&str| match *name {
@@ -266,7 +266,7 @@ impl<'p> Cutting<'p> {
     }
 }
 
-fn heads(c: &Cutting<'_>) -> Result<(), Against> {
+fn heads(c: &Cutting<'_>) -> Result<(), Violation> {
     let bundled = |rel: RelId| {
         let machine = c.p.machines.iter().find(|m| m.inputs().contains(&rel));
         machine.map_or(rel, |m| m.feed)
@@ -274,22 +274,26 @@ fn heads(c: &Cutting<'_>) -> Result<(), Against> {
     let head = |d: &Effects<'_>| d.writes.filter(|rel| !c.unread.contains(rel)).map(bundled);
     let Some((rel, (one, run), (other, _))) = c.apart(head) else { return Ok(()) };
     let (moved, stays) = if run.node == Node::Stays { (other, one) } else { (one, other) };
-    Err(Against::new("heads", c.place(moved), format!("the rules of `{}` cannot be separated", c.name(rel)))
-        .here("this rule moves")
-        .label(c.place(stays), "this one stays")
-        .help(format!(
-            "let all rules of `{0}` move or stay together: in a plan, name `{0}` as a whole",
-            c.name(rel)
-        )))
+    Err(Violation::new(
+        "heads",
+        c.place(moved),
+        format!("the rules of `{}` cannot be separated", c.name(rel)),
+    )
+    .here("this rule moves")
+    .label(c.place(stays), "this one stays")
+    .help(format!(
+        "let all rules of `{0}` move or stay together: in a plan, name `{0}` as a whole",
+        c.name(rel)
+    )))
 }
 
-fn stream(c: &Cutting<'_>) -> Result<(), Against> {
+fn stream(c: &Cutting<'_>) -> Result<(), Violation> {
     let to = |d: &Effects<'_>| {
         let message = c.p.relation(d.sends?);
         message.role.filter(|_| message.delivery.ordered)
     };
     if let Some((to, (one, _), (other, _))) = c.apart(to) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "stream",
             c.place(other),
             format!("the ordered messages to `{}` cannot be sent by two parts", c.p.role(to).name),
@@ -303,7 +307,7 @@ fn stream(c: &Cutting<'_>) -> Result<(), Against> {
     let taken: BTreeMap<Node, RelId> = ordered.map(|(rel, node)| (*node, *rel)).rev().collect();
     if let (Some(stays), Some(moves)) = (taken.get(&Node::Stays), taken.get(&Node::Moves)) {
         let (stays, moves) = (c.p.relation(*stays), c.p.relation(*moves));
-        return Err(Against::new(
+        return Err(Violation::new(
             "stream",
             moves.place,
             format!(
@@ -318,7 +322,7 @@ fn stream(c: &Cutting<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-fn once(c: &Cutting<'_>) -> Result<(), Against> {
+fn once(c: &Cutting<'_>) -> Result<(), Violation> {
     let word = |rel: RelId| {
         let delivery = c.p.relation(rel).delivery;
         let words = [("once", delivery.once), ("logged", delivery.logged), ("ordered", delivery.ordered)];
@@ -331,7 +335,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
         let item = if word == "ordered" { "ordered" } else { "once" };
         let message =
             format!("`{name}` is {word}: the messages of one tick must not be spread over two ticks");
-        Against::new(item, place, message)
+        Violation::new(item, place, message)
     };
     let without = |rel| match word(rel) {
         Some("once") => "; or remove `once` if its receiver tolerates duplicates",
@@ -363,7 +367,7 @@ fn once(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-fn event_driven(c: &Cutting<'_>) -> Result<(), Against> {
+fn event_driven(c: &Cutting<'_>) -> Result<(), Violation> {
     for (id, effects, _) in c.rules() {
         let acts = match &effects.rule.head {
             Head::Now { rel, .. } => c.p.relation(*rel).is_event(),
@@ -373,14 +377,14 @@ fn event_driven(c: &Cutting<'_>) -> Result<(), Against> {
         if acts && !effects.reads.iter().any(|m| m.drives(c.p)) {
             let message = "this rule has an effect without a triggering event";
             return Err(
-                Against::new("event-driven", c.place(id), message).help("give it an event, or a timer")
+                Violation::new("event-driven", c.place(id), message).help("give it an event, or a timer")
             );
         }
     }
     Ok(())
 }
 
-fn ends(c: &Cutting<'_>) -> Result<(), Against> {
+fn ends(c: &Cutting<'_>) -> Result<(), Violation> {
     let mut warnings = Vec::new();
     anabranch_lang::check::endless::check(c.p, &mut warnings);
     let start = |place: Place| (place.0.start().line, place.0.start().column);
@@ -389,7 +393,7 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
     };
     match warnings.into_iter().find(mine) {
         None => Ok(()),
-        Some(w) => Err(Against::new("ends", Place(w.primary.0), w.message)
+        Some(w) => Err(Violation::new("ends", Place(w.primary.0), w.message)
             .here("in the original this stops all rules of the role")
             .help("drive it with a timer")),
     }
@@ -397,7 +401,7 @@ fn ends(c: &Cutting<'_>) -> Result<(), Against> {
 
 /// For the rules, `gone` is a message that the request's node sends to itself. It arrives at
 /// [the request's partition](crate::cohash).
-fn gone(c: &Cutting<'_>) -> Result<(), Against> {
+fn gone(c: &Cutting<'_>) -> Result<(), Violation> {
     for (request, gone) in c.p.watched() {
         for (id, _, run) in c.rules().filter(|(_, effects, _)| effects.reads.iter().any(|m| m.rel == gone)) {
             let elsewhere =
@@ -407,7 +411,7 @@ fn gone(c: &Cutting<'_>) -> Result<(), Against> {
                     "`{}` would be delivered later, or on a different node than its request",
                     c.name(gone)
                 );
-                return Err(Against::new("gone", c.place(id), message)
+                return Err(Violation::new("gone", c.place(id), message)
                     .here("read here")
                     .label(
                         c.p.relation(request).place,
@@ -420,7 +424,7 @@ fn gone(c: &Cutting<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-fn calls(c: &Cutting<'_>) -> Result<(), Against> {
+fn calls(c: &Cutting<'_>) -> Result<(), Violation> {
     let called = |rel: &RelId| c.p.relation(*rel).call.is_some_and(|part| part != Call::Gone);
     for (id, effects, run) in c.rules() {
         let Some(rel) = effects.writes.into_iter().chain(effects.reads.iter().map(|m| m.rel)).find(called)
@@ -435,12 +439,12 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
                     "the output of this part waits for the other part, but `{}` cannot wait",
                     c.name(rel)
                 );
-                return Err(Against::new("calls", c.place(id), message)
+                return Err(Violation::new("calls", c.place(id), message)
                     .here("calls an external function, or receives its response")
                     .help("use another rewrite to split off the rules that make no calls"));
             }
             let message = format!("`{}` would be called, or answered, on another node or later", c.name(rel));
-            return Err(Against::new("calls", c.place(id), message)
+            return Err(Violation::new("calls", c.place(id), message)
                 .here("this rule would move")
                 .label(c.p.relation(rel).place, "responses go to the node that made the call")
                 .help("do not move the rules that make calls or receive their responses; such a role can be partitioned by a key of its calls, without a sequencer"));
@@ -449,7 +453,7 @@ fn calls(c: &Cutting<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-fn place(c: &Cutting<'_>) -> Result<(), Against> {
+fn place(c: &Cutting<'_>) -> Result<(), Violation> {
     // Only a split fills `taken`. For a role without rules, nothing else distinguishes it from a partitioning.
     if !c.taken.is_empty() && c.runs.values().all(|run| run.node != Node::Partition) {
         let mut later = c.rules().filter(|(.., run)| run.ticks != Ticks::Own);
@@ -461,13 +465,13 @@ fn place(c: &Cutting<'_>) -> Result<(), Against> {
             "`{}` is replicated, and would be read at a different time than in the original",
             c.name(read.rel)
         );
-        return Err(Against::new("place", read.place, message)
+        return Err(Violation::new("place", read.place, message)
             .here("read here")
             .help("leave this rule where it is"));
     }
     match effects::counts_partitions(c.p, c.role) {
         None => Ok(()),
-        Some((what, place)) => Err(Against::new(
+        Some((what, place)) => Err(Violation::new(
             "place",
             place,
             format!("`{what}` has a different value once `{}` is partitioned", c.p.role(c.role).name),
@@ -477,7 +481,7 @@ fn place(c: &Cutting<'_>) -> Result<(), Against> {
     }
 }
 
-fn clock(c: &Cutting<'_>) -> Result<(), Against> {
+fn clock(c: &Cutting<'_>) -> Result<(), Violation> {
     let found: Vec<(RuleId, Run, Place)> =
         c.rules().filter_map(|(id, d, run)| Some((id, run, d.clock?))).collect();
     for (id, run, place) in &found {
@@ -498,7 +502,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             }
             _ => continue,
         };
-        return Err(Against::new("clock", place, message).here("reads the clock").help(format!(
+        return Err(Violation::new("clock", place, message).here("reads the clock").help(format!(
             "send the time in a column, or wait with a timer (`after delay while ..`, which restarts after a crash){or}"
         )));
     }
@@ -508,7 +512,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
             "`{}` may fire too early relative to `now_ms()`, because a part learns of events late",
             c.name(timer)
         );
-        return Err(Against::new("clock", c.place(id), message)
+        return Err(Violation::new("clock", c.place(id), message)
             .here("has an effect when it fires")
             .label(*place, "the time is read here")
             .help("keep the timer in the part that reads the time, or do not read the time"));
@@ -516,7 +520,7 @@ fn clock(c: &Cutting<'_>) -> Result<(), Against> {
     match found.iter().find(|(_, other, _)| other.node != run.node) {
         None => Ok(()),
         Some((other, ..)) => {
-            Err(Against::new("clock", c.place(*other), "two parts that read `now_ms()` have two clocks")
+            Err(Violation::new("clock", c.place(*other), "two parts that read `now_ms()` have two clocks")
                 .here("read on one side")
                 .label(c.place(*first), "and on the other")
                 .help("read the time in one rule, and pass it on in a column"))
@@ -571,7 +575,7 @@ pub(crate) fn prompt(p: &Protocol, rules: &[RuleId]) -> Vec<Assumption> {
     acts(p, rules).into_iter().map(name).collect()
 }
 
-fn pure(c: &Cutting<'_>) -> Result<(), Against> {
+fn pure(c: &Cutting<'_>) -> Result<(), Violation> {
     for (id, effects, run) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Late) {
         // Groups in one tick make the same choice. Inputs and timers may be spread over ticks in the original too,
         // unless another node has seen them together.
@@ -595,7 +599,7 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
             (tells, effects.writes.filter(told).map(|_| c.place(id))),
         ];
         if let Some((what, place)) = what.into_iter().find_map(|(what, place)| Some((what, place?))) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "pure",
                 place,
                 format!("this {what}, but facts that cross the split are regrouped into different ticks"),
@@ -608,9 +612,9 @@ fn pure(c: &Cutting<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-fn draws(c: &Cutting<'_>) -> Result<(), Against> {
+fn draws(c: &Cutting<'_>) -> Result<(), Violation> {
     if let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.shares) {
-        return Err(Against::new(
+        return Err(Violation::new(
             "draws",
             c.place(other),
             "the rules of this `on` block share a generated value",
@@ -621,7 +625,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
     }
     for (id, effects, _) in c.rules().filter(|(_, _, run)| run.ticks == Ticks::Steps) {
         if let Some(place) = effects.draws.or(effects.lots.first().map(|(_, place)| *place)) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "draws",
                 place,
                 "each partition would generate, choose or number separately",
@@ -638,7 +642,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
         let elsewhere = c.sequenced || run.ticks != Ticks::Own || run.node == Node::Moves;
         let timer = effects.reads.iter().filter(unnamed).find(|m| elsewhere || c.is_shared(m.rel, run.node));
         if let (Some(place), Some(timer)) = (effects.draws, timer) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "draws",
                 place,
                 "an id that is generated here would be routed by a different value",
@@ -661,7 +665,7 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
         for (other, there, ..) in before.filter(|(_, _, others, _)| alike(others)) {
             let own = run.ticks == Ticks::Own && there.ticks == Ticks::Own;
             if there != run && !own {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "draws",
                     *place,
                     "two rules that choose in one tick may make the same choice",
@@ -675,18 +679,18 @@ fn draws(c: &Cutting<'_>) -> Result<(), Against> {
     Ok(())
 }
 
-fn block(c: &Cutting<'_>) -> Result<(), Against> {
+fn block(c: &Cutting<'_>) -> Result<(), Violation> {
     let Some((_, (one, _), (other, _))) = c.broken_up(|d| d.whole) else { return Ok(()) };
     let message =
         "the rules of this `on` block fire all or nothing, but an arithmetic error would stop only one part";
-    Err(Against::new("block", c.place(other), message)
+    Err(Violation::new("block", c.place(other), message)
         .here("this rule and the other would be separated")
         .label(c.place(one), "the other rule; a calculation in their block may fail")
         .help("calculate it before the brace, `on .., let next = n + 1 {`: then it is a condition of both parts"))
 }
 
 /// A literal in the prefix of a block has the type that any of its rules gives it. So such a block must stay whole.
-pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Against> {
+pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Violation> {
     let binds = |literal: &Literal| matches!(literal, Literal::Let(..) | Literal::For(..));
     // Identify a block by its prefix's bindings and its size, since its events may have been renamed.
     let block = |p: &Protocol, rule: &Rule| {
@@ -721,7 +725,7 @@ pub(crate) fn keeps_types(before: &Protocol, after: &Protocol) -> Result<(), Aga
             all
         };
         if sizes(before) != sizes(after) {
-            return Err(Against::new(
+            return Err(Violation::new(
                 "block",
                 rule.place,
                 format!("the type of `{name}` may depend on another rule of this `on` block"),

@@ -13,7 +13,7 @@
 //!   nothing.
 
 use super::{Cutting, Effects, Node, Run, Ticks};
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::routing::is_input;
 use anabranch_lang::ir::{
     Atom, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, RuleId, Version,
@@ -27,7 +27,7 @@ struct Exceptions {
     seeds: bool,
 }
 
-pub(super) fn check(c: &Cutting<'_>) -> Result<(), Against> {
+pub(super) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
     first_tick(c, Exceptions { passive: is_passive(c), seeds: true })
 }
 
@@ -79,8 +79,8 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
     let is_view = |id: &RuleId| {
         p.rules[id.index()].head.relation().is_some_and(|head| p.relation(head).kind == RelationKind::View)
     };
-    let at_start = walk::set_off(p, role, BTreeSet::from([start.rel]));
-    let followers = walk::set_off(p, role, BTreeSet::from([*rel]));
+    let at_start = walk::triggered_by(p, role, BTreeSet::from([start.rel]));
+    let followers = walk::triggered_by(p, role, BTreeSet::from([*rel]));
     let follows = |read: RelId| {
         read == *rel || followers.iter().any(|id| p.rules[id.index()].head.relation() == Some(read))
     };
@@ -106,7 +106,7 @@ fn is_seed(p: &Protocol, id: RuleId, role: &[RuleId]) -> bool {
 /// The loss of a disk may be recorded by the remaining part, or by a sequencer, since partitions take no input before
 /// it starts. Parts of a role that records losses share fate, and so lose their disks together. The record therefore
 /// exists whenever it would exist in the original.
-fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
+fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Violation> {
     let sequenced = c.runs.values().any(|run| run.node == Node::Partition);
     let noted = if sequenced { Node::Moves } else { Node::Stays };
     let tells = |(_, effects, run): (RuleId, &Effects<'_>, Run)| {
@@ -121,11 +121,11 @@ fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
     if of_loss {
         let why =
             "this runs when the role starts without its disk, and each of its nodes will start separately";
-        return Err(Against::new("start", place, why).here("read here").help(
+        return Err(Violation::new("start", place, why).here("read here").help(
             "only record the loss, with `lost(unique()) <= replaced()` into a durable table that is read without `old` and `new`; keep that rule in place, or at a sequencer",
         ));
     }
-    Err(Against::new(
+    Err(Violation::new(
         "start",
         place,
         "this also runs whenever the role starts, and each of its nodes will start separately",
@@ -137,13 +137,13 @@ fn first_tick(c: &Cutting<'_>, exceptions: Exceptions) -> Result<(), Against> {
 }
 
 /// Checks the rules that `start` triggers.
-fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Against> {
+fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Violation> {
     let start = c.p.role(c.role).start;
     let all: Vec<RuleId> = c.runs.keys().copied().collect();
     let read = c.rules().find_map(|(_, effects, _)| effects.reads.iter().find(|m| m.rel == start));
     let Some(place) = read.map(|m| m.place) else { return Ok(()) };
     let readers = walk::readers(c.p, start);
-    for id in walk::set_off(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
+    for id in walk::triggered_by(c.p, &all, BTreeSet::from([start])).into_iter().chain(readers) {
         let lasts = |rel: RelId| {
             let relation = c.p.relation(rel);
             relation.durable
@@ -190,7 +190,7 @@ fn first_step(c: &Cutting<'_>, seeds: bool) -> Result<(), Against> {
             }
             false => "",
         };
-        return Err(Against::new("start", place, message)
+        return Err(Violation::new("start", place, message)
             .here("read here")
             .label(c.place(id), there)
             .help(format!("let a timer do it, or the first message that needs it{or}")));

@@ -4,7 +4,7 @@ use super::build::{fires, is_switched};
 use super::divide::{Division, Kind, driven, edge, local_head};
 use super::totals::{Write, is_placed, is_sum};
 use crate::analysis::rust;
-use crate::analysis::{Against, walk};
+use crate::analysis::{Violation, walk};
 use crate::cohash::uses::Uses;
 use crate::keys::{Closure, Mode, Term, aggregates_of};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
@@ -39,7 +39,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     whole(p, role, d)?;
     independent(p, &uses, d)?;
     left(p, role, d)?;
-    let refuse = |why: Against| why.refuse(super::NAME);
+    let refuse = |why: Violation| why.refuse(super::NAME);
     let led = led(p, d);
     // A view holds in its partition regardless of what changed it.
     let in_step = |id: RuleId| led.contains(&id) && walk::is_driven(p, &p.rules[id.index()]);
@@ -82,7 +82,7 @@ fn led(p: &Protocol, d: &Division) -> BTreeSet<RuleId> {
     };
     let first = of_kinds(&[Kind::Applied, Kind::Part]);
     let changed = first.iter().filter_map(|id| local_head(&p.rules[id.index()])).collect();
-    walk::set_off(p, &of_kinds(&[Kind::Partition]), changed).into_iter().chain(first).collect()
+    walk::triggered_by(p, &of_kinds(&[Kind::Partition]), changed).into_iter().chain(first).collect()
 }
 
 /// A crash between a decision and its application must not keep half of a tick.
@@ -366,7 +366,7 @@ fn only_replaces(p: &Protocol, rule: &Rule, d: &Division) -> bool {
     let head = |id: &RuleId| &p.rules[id.index()].head;
     let is_view = |id: &RuleId| head(id).relation().is_some_and(|h| p.relation(h).kind == RelationKind::View);
     p.relation(rel).is_table()
-        && walk::set_off(p, &own, BTreeSet::from([rel])).iter().all(is_view)
+        && walk::triggered_by(p, &own, BTreeSet::from([rel])).iter().all(is_view)
         && (!d.copied.contains(&rel)
             || walk::writers(p, rel).iter().all(|id| matches!(head(id), Head::Next { .. })))
 }

@@ -2,7 +2,7 @@
 
 use super::origin::in_source;
 use super::{Plan, Rewrite};
-use crate::analysis::{Against, fate};
+use crate::analysis::{Violation, fate};
 use crate::split_message::{SplitMessage, split_message};
 use crate::{Justification, Moved, Outcome, Refusal, carry, cohash, cuts, hoist, naming, partial, shard};
 use anabranch_lang::diag::Diagnostic;
@@ -64,7 +64,7 @@ pub struct Applied {
 
 /// A step that was refused.
 #[derive(Clone, Debug)]
-pub struct Stuck {
+pub struct RefusedStep {
     /// Which step of the plan, from 0.
     pub step: usize,
     /// The text that the refusal's source locations refer to; `None` for the original protocol's own file.
@@ -78,15 +78,15 @@ pub struct Stuck {
 ///
 /// # Errors
 /// The first step that is refused, with the rule that prevents it.
-pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
+pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, RefusedStep> {
     let written: Vec<Rewrite> = plan.steps.iter().map(|step| step.rewrite.clone()).collect();
     // The comparison of sharded protocols has no faults, so it would not test the other steps.
     if let Some(step) =
         written.iter().position(|step| step.name() == shard::NAME).filter(|_| written.len() > 1)
     {
-        let against = Against::new("whole", base.place, "`shard` must be the only step of its plan")
+        let against = Violation::new("whole", base.place, "`shard` must be the only step of its plan")
             .help("remove the other steps: more shards gain more than they would");
-        return Err(Stuck { step, text: None, refusal: against.refuse(shard::NAME) });
+        return Err(RefusedStep { step, text: None, refusal: against.refuse(shard::NAME) });
     }
     let (steps, mut protocol) = in_turn(base, &written).or_else(|stuck| {
         let hoists = hoists(base, &written[..=stuck.step]);
@@ -97,7 +97,7 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
                 if later.step > stuck.step + hoists.len() || stuck.refusal.item.name == "block" =>
             {
                 let later = in_source(base, &all, later);
-                Err(Stuck { step: later.step.saturating_sub(hoists.len()).max(stuck.step), ..later })
+                Err(RefusedStep { step: later.step.saturating_sub(hoists.len()).max(stuck.step), ..later })
             }
             _ => Err(in_source(base, &written, stuck)),
         }
@@ -106,14 +106,14 @@ pub fn apply(base: &Protocol, plan: &Plan) -> Result<Derivation, Stuck> {
     Ok(Derivation { base: base.name.clone(), steps, protocol })
 }
 
-fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Protocol), Stuck> {
+fn in_turn(base: &Protocol, rewrites: &[Rewrite]) -> Result<(Vec<Applied>, Protocol), RefusedStep> {
     let mut protocol = base.clone();
     let mut steps: Vec<Applied> = Vec::new();
     for (n, rewrite) in rewrites.iter().enumerate() {
         // The previous step's result is already printed.
         let before = steps.last().map_or_else(|| print(base), |last| last.after.clone());
-        let stuck = |refusal| Stuck { step: n, text: (n > 0).then(|| before.clone()), refusal };
-        let rewritten = carry_out(&protocol, rewrite).map_err(stuck)?;
+        let stuck = |refusal| RefusedStep { step: n, text: (n > 0).then(|| before.clone()), refusal };
+        let rewritten = apply_rewrite(&protocol, rewrite).map_err(stuck)?;
         // Parse the printed text, so that the next refusal's locations refer to the text that it is shown with.
         let after = print(&rewritten.protocol);
         protocol = anabranch_lang::reparse(&after)
@@ -147,9 +147,9 @@ fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
 }
 
 /// Applies one rewrite.
-pub fn carry_out(p: &Protocol, rewrite: &Rewrite) -> Outcome {
+pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     if p.is_sharded() {
-        let against = Against::new("whole", p.place, format!("`{}` is already sharded", p.name));
+        let against = Violation::new("whole", p.place, format!("`{}` is already sharded", p.name));
         return Err(against.help("give its deployment more shards instead").refuse(rewrite.name()));
     }
     // No rule changes, so nothing below applies. In particular, responses stay `early`.

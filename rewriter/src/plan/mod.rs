@@ -20,7 +20,11 @@ pub mod profile;
 pub mod search;
 pub(crate) mod traffic;
 
-pub use apply::{Applied, Derivation, Stuck, apply, carry_out};
+#[doc(hidden)]
+pub use self::RefusedStep as Stuck;
+#[doc(hidden)]
+pub use self::apply_rewrite as carry_out;
+pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};
 pub use file::{PlanError, parse};
 pub use local::LocalStep;
 

@@ -5,7 +5,7 @@ use super::allocate::{Carrying, Sharding};
 use super::cost::{Load, Model};
 use super::origin::{carry_out_tagged, origin};
 use super::traffic::broadcasts;
-use crate::analysis::{Side, Sides, Way, walk};
+use crate::analysis::{CrossingKind, Side, Sides, walk};
 use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns, routable};
@@ -274,7 +274,7 @@ impl<'a> Moves<'a> {
 
     /// How a partitioning step divides the work of its role. `None` if the step is refused.
     pub fn key(&self, state: &State, step: Rewrite) -> Option<Key> {
-        let done = super::carry_out(&state.p, &step).ok()?;
+        let done = super::apply_rewrite(&state.p, &step).ok()?;
         let (p, after) = (&state.p, &done.protocol);
         let named =
             |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));
@@ -341,7 +341,7 @@ fn promising_cuts(state: &State, role: RoleId) -> Vec<(f64, Vec<Vec<Rewrite>>)> 
         let moved_inputs = sides.relations.iter().filter(|(_, side)| **side == Side::Moves);
         let moved: f64 = sides.rules_on(Side::Moves).map(|id| load.rules[id.index()]).sum::<f64>()
             + moved_inputs.map(|(rel, _)| load.inputs[rel.index()]).sum::<f64>();
-        let has_state = sides.crossings.iter().any(|crossing| crossing.way == Way::Level);
+        let has_state = sides.crossings.iter().any(|crossing| crossing.way == CrossingKind::Level);
         let decouplings: &[&str] = match (sides.crossings.len(), has_state) {
             (0, _) => &[crate::independent::NAME],
             (1, true) => &[crate::in_order::NAME, crate::monotone::NAME],

@@ -3,7 +3,7 @@
 //! Every step prints its result and parses it again, so spans are lost. Doc comments survive. A tagged copy of the original
 //! has the number of each rule as its only comment.
 
-use super::{Rewrite, Stuck, carry_out};
+use super::{RefusedStep, Rewrite, apply_rewrite};
 use crate::Outcome;
 use crate::cohash::near::{holds, start};
 use anabranch_lang::ir::{Place, Protocol, Rule};
@@ -30,7 +30,7 @@ pub(super) fn origin(rule: &Rule) -> Option<usize> {
 
 /// Applies a rewrite to a tagged protocol. After `naming`, the rule that declares the new event keeps its number.
 pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
-    let mut done = carry_out(p, rewrite)?;
+    let mut done = apply_rewrite(p, rewrite)?;
     let (Rewrite::Naming(naming), after) = (rewrite, &mut done.protocol) else { return Ok(done) };
     let is_lost = |rule: &&Rule| {
         origin(rule).is_some() && after.rules.iter().all(|other| origin(other) != origin(rule))
@@ -47,17 +47,17 @@ pub(super) fn carry_out_tagged(p: &Protocol, rewrite: &Rewrite) -> Outcome {
 }
 
 /// Maps the locations of a refusal to the user's source. A refusal that points at generated text is unchanged.
-pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: Stuck) -> Stuck {
+pub(super) fn in_source(base: &Protocol, steps: &[Rewrite], stuck: RefusedStep) -> RefusedStep {
     let relocated = || {
         let then = |p, step| carry_out_tagged(&p, step).ok().map(|done| done.protocol);
         let p = steps[..stuck.step].iter().try_fold(tagged(base), then)?;
-        let mut refusal = carry_out(&p, &steps[stuck.step]).err()?;
+        let mut refusal = apply_rewrite(&p, &steps[stuck.step]).err()?;
         let diagnostic = &mut refusal.diagnostic;
         diagnostic.primary.0 = source_of(base, &p, diagnostic.primary.0)?;
         let labels = std::mem::take(&mut diagnostic.labels).into_iter();
         diagnostic.labels =
             labels.filter_map(|(span, text)| Some((source_of(base, &p, span)?, text))).collect();
-        Some(Stuck { step: stuck.step, text: None, refusal })
+        Some(RefusedStep { step: stuck.step, text: None, refusal })
     };
     stuck.text.as_ref().and_then(|_| relocated()).unwrap_or(stuck)
 }

@@ -1,7 +1,7 @@
 //! Calls of different shards must have different keys, since a `CallId` depends only on the deployment, the name and the key.
 
 use super::key::plain;
-use crate::analysis::Against;
+use crate::analysis::Violation;
 use anabranch_lang::ir::query::atoms;
 use anabranch_lang::ir::{Call, Head, Literal, Pattern, Protocol, RelId, RelationKind};
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 type Columns = BTreeSet<(RelId, usize)>;
 
 /// `keys` are the columns by which requests are routed.
-pub(super) fn have_distinct_ids(p: &Protocol, keys: &[(RelId, usize)]) -> Result<(), Against> {
+pub(super) fn have_distinct_ids(p: &Protocol, keys: &[(RelId, usize)]) -> Result<(), Violation> {
     let holding = holding(p, keys);
     for (id, call) in (0..).map(RelId).zip(&p.relations).filter(|(_, r)| r.call == Some(Call::Made)) {
         let is_distinct = |i: usize| {
@@ -24,7 +24,7 @@ pub(super) fn have_distinct_ids(p: &Protocol, keys: &[(RelId, usize)]) -> Result
                 "two shards may call `{}` with the same key, so one of the calls would count as a retry",
                 call.name
             );
-            return Err(Against::new("call-ids", call.place, message)
+            return Err(Violation::new("call-ids", call.place, message)
                 .help("add the request's `Req`, an `Id` from `unique()`, or the request's key to the key of the call"));
         }
     }

@@ -1,7 +1,7 @@
 //! The key of a request: one of its arguments, or the key that a state machine assigns to its command.
 
 use super::{MEMBERSHIP, requests};
-use crate::analysis::Against;
+use crate::analysis::Violation;
 use anabranch_lang::ir::{Column, Expr, Machine, Protocol, RelId, Relation, RoleId, Tokens};
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::quote;
@@ -59,20 +59,19 @@ pub(super) fn plain(p: &Protocol, ty: &TokenStream) -> String {
 }
 
 impl Key {
-    pub fn find(p: &Protocol, text: &str) -> Result<Key, Against> {
+    pub fn find(p: &Protocol, text: &str) -> Result<Key, Violation> {
         let Some(name) = text.strip_suffix(".key") else {
             let arguments =
                 BTreeSet::from_iter(requests(p).flat_map(|(_, r)| &r.columns[1..]).map(|c| &*c.name));
             if !arguments.contains(text) {
                 let help = format!("the arguments are `{}`", Vec::from_iter(arguments).join("`, `"));
-                return Err(
-                    Against::new("keyed", p.place, format!("no request has an argument `{text}`")).help(help)
-                );
+                return Err(Violation::new("keyed", p.place, format!("no request has an argument `{text}`"))
+                    .help(help));
             }
             return Ok(Key::Column(text.into()));
         };
         let machine = p.machines.iter().find(|m| m.name == name).ok_or_else(|| {
-            Against::new("keyed", p.place, format!("there is no state machine `{name}`"))
+            Violation::new("keyed", p.place, format!("there is no state machine `{name}`"))
                 .help("write the name of an argument, or `NAME.key` for a `machine NAME(..)`")
         })?;
         Ok(Key::of_machine(p, machine))
@@ -100,7 +99,7 @@ impl Key {
         &self,
         p: &Protocol,
         requests: &[(RelId, &Relation)],
-    ) -> Result<Vec<(RelId, usize)>, Against> {
+    ) -> Result<Vec<(RelId, usize)>, Violation> {
         let mut found: Vec<(RelId, usize)> = Vec::new();
         for (id, request) in requests {
             let has_key = |i: &usize| match self {
@@ -109,14 +108,14 @@ impl Key {
             };
             let [column] = Vec::from_iter((1..request.columns.len()).filter(has_key))[..] else {
                 let (name, what) = (&request.name, self.argument());
-                return Err(Against::new("keyed", request.place, format!("`{name}` has no {what}, so no single shard can take it"))
+                return Err(Violation::new("keyed", request.place, format!("`{name}` has no {what}, so no single shard can take it"))
                     .help(format!("if it may concern only one shard, add `per_shard = [\"{name}\"]` to the step; callers then name the shard")));
             };
             let own = &request.columns[column];
             if let Some(first) = found.first().map(|(rel, i)| &p.relation(*rel).columns[*i])
                 && plain(p, &first.ty.0) != plain(p, &own.ty.0)
             {
-                return Err(Against::new(
+                return Err(Violation::new(
                     "keyed",
                     own.place,
                     format!("`{}` has two types, whose values are routed differently", own.name),
@@ -127,7 +126,7 @@ impl Key {
             found.push((*id, column));
         }
         match found.is_empty() {
-            true => Err(Against::new("keyed", p.place, "no request is left to be routed by the key")),
+            true => Err(Violation::new("keyed", p.place, "no request is left to be routed by the key")),
             false => Ok(found),
         }
     }

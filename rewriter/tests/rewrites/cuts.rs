@@ -52,8 +52,9 @@ fn multi_paxos() {
 /// Each candidate rewrite of a role: `yes` or `no`, and its title.
 fn told(p: &Protocol, role: &str) -> Vec<String> {
     let id = p.roles.iter().position(|r| r.name == role).expect("a role");
-    let say = |w: explain::Way| format!("{} {}", if w.verdict.is_ok() { "yes" } else { "no" }, w.title);
-    explain::ways(p, anabranch_lang::ir::RoleId(id as u32)).into_iter().map(say).collect()
+    let say =
+        |w: explain::RewriteOption| format!("{} {}", if w.verdict.is_ok() { "yes" } else { "no" }, w.title);
+    explain::rewrite_options(p, anabranch_lang::ir::RoleId(id as u32)).into_iter().map(say).collect()
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn explain_tries_every_rewrite() {
     let leader = told(&micro, "leader");
     assert!(leader.iter().any(|w| w.starts_with("yes state_machine: split ")), "{leader:#?}");
     // A cut that no decoupling accepts lists the failing item of each.
-    let all = explain::ways(&micro, anabranch_lang::ir::RoleId(0));
+    let all = explain::rewrite_options(&micro, anabranch_lang::ir::RoleId(0));
     let refused =
         all.iter().find(|w| w.verdict.is_err() && w.title.starts_with("monotone")).expect("some are");
     let also: Vec<&str> = refused.also.iter().map(|item| item.rewrite).collect();

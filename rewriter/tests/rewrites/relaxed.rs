@@ -3,7 +3,7 @@
 use crate::rewrites::parse;
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::print::print;
-use anabranch_rewriter::plan::{self, Derivation, Stuck};
+use anabranch_rewriter::plan::{self, Derivation, RefusedStep};
 
 pub(crate) fn case(file: &str) -> String {
     std::fs::read_to_string(format!("{}/tests/cases/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap()
@@ -16,7 +16,7 @@ pub(crate) fn protocol(text: &str) -> Protocol {
     }
 }
 
-fn apply(text: &str, plan: &str) -> Result<Derivation, Stuck> {
+fn apply(text: &str, plan: &str) -> Result<Derivation, RefusedStep> {
     crate::accepted::apply(&protocol(text), &plan::parse(plan).unwrap())
 }
 

@@ -60,11 +60,17 @@ mod snapshot;
 mod stored;
 mod write;
 
+#[doc(hidden)]
+pub use self::RecoveredHistory as Past;
+#[doc(hidden)]
+pub use self::SnapshotChunks as Stored;
+#[doc(hidden)]
+pub use self::TornTail as Cut;
 pub use catalog::Catalog;
 pub use error::{LogError, OpenError};
 pub use format::{Batch, Identity};
-pub use open::{Cut, Recovered, check_owner, claim, incarnation, is_new, is_settled};
-pub use rebuild::{Note, Past, RebuildError, push_note, push_tick};
+pub use open::{Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled};
+pub use rebuild::{Note, RebuildError, RecoveredHistory, push_note, push_tick};
 pub use snapshot::Snapshot;
-pub use stored::Stored;
+pub use stored::SnapshotChunks;
 pub use write::{Log, LogOptions};

@@ -7,7 +7,7 @@
 //! - after a crash, call `restore`, `replay` for each record in order, and `begin`, all before the first tick.
 
 use crate::id::Req;
-use crate::log::Stored;
+use crate::log::SnapshotChunks;
 use crate::store::machine::Part;
 use crate::value::Value;
 use crate::wire::{Reader, WireError};
@@ -32,7 +32,7 @@ pub struct RoleLayout {
 
 /// A node's position in the layout: its role, instance and partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Seat {
+pub struct NodePosition {
     /// The role, by index.
     pub role: u16,
     /// The instance: the value of `me`.
@@ -40,6 +40,8 @@ pub struct Seat {
     /// The partition of that instance.
     pub partition: u32,
 }
+#[doc(hidden)]
+pub use self::NodePosition as Seat;
 
 /// A node's dense index in a layout.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -60,18 +62,18 @@ impl Layout {
         self.roles[..usize::from(role)].iter().map(|r| r.instances * r.partitions).sum()
     }
     /// The index of the node at `seat`.
-    pub fn index(&self, seat: Seat) -> NodeIndex {
+    pub fn index(&self, seat: NodePosition) -> NodeIndex {
         let partitions = self.roles[usize::from(seat.role)].partitions;
         NodeIndex(self.first(seat.role) + seat.instance * partitions + seat.partition)
     }
     /// The position of the node with `index`, or `None` if the index is out of range.
-    pub fn seat(&self, index: NodeIndex) -> Option<Seat> {
+    pub fn seat(&self, index: NodeIndex) -> Option<NodePosition> {
         let mut rest = index.0;
         for (role, size) in self.roles.iter().enumerate() {
             let nodes = size.instances * size.partitions;
             if rest < nodes {
                 let (instance, partition) = (rest / size.partitions, rest % size.partitions);
-                return Some(Seat { role: role as u16, instance, partition });
+                return Some(NodePosition { role: role as u16, instance, partition });
             }
             rest -= nodes;
         }
@@ -94,7 +96,7 @@ impl Layout {
         }
     }
     /// The name of the node at `seat`, such as `participant.2`. It includes the partition only if there are several.
-    pub fn seat_name(&self, role: &str, seat: Seat) -> String {
+    pub fn seat_name(&self, role: &str, seat: NodePosition) -> String {
         match self.roles[usize::from(seat.role)].partitions {
             1 => format!("{role}.{}", seat.instance),
             _ => format!("{role}.{}.{}", seat.instance, seat.partition),
@@ -124,7 +126,7 @@ pub struct Setup {
     /// The whole deployment's layout.
     pub layout: Arc<Layout>,
     /// Which node this is.
-    pub seat: Seat,
+    pub seat: NodePosition,
     /// Deployment parameters by name; absent ones take their default. Integers given for a `Duration` are milliseconds.
     pub params: BTreeMap<String, Value>,
     /// Starts at 1 and increases with each restart. It is the argument of `start`.
@@ -137,7 +139,7 @@ pub struct Setup {
 
 impl Setup {
     /// The setup for a node's first incarnation, with default parameters.
-    pub fn first(layout: Arc<Layout>, seat: Seat) -> Setup {
+    pub fn first(layout: Arc<Layout>, seat: NodePosition) -> Setup {
         Setup {
             layout,
             seat,
@@ -302,10 +304,10 @@ pub trait Node: Send {
         image
     }
     /// Restores the state from a snapshot.
-    fn restore(&mut self, snapshot: Stored) -> Result<(), WireError> {
+    fn restore(&mut self, snapshot: SnapshotChunks) -> Result<(), WireError> {
         self.replay(&mut Reader::new(&snapshot.whole()))
     }
-    /// For [`Stored::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is not such
+    /// For [`SnapshotChunks::replay`]: loads a part of the state machine snapshot under `tag`. Returns false if it is not such
     /// a part.
     fn load_part(&mut self, _tag: u64, _part: &Part) -> bool {
         false
@@ -453,7 +455,7 @@ pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
 }
 
 /// Whether the protocol uses `majority()` of `role`, or of the role that it is a part of.
-pub fn asks_majority(protocol: &dyn Protocol, role: u16) -> bool {
+pub fn uses_majority(protocol: &dyn Protocol, role: u16) -> bool {
     let (text, whole) = (protocol.text(), protocol.role_infos()[usize::from(role)].whole);
     let whole_word = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
     [Some(role), whole].into_iter().flatten().any(|role| {
@@ -461,13 +463,15 @@ pub fn asks_majority(protocol: &dyn Protocol, role: u16) -> bool {
         text.match_indices(&asked).any(|(at, _)| whole_word(at))
     })
 }
+#[doc(hidden)]
+pub use self::uses_majority as asks_majority;
 
 /// Whether the protocol counts votes of `role`, or of the role that it is a part of: it uses the role's `majority()`,
 /// or has a list of its members.
 pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
     let whole = protocol.role_infos()[usize::from(role)].whole.unwrap_or(role);
     let members = format!("Vec<{}>", protocol.roles()[usize::from(whole)]);
-    asks_majority(protocol, role) || protocol.text().contains(&members)
+    uses_majority(protocol, role) || protocol.text().contains(&members)
 }
 
 /// The groups of nodes that share fate: the parts and partitions of one instance whose roles declare it.
@@ -647,7 +651,7 @@ pub trait Functions: Send + Sync {
     /// Lists mismatches with a protocol's calls: missing functions, wrong types, and unknown names.
     fn check(&self, calls: &[CallInfo]) -> Vec<String>;
     /// Starts a call. `id` is equal for calls with the same name and key. Dropping the future cancels the call.
-    fn call(&self, name: &str, id: u128, args: &[u8]) -> Called;
+    fn call(&self, name: &str, id: u128, args: &[u8]) -> CallFuture;
     /// The limits for calls of the function `name`.
     fn bounds(&self, name: &str) -> CallBounds;
     /// For simulators: the encoded result or the error that a pure model of the function gives for `args`. `None` means
@@ -658,7 +662,9 @@ pub trait Functions: Send + Sync {
 }
 
 /// A call in flight. It resolves to the encoded result columns, or to an error.
-pub type Called = std::pin::Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
+pub type CallFuture = std::pin::Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
+#[doc(hidden)]
+pub use self::CallFuture as Called;
 
 /// The limits for calls of one function: timeout, concurrency, and when they may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -765,7 +771,7 @@ pub struct Env {
     /// The layout.
     pub layout: Arc<Layout>,
     /// The node's position, which gives the value of `me`.
-    pub seat: Seat,
+    pub seat: NodePosition,
     /// All parameters, defaults filled in.
     pub params: BTreeMap<String, Value>,
 }

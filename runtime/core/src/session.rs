@@ -7,7 +7,7 @@
 //! - [`stream`]: one end of a two-way stream, with sequence numbers, acknowledgements, resending and deduplication;
 //! - [`points`]: the unsynced WAL records that a frame depends on;
 //! - [`attach`]: binds a stream to the incarnation that the handshake reveals;
-//! - [`Fate`]: whether a receiver was evicted.
+//! - [`Eviction`]: whether a receiver was evicted.
 //!
 //! **Guarantees.** Between two live incarnations, each frame arrives exactly once and in order, across any number of
 //! connections. If either side crashes, any of the frames in flight may be lost, but none arrives twice: frames that
@@ -34,7 +34,7 @@
 //! The protocol sees this as a crash of the receiver, which loses the messages in flight to it. Dropping silently would
 //! violate the model, because the receiver would continue without the messages.
 //!
-//! [`Fate`] tracks this. After a drop, the known incarnation is rejected, and frames sent after the rejection go to its
+//! [`Eviction`] tracks this. After a drop, the known incarnation is rejected, and frames sent after the rejection go to its
 //! successor. An incarnation that the sender has never met is told how long ago the drop was, and exits unless it
 //! started later. Otherwise a node that was down for long under load could never rejoin. If most nodes of a role would
 //! have to exit, the sender exits instead, since its own crash loses the same messages.
@@ -48,4 +48,6 @@ pub mod points;
 pub mod stream;
 pub mod version;
 
-pub use attach::{Fate, attach};
+#[doc(hidden)]
+pub use self::Eviction as Fate;
+pub use attach::{Eviction, attach};

@@ -5,7 +5,7 @@ use crate::town;
 
 use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::WHOLE;
+use anabranch_core::session::points::ALL_RECORDS;
 use anabranch_core::value::Value;
 use std::time::Duration;
 use town::Town;
@@ -141,7 +141,7 @@ fn a_node_replaced_after_fencing_gets_no_rolled_back_messages() {
     assert!(noted(&mut town, BACK).is_empty());
     town.kill(FRONT);
     town.still.clear();
-    town.speculate(FRONT, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(FRONT, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     serve(&mut town, 1000);
     assert!(answered(&mut town, FRONT).is_empty() && town.ended.is_empty(), "{:?}", town.ended);
     assert_eq!(town.host(FRONT).counted().messages_in, 0);
@@ -229,7 +229,7 @@ fn a_replaced_arbiter_cannot_roll_back_committed_records() {
         assert_eq!(town.host(ARBITER).counted().cut_off, 2);
         let old = town.kill(ARBITER);
         town.apart.clear();
-        town.speculate(ARBITER, 9, Vec::new(), &[(8, WHOLE)]);
+        town.speculate(ARBITER, 9, Vec::new(), &[(8, ALL_RECORDS)]);
         ask(&mut town, FRONT, 1);
         serve(&mut town, 12_000);
         assert_eq!(answered(&mut town, FRONT), [1]);
@@ -238,7 +238,7 @@ fn a_replaced_arbiter_cannot_roll_back_committed_records() {
         let front = is_down.then(|| town.kill(FRONT));
         town.part(FRONT, ARBITER);
         restart(&mut town, ARBITER, 2, old, &[]);
-        town.speculate(BACK, 9, Vec::new(), &[(8, WHOLE)]);
+        town.speculate(BACK, 9, Vec::new(), &[(8, ALL_RECORDS)]);
         town.still.push(FRONT);
         serve(&mut town, 300);
         town.still.clear();
@@ -249,7 +249,7 @@ fn a_replaced_arbiter_cannot_roll_back_committed_records() {
         });
         if misleads_arbiter {
             town.kill(ARBITER);
-            town.speculate(ARBITER, 20, Vec::new(), &[(19, WHOLE)]);
+            town.speculate(ARBITER, 20, Vec::new(), &[(19, ALL_RECORDS)]);
             serve(&mut town, 3000);
         }
         restart(&mut town, FRONT, 2, front, &[]);
@@ -259,7 +259,7 @@ fn a_replaced_arbiter_cannot_roll_back_committed_records() {
         town.apart.clear();
         if !misleads_arbiter {
             town.kill(ARBITER);
-            restart(&mut town, ARBITER, 10, new, &[(8, WHOLE)]);
+            restart(&mut town, ARBITER, 10, new, &[(8, ALL_RECORDS)]);
         }
         serve(&mut town, 12_000);
         ask(&mut town, FRONT, 2);
@@ -345,7 +345,7 @@ fn a_leaving_node_announces_where_its_wal_ends() {
         ask(&mut town, ARBITER, 2);
         serve(&mut town, 500);
         assert_eq!((answered(&mut town, ARBITER), noted(&mut town, BACK)), (vec![2], vec![1, 2]));
-        assert_eq!(town.host(BACK).rests_on().count(), 0);
+        assert_eq!(town.host(BACK).dependencies().count(), 0);
     }
 }
 
@@ -406,7 +406,7 @@ fn incarnations_that_never_report_do_not_delay_fencing() {
 fn a_slow_disk_gets_snapshots_under_a_replaced_arbiter() {
     let mut town = town(|_| {});
     town.kill(ARBITER);
-    town.speculate(ARBITER, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(ARBITER, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     serve(&mut town, 3000);
     let mut written = std::collections::VecDeque::new();
     for number in 0..200 {
@@ -505,7 +505,7 @@ fn removing_a_replaced_node_preserves_its_fencing() {
     serve(&mut town, 1500);
     town.kill(FRONT);
     town.still.clear();
-    town.speculate(FRONT, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(FRONT, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     serve(&mut town, 3000);
     town.host(FRONT).change(FRONT, None).expect("it may leave");
     serve(&mut town, 500);

@@ -11,7 +11,7 @@ use anabranch_test_support::Rng;
 use anabranch_core::host::Breach;
 use anabranch_core::node::{NodeIndex, instance_of};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::WHOLE;
+use anabranch_core::session::points::ALL_RECORDS;
 use anabranch_core::value::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -134,7 +134,7 @@ impl World {
         if hears(1, BACK) && hears(BACK, 1) {
             [1, BACK].into_iter().for_each(|node| self.sync(node, true));
             (self.lost, self.asked.1, self.down[0]) = (false, self.asked.0.len(), None);
-            self.ends[0] = vec![(self.starts[0] + 8, WHOLE)];
+            self.ends[0] = vec![(self.starts[0] + 8, ALL_RECORDS)];
             self.starts[0] += 9;
             self.town.speculate(0, self.starts[0], Vec::new(), &self.ends[0]);
         }
@@ -203,7 +203,7 @@ impl World {
                 self.town.ended.remove(why.expect("it has ended"));
             }
             let last = log.len() as u64;
-            let own = self.ends[node as usize].iter_mut().filter(|(_, end)| *end != WHOLE);
+            let own = self.ends[node as usize].iter_mut().filter(|(_, end)| *end != ALL_RECORDS);
             own.for_each(|(_, end)| *end = last.min(*end));
             self.down[node as usize] = Some(log);
             self.cut_off += 1;

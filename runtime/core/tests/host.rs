@@ -10,7 +10,7 @@ use anabranch_core::host::{Host, Input, Sock};
 use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, NodeIndex, Setup, instance_of};
 use anabranch_core::session::frame::{self, Header, Kind};
-use anabranch_core::session::hello::{Hello, Refusal, Who, layout_hash};
+use anabranch_core::session::hello::{Dialler, Hello, Refusal, layout_hash};
 use anabranch_core::session::version::Version;
 use anabranch_core::value::Value;
 use std::io::IoSlice;
@@ -211,7 +211,7 @@ fn contradictory_stream_positions_force_a_restart() {
         at: 0,
         seat: Default::default(),
         extent: Default::default(),
-        from: Who::Node(1),
+        from: Dialler::Node(1),
         to: 0,
         incarnation: 1,
         boot: 5,
@@ -393,13 +393,13 @@ fn silent_connections_are_evicted_before_the_accept_queue_times_out() {
 fn tool(town: &mut Town) -> town::Pipe {
     let hello = Hello {
         deployment: 0,
-        version: Version::new(&*town.protocol, Who::Tool),
+        version: Version::new(&*town.protocol, Dialler::Tool),
         layout: layout_hash(&town.layout),
         durability: 0,
         at: 0,
         seat: Default::default(),
         extent: Default::default(),
-        from: Who::Tool,
+        from: Dialler::Tool,
         to: 0,
         incarnation: 0,
         boot: 5,

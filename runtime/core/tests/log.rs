@@ -398,7 +398,7 @@ fn a_node_counts_as_replaced_until_it_logs_a_change() {
     for life in 71..74 {
         let (recovered, mut log) = Log::open(disk.clone(), &identity(), SMALL).expect("opens");
         assert_eq!((recovered.incarnation, recovered.replaced), (life, life < 73));
-        assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::WHOLE));
+        assert_eq!(recovered.ends[0], (70, anabranch_core::session::points::ALL_RECORDS));
         if life == 72 {
             let mut batch = log.batch();
             batch.push(1, &mut b"I know what I promised".to_vec(), log.stable());

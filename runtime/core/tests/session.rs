@@ -4,7 +4,7 @@
 use anabranch_core::session::frame::{self, Kind};
 use anabranch_core::session::hello::Refusal;
 use anabranch_core::session::stream::{Accept, Stream};
-use anabranch_core::session::{Fate, attach};
+use anabranch_core::session::{Eviction, attach};
 use anabranch_test_support::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,7 +14,7 @@ struct Side {
     boot: u64,
     stream: Stream,
     peer: Option<u64>,
-    fate: Fate,
+    fate: Eviction,
     /// The marks of frames that wait for the WAL.
     held: VecDeque<u64>,
     connected: bool,
@@ -28,7 +28,7 @@ impl Side {
             boot,
             stream: Stream::default(),
             peer: None,
-            fate: Fate::default(),
+            fate: Eviction::default(),
             held: VecDeque::new(),
             connected: false,
             inbox: Vec::new(),
@@ -235,7 +235,7 @@ impl World {
         let connected = self.sides[who].connected;
         let side = &mut self.sides[who];
         let peer = side.peer.filter(|_| connected);
-        side.fate.give_up(&mut side.stream, peer, Duration::from_millis(self.clock));
+        side.fate.evict(&mut side.stream, peer, Duration::from_millis(self.clock));
         side.held.clear();
         self.disconnect();
         if connected {

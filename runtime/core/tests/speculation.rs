@@ -8,7 +8,7 @@ use anabranch_core::host::client::Completion;
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, Layout, instance_of};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::points::{Point, WHOLE};
+use anabranch_core::session::points::{ALL_RECORDS, Point};
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -140,7 +140,7 @@ fn no_node_waits_for_one_that_stopped_gracefully() {
             break;
         }
     }
-    assert!(town.host(BACK).rests_on().count() == 0 && town.now - began < Duration::from_secs(2));
+    assert!(town.host(BACK).dependencies().count() == 0 && town.now - began < Duration::from_secs(2));
     // Only the empty record that marks the state as committed may be left for the WAL's closing sync.
     let desk = &town.host(BACK).outside;
     let unstable = &desk.log.as_ref().expect("it has a log")[desk.stable as usize..];
@@ -148,7 +148,7 @@ fn no_node_waits_for_one_that_stopped_gracefully() {
     town.kill(BACK);
     town.sync(0);
     town.pass(20);
-    assert_eq!(town.host(0).rests_on().count(), 0);
+    assert_eq!(town.host(0).dependencies().count(), 0);
 }
 
 /// A front loses its disk after a client got the response. The back's journal still has the input with its original
@@ -161,7 +161,7 @@ fn what_was_answered_outlives_a_lost_disk() {
     town.sync(BACK);
     assert_eq!(answers(&mut town, 0).len(), 1);
     town.kill(0);
-    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(0, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     town.pass(500);
     assert_eq!((noted(&mut town, BACK), town.host(BACK).counted().undone), (vec![0], 0));
 }
@@ -211,7 +211,7 @@ fn an_announced_end_survives_the_loss_of_its_data_directory() {
     let log = town.kill(1);
     restart(&mut town, 1, 2, log, Vec::new());
     restart(&mut town, BACK, 2, back, Vec::new());
-    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(0, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     town.pass(2000);
     assert_eq!(noted(&mut town, BACK), []);
 }
@@ -637,7 +637,7 @@ fn what_was_certain_is_not_awaited_again_after_a_crash() {
     town.kill(0);
     let log = town.kill(BACK);
     restart(&mut town, BACK, 2, log, Vec::new());
-    assert_eq!(town.host(BACK).rests_on().next(), None);
+    assert_eq!(town.host(BACK).dependencies().next(), None);
 }
 
 #[test]
@@ -816,7 +816,7 @@ fn a_new_dependency_on_a_non_speculating_node_fails_the_barrier() {
     let mut town = town(Relay::default(), &["front", "back"], |town| {
         (town.quick, town.committing) = (true, vec![0, 1, BACK]);
     });
-    town.clients[0].rest_on(&Point { node: 0, incarnation: 1, record: 1 }.into());
+    town.clients[0].depend_on(&Point { node: 0, incarnation: 1, record: 1 }.into());
     town.clients[0].barrier(1);
     assert_eq!(passed(&mut town, 0), [(1, false)]);
 }
@@ -876,7 +876,7 @@ fn a_replaced_node_takes_no_request_before_it_has_said_so() {
     let mut town = relay();
     town.kill(0);
     town.kill(1);
-    town.speculate(0, 9, Vec::new(), &[(8, WHOLE)]);
+    town.speculate(0, 9, Vec::new(), &[(8, ALL_RECORDS)]);
     town.pass(500);
     note(&mut town, 0);
     town.pass(500);

@@ -77,8 +77,12 @@ impl LoadClient {
 
     /// Whether the caller should stop submitting until some requests complete: too much data waits to be written, or a
     /// retry of an old request would no longer be recognised as a duplicate.
+    pub fn is_backlogged(&self) -> bool {
+        self.core.client.is_backlogged()
+    }
+    #[doc(hidden)]
     pub fn clogged(&self) -> bool {
-        self.core.client.clogged()
+        self.is_backlogged()
     }
 
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named

@@ -7,7 +7,7 @@
 //! Nodes do not wait for this program's disk: it is a client, and its requests are not rolled back if it crashes. So an
 //! action's requests may depend on persisted versions, but not on changes made in the same action.
 
-use super::{Client, ConnectError, Thread, Undone, Unsure};
+use super::{Client, ConnectError, RolledBack, SpeculativeSession, Uncommitted};
 use anabranch_core::session::points::Points;
 use anabranch_core::wire::Reader;
 use std::fmt;
@@ -29,7 +29,7 @@ pub trait State {
 /// A client's own [`State`], with the speculative session whose responses the state depends on.
 pub struct Participant<S> {
     client: Client,
-    thread: Thread,
+    thread: SpeculativeSession,
     state: S,
     version: u64,
 }
@@ -89,31 +89,31 @@ impl<S: State> Participant<S> {
     pub async fn act<T>(
         &mut self,
         work: impl AsyncFnOnce(Client, &mut S) -> T,
-    ) -> Result<Unsure<T>, ParticipantError<S::Error>> {
+    ) -> Result<Uncommitted<T>, ParticipantError<S::Error>> {
         let value = self.thread.0.lend(|client| work(client, &mut self.state)).await;
         let on = self.thread.0.rest_on(Points::default()).await?;
         self.version += 1;
         self.state
             .persist(self.version, &encode(&on, self.client.numbering))
             .map_err(ParticipantError::State)?;
-        Ok(Unsure { value, thread: self.thread.clone() })
+        Ok(Uncommitted { value, thread: self.thread.clone() })
     }
 
     /// Waits until an action's result is committed or rolled back. After a rollback, restores the last valid version of
-    /// the state, and returns [`Undone`].
+    /// the state, and returns [`RolledBack`].
     pub async fn settle<T>(
         &mut self,
-        unsure: Unsure<T>,
-    ) -> Result<Result<T, Undone>, ParticipantError<S::Error>> {
+        unsure: Uncommitted<T>,
+    ) -> Result<Result<T, RolledBack>, ParticipantError<S::Error>> {
         if unsure.thread.0.session() != self.thread.0.session() {
-            return Ok(Err(Undone)); // the state was rolled back since
+            return Ok(Err(RolledBack)); // the state was rolled back since
         }
         if self.thread.0.barrier().await? {
             self.version = make_certain(&mut self.state, self.version).map_err(ParticipantError::State)?;
             return Ok(Ok(unsure.value));
         }
         (self.thread, self.version) = roll_back(&self.client, &mut self.state).await?;
-        Ok(Err(Undone))
+        Ok(Err(RolledBack))
     }
 }
 
@@ -121,11 +121,11 @@ impl<S: State> Participant<S> {
 async fn roll_back<S: State>(
     client: &Client,
     state: &mut S,
-) -> Result<(Thread, u64), ParticipantError<S::Error>> {
+) -> Result<(SpeculativeSession, u64), ParticipantError<S::Error>> {
     let versions = state.versions().map_err(ParticipantError::State)?;
     for (version, on) in versions.into_iter().rev() {
         let Some(on) = decode(&on, client.numbering) else { continue };
-        let thread = Thread(client.quick().await?);
+        let thread = SpeculativeSession(client.quick().await?);
         thread.0.rest_on(on).await?;
         if thread.0.barrier().await? {
             return Ok((thread, make_certain(state, version).map_err(ParticipantError::State)?));

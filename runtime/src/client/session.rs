@@ -101,7 +101,8 @@ impl Client {
     ) -> Result<Client, ConnectError> {
         let mut core = Core::new(protocol, deployment)?;
         let layout = deployment.layout();
-        core.client.begin_with(layout.roles.iter().map(|role| first % role.instances.max(1)).collect());
+        core.client
+            .set_preferred_instances(layout.roles.iter().map(|role| first % role.instances.max(1)).collect());
         Client::connected(protocol, core).await
     }
 
@@ -414,7 +415,7 @@ impl Task {
                     let _ = answer.send(self.core.another());
                 }
                 Poll::Ready(Some(Ask::Rest(on, answer))) => {
-                    let _ = answer.send(self.core.client.rest_on(&on));
+                    let _ = answer.send(self.core.client.depend_on(&on));
                 }
                 Poll::Ready(Some(Ask::Barrier(answer))) => {
                     self.token += 1;

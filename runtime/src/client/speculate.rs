@@ -17,7 +17,7 @@
 //! # }
 //! ```
 //!
-//! `run` returns an [`Unsure`], which only [`Unsure::barrier`] unwraps.
+//! `run` returns an [`Uncommitted`], which only [`Uncommitted::barrier`] unwraps.
 
 use super::{Client, ConnectError};
 use std::fmt;
@@ -27,14 +27,14 @@ use std::fmt;
 /// Each request carries the dependencies of the earlier responses, whichever node it goes to. If a response is rolled
 /// back, so is every request that followed from it.
 #[derive(Clone)]
-pub struct Thread(pub(super) Client);
+pub struct SpeculativeSession(pub(super) Client);
 
 /// A value that depends on responses which may be rolled back. It cannot be printed or compared, so it cannot leak by
 /// accident.
 #[must_use = "the response may be rolled back until `barrier` confirms it"]
-pub struct Unsure<T> {
+pub struct Uncommitted<T> {
     pub(super) value: T,
-    pub(super) thread: Thread,
+    pub(super) thread: SpeculativeSession,
 }
 
 /// A response was rolled back, because a node lost writes that it depended on.
@@ -42,45 +42,45 @@ pub struct Unsure<T> {
 /// The session's requests may still have taken effect, as after [`CallError::Unknown`](super::CallError::Unknown). The
 /// session sends no more requests: start a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Undone;
+pub struct RolledBack;
 
-impl fmt::Display for Undone {
+impl fmt::Display for RolledBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a response was rolled back, because a node lost changes that it depended on: start over")
     }
 }
-impl std::error::Error for Undone {}
+impl std::error::Error for RolledBack {}
 
 impl Client {
     /// Starts a speculative session, with its own connections. Responses from nodes that do not speculate are committed
-    /// when they arrive. Called within [`Thread::run`], it returns that same session.
-    pub async fn speculate(&self) -> Result<Thread, ConnectError> {
-        Ok(Thread(if self.lease.is_some() { self.clone() } else { self.quick().await? }))
+    /// when they arrive. Called within [`SpeculativeSession::run`], it returns that same session.
+    pub async fn speculate(&self) -> Result<SpeculativeSession, ConnectError> {
+        Ok(SpeculativeSession(if self.lease.is_some() { self.clone() } else { self.quick().await? }))
     }
 }
 
-impl Thread {
+impl SpeculativeSession {
     /// Runs `work` in this session. `work` must have no external side effects, since its responses may be rolled back.
     /// The client that it receives stops working when `work` finishes.
-    pub async fn run<W: Future>(&self, work: impl FnOnce(Client) -> W) -> Unsure<W::Output> {
-        Unsure { value: self.0.lend(work).await, thread: self.clone() }
+    pub async fn run<W: Future>(&self, work: impl FnOnce(Client) -> W) -> Uncommitted<W::Output> {
+        Uncommitted { value: self.0.lend(work).await, thread: self.clone() }
     }
 }
 
-impl<T> Unsure<T> {
+impl<T> Uncommitted<T> {
     /// Runs more work on the uncommitted value, in the same session.
-    pub async fn then<W: Future>(self, work: impl FnOnce(Client, T) -> W) -> Unsure<W::Output> {
-        let Unsure { value, thread } = self;
-        Unsure { value: thread.0.lend(|client| work(client, value)).await, thread }
+    pub async fn then<W: Future>(self, work: impl FnOnce(Client, T) -> W) -> Uncommitted<W::Output> {
+        let Uncommitted { value, thread } = self;
+        Uncommitted { value: thread.0.lend(|client| work(client, value)).await, thread }
     }
 
-    /// Waits until all of the session's responses so far are committed, and returns the value. Returns [`Undone`] if
+    /// Waits until all of the session's responses so far are committed, and returns the value. Returns [`RolledBack`] if
     /// one was rolled back. Keeps waiting while a node that the session depends on is down.
-    pub async fn barrier(self) -> Result<T, Undone> {
+    pub async fn barrier(self) -> Result<T, RolledBack> {
         match self.thread.0.barrier().await {
             Ok(true) => Ok(self.value),
             // After an error, the client's task is gone and cannot confirm the responses.
-            Ok(false) | Err(_) => Err(Undone),
+            Ok(false) | Err(_) => Err(RolledBack),
         }
     }
 }

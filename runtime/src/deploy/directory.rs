@@ -5,8 +5,8 @@
 //! by name, because their numbers change when the deployment grows.
 
 use super::{Deployment, Durability};
-use crate::storage::{summed, unsummed, write_whole};
-use anabranch_core::node::{NodeIndex, Seat};
+use crate::storage::{summed, unsummed, write_atomically};
+use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_core::session::directory::Directory;
 use std::ffi::OsStr;
 use std::fs;
@@ -98,7 +98,7 @@ impl Deployment {
     }
 
     /// The file in which a node stores its view of the membership, unless durability is off.
-    pub(crate) fn directory_file(&self, seat: Seat) -> Option<DirectoryFile> {
+    pub(crate) fn directory_file(&self, seat: NodePosition) -> Option<DirectoryFile> {
         let path = self.data_dir.join(format!("{}.directory", self.seat_name(seat)));
         (self.durability != Durability::Off).then(|| DirectoryFile { path, names: self.node_names() })
     }
@@ -129,7 +129,7 @@ impl DirectoryFile {
             let number: usize = number.parse().expect("an entry begins with a number");
             text += &format!("{} {rest}\n", self.names[number]);
         }
-        write_whole(&self.path, &summed(&text))
+        write_atomically(&self.path, &summed(&text))
     }
 }
 

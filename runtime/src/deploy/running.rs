@@ -32,8 +32,12 @@ impl Running {
 
     /// The path to use in place of the deployment file when a supervisor runs only some nodes, of which `node` is the
     /// first. Several such supervisors can then run side by side.
-    pub fn of_some(deployment_file: &Path, node: &str) -> PathBuf {
+    pub fn path_for_subset(deployment_file: &Path, node: &str) -> PathBuf {
         deployment_file.with_extension(format!("{node}.toml"))
+    }
+    #[doc(hidden)]
+    pub fn of_some(deployment_file: &Path, node: &str) -> PathBuf {
+        Self::path_for_subset(deployment_file, node)
     }
 
     /// Reads the running file, or returns `None` if it is missing or unreadable.

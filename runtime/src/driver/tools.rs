@@ -9,7 +9,7 @@ use crate::calls::Calling;
 use crate::metrics::{DiskStats, NodeStats, PeerStats, WAITING, cpu_us, rss_bytes};
 use crate::store::Store;
 use anabranch_core::data::Schema;
-use anabranch_core::host::Seen;
+use anabranch_core::host::PeerStatus;
 use anabranch_core::value::Value;
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl Driver {
     pub(super) fn stats(&self, now: Duration) -> NodeStats {
         let (cpu_user_us, cpu_system_us) = cpu_us(self.shares_process);
         let mut counters = self.host.counted();
-        let seen: Vec<Seen<'_>> = self.peers.iter().map(|&node| self.host.peer(node, now)).collect();
+        let seen: Vec<PeerStatus<'_>> = self.peers.iter().map(|&node| self.host.peer(node, now)).collect();
         let store = self.host.outside.store.as_ref();
         if let Some(store) = store {
             (counters.log_writes, counters.syncs) = store.writes_and_syncs();
@@ -167,7 +167,7 @@ impl Driver {
     }
 }
 
-fn peer(seen: &Seen<'_>) -> PeerStats {
+fn peer(seen: &PeerStatus<'_>) -> PeerStats {
     PeerStats {
         node: seen.name.to_string(),
         connected: seen.connected,

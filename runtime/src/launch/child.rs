@@ -7,7 +7,7 @@ use crate::driver::Exit;
 use crate::monitor::Board;
 use crate::start::{self, StartError};
 use crate::{logs, monitor, store};
-use anabranch_core::node::{Protocol, Seat};
+use anabranch_core::node::{NodePosition, Protocol};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -100,7 +100,7 @@ fn when_ready(handle: Handle, board: Arc<Board>, tell: impl FnOnce() + Send + 's
 pub fn run_node(
     protocol: Arc<dyn Protocol>,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     listen: Option<SocketAddr>,
 ) -> Result<Exit, StartError> {
     start::check(protocol.as_ref(), deployment)?;

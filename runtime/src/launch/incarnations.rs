@@ -8,7 +8,7 @@ use crate::driver::{Driver, Exit, Remote};
 use crate::monitor::Board;
 use crate::start::{self, StartError};
 use crate::store;
-use anabranch_core::node::{Protocol, Seat};
+use anabranch_core::node::{NodePosition, Protocol};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ impl Handle {
 pub(super) struct Incarnations<'a> {
     pub protocol: &'a Arc<dyn Protocol>,
     pub deployment: &'a Deployment,
-    pub seat: Seat,
+    pub seat: NodePosition,
     pub listener: TcpListener,
     pub addresses: Vec<SocketAddr>,
     pub board: Arc<Board>,

@@ -51,7 +51,7 @@ fn records_are_recovered() {
         }
         wal.flush().expect("flushes");
         assert_eq!(wal.poll(), Ok(wal.last()));
-        assert_eq!(wal.unstable_bytes(), 0);
+        assert_eq!(wal.unsynced_bytes(), 0);
         let stats = wal.stats();
         assert_eq!(stats.records, 100);
         assert!(stats.groups >= 2 && stats.snapshots >= 1, "{stats:?}");

@@ -12,9 +12,9 @@ use crate::storage::{self, Identity};
 use crate::storage::{read_note, summed, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, check_owner, claim, is_new, is_settled};
-use anabranch_core::node::{Protocol, Seat};
+use anabranch_core::node::{NodePosition, Protocol};
 use anabranch_core::session::directory::Directory;
-use anabranch_core::session::extent::{Extent, Life};
+use anabranch_core::session::extent::{Extent, PeerIncarnation};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -43,14 +43,14 @@ pub(super) const ORIGINS: usize = 100;
 pub(super) const REFUSED: &str = "refused";
 
 /// Parses a [`MET`] file, and keeps the entries of the nodes in `names`. Returns `None` if the file is damaged.
-pub(super) fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, Life>> {
+pub(super) fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, PeerIncarnation>> {
     let life = |line: &str| {
         let (name, numbers) = line.split_once(' ')?;
         let node = names.iter().position(|known| known == name)?;
         // Older files have fewer numbers per line.
         let mut numbers = numbers.split(' ').map_while(|number| number.parse().ok());
         let [incarnation, boot, seat, epoch, record] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
-        Some((node as u32, Life { incarnation, boot, seat, stable: Extent { epoch, record } }))
+        Some((node as u32, PeerIncarnation { incarnation, boot, seat, stable: Extent { epoch, record } }))
     };
     Some(unsummed(file)?.lines().filter_map(life).collect())
 }
@@ -65,7 +65,7 @@ pub(crate) fn forget_lives(mut disk: Box<dyn Disk>, role: &str) -> Result<(), Di
 
 /// Checks a node's durable position against the [`MET`] files in the same `data_dir`, as its peers would in a
 /// handshake. For tools that move the node's rows offline.
-pub(crate) fn judge(deployment: &Deployment, seat: Seat, extent: Extent) -> Result<(), StoreError> {
+pub(crate) fn judge(deployment: &Deployment, seat: NodePosition, extent: Extent) -> Result<(), StoreError> {
     let (names, me) = (deployment.node_names(), deployment.layout().index(seat).0);
     let knows_more = |name: &&String| {
         let met = fs::read_to_string(deployment.data_dir.join(name).join(MET)).unwrap_or_default();
@@ -160,7 +160,7 @@ const ADDRESS: &str = "address";
 /// owner. Peers would report the move too late.
 fn signpost<T: Default>(
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     work: impl FnOnce(&mut Box<dyn Disk>) -> Result<T, DiskError>,
 ) -> Result<T, StoreError> {
     let Some(logs) = &deployment.storage else { return Ok(T::default()) };
@@ -176,7 +176,7 @@ fn signpost<T: Default>(
 /// Records that the node's state in the log service may be opened only at `address`.
 pub(crate) fn place(
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     address: SocketAddr,
     untold: &Directory,
 ) -> Result<(), StoreError> {
@@ -198,7 +198,7 @@ pub(crate) fn place(
 /// itself.
 pub(crate) fn check_place(
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     here: SocketAddr,
 ) -> Result<Directory, StoreError> {
     check_storage(deployment, &deployment.node_dir(seat))?;
@@ -211,7 +211,7 @@ pub(crate) fn check_place(
 }
 
 /// The owner of a node's data directory.
-pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> Identity {
+pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Identity {
     Identity {
         deployment: deployment.name.clone(),
         protocol: protocol.name().to_string(),
@@ -221,7 +221,7 @@ pub(crate) fn identity(protocol: &dyn Protocol, deployment: &Deployment, seat: S
 }
 
 /// Whether the node has state that others depend on: durable rows, or an arbiter's decisions.
-pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: Seat) -> bool {
+pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> bool {
     !Catalog::of(protocol, seat.role).is_empty()
         || deployment.arbiter(protocol) == Some(deployment.layout().index(seat))
 }
@@ -233,7 +233,7 @@ pub(crate) fn may_lose(protocol: &dyn Protocol, deployment: &Deployment, seat: S
 pub(crate) fn check_present(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
     has_seen: bool,
 ) -> Result<(), StoreError> {
     if deployment.durability == Durability::Off || deployment.storage.is_some() {
@@ -263,7 +263,7 @@ pub(crate) fn check_present(
 pub(crate) fn folder(
     protocol: &dyn Protocol,
     deployment: &Deployment,
-    seat: Seat,
+    seat: NodePosition,
 ) -> Result<(Box<dyn Disk>, u64), StoreError> {
     let (folder, node) = (deployment.node_dir(seat), deployment.seat_name(seat));
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);

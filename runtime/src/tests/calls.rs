@@ -3,7 +3,7 @@
 use super::mock::*;
 use crate::Refusal;
 use crate::client::{CallError, Client, ConnectError, LoadClient, LoadOptions};
-use crate::control::{AskError, Control};
+use crate::control::{Control, QueryError};
 use crate::deploy::Deployment;
 use crate::embed::LocalCluster;
 use anabranch_core::data::Bytes;
@@ -294,7 +294,7 @@ fn tables_can_be_read_from_outside() {
         Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0)).expect("control");
     assert_eq!(control.rows("state").expect("rows"), [Value::tuple([Value::Int(5)])]);
     match control.rows("nothing") {
-        Err(AskError::Declined(why)) => {
+        Err(QueryError::Declined(why)) => {
             assert_eq!(why, "`server` has no table or view `nothing`; it has state")
         }
         other => panic!("{other:?}"),

@@ -6,7 +6,7 @@ use crate::client::{LoadClient, LoadOptions};
 use crate::control::Control;
 use crate::deploy::Deployment;
 use crate::embed::LocalCluster;
-use crate::observe::{Observer, Told};
+use crate::observe::{DurableEvent, Observer};
 use crate::{Exit, StartError};
 use anabranch_core::node::NodeIndex;
 use anabranch_core::value::Value;
@@ -26,7 +26,7 @@ fn acknowledged_writes_survive_crashes() {
     let hearer = heard.clone();
     let observer = move |_| {
         let heard = hearer.clone();
-        let observer = move |row: &Told<'_>| {
+        let observer = move |row: &DurableEvent<'_>| {
             assert_eq!(row.name, "told");
             heard.lock().expect("lock").insert(number(row.decode().expect("a row")));
         };

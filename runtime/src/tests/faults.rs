@@ -123,7 +123,7 @@ fn a_tended_node_is_started_again_whenever_it_ends() {
     let cluster = cluster(&protocol, &[1]);
     let options = LoadOptions { timeout: Duration::from_secs(30), ..LoadOptions::default() };
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), options).expect("connect");
-    let tended = cluster.tended().expect("a thread");
+    let tended = cluster.supervised().expect("a thread");
     let mut ask = |text: &[u8]| {
         let mut done = Vec::new();
         client.submit(ASK, text, None, 0);

@@ -200,7 +200,10 @@ fn a_move_that_a_majority_would_not_know_of_is_not_safe() {
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("cluster");
     for (down, safe) in [(1, true), (2, false)] {
         cluster.crash(NodeIndex(down));
-        assert_eq!(Survey::take(protocol.as_ref(), cluster.deployment()).fences(NodeIndex(1)).is_ok(), safe);
+        assert_eq!(
+            Survey::take(protocol.as_ref(), cluster.deployment()).check_move_is_fenced(NodeIndex(1)).is_ok(),
+            safe
+        );
     }
 }
 
@@ -213,7 +216,7 @@ fn of_two_removals_at_once_one_node_stays() {
     let mut front = crate::control::Control::connect(protocol.as_ref(), cluster.deployment(), NodeIndex(0))
         .expect("it runs");
     one.change(NodeIndex(1), Change::Remove, TIMEOUT).expect("leaves");
-    assert!(front.seat(NodeIndex(2), None, Some(NodeIndex(1))).is_err());
+    assert!(front.set_member_slot(NodeIndex(2), None, Some(NodeIndex(1))).is_err());
     assert!(other.change(NodeIndex(2), Change::Remove, TIMEOUT).is_err());
     assert!(!front.directory().expect("it runs").is_absent(2));
 }

@@ -41,7 +41,7 @@ pub trait Behaviour: Clone + Send + Sync + 'static {
 
 /// A behaviour's context in a tick.
 pub struct Cx<'a> {
-    pub me: Seat,
+    pub me: NodePosition,
     pub incarnation: u64,
     pub layout: &'a Layout,
     pub out: &'a mut Outbox,
@@ -51,7 +51,7 @@ pub struct Cx<'a> {
 
 impl Cx<'_> {
     pub fn node(&self, role: u16, instance: u32) -> NodeIndex {
-        self.layout.index(Seat { role, instance, partition: 0 })
+        self.layout.index(NodePosition { role, instance, partition: 0 })
     }
     pub fn send(&mut self, to: NodeIndex, body: &[u8]) {
         let batch = &mut self.out.batches[to.0 as usize];
@@ -263,7 +263,7 @@ impl<B: Behaviour> Node for MockNode<B> {
     fn durable_rows(&self) -> usize {
         self.behaviour.snapshot().len() % 16 * 1000
     }
-    fn restore(&mut self, snapshot: anabranch_core::log::Stored) -> Result<(), WireError> {
+    fn restore(&mut self, snapshot: anabranch_core::log::SnapshotChunks) -> Result<(), WireError> {
         self.behaviour.restore(&snapshot.whole());
         Ok(())
     }

@@ -6,11 +6,11 @@ use crate::client::{LoadClient, LoadOptions};
 use crate::control::Control;
 use crate::deploy::Deployment;
 use crate::embed::LocalCluster;
-use crate::observe::{Observer, Told};
+use crate::observe::{DurableEvent, Observer};
 use crate::storage::simulated;
 use anabranch_core::disk::Crash;
 use anabranch_core::id::Req;
-use anabranch_core::node::{NodeIndex, Seat};
+use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
@@ -66,13 +66,13 @@ fn released_outputs_survive_power_failures() {
     let folder = TempDir::new("power");
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     deployment.limits.snapshot_bytes = 6_000;
-    let disk = simulated::mount(&deployment.node_dir(Seat { role: 0, instance: 0, partition: 0 }));
-    simulated::mount(&deployment.node_dir(Seat { role: 1, instance: 0, partition: 0 }));
+    let disk = simulated::mount(&deployment.node_dir(NodePosition { role: 0, instance: 0, partition: 0 }));
+    simulated::mount(&deployment.node_dir(NodePosition { role: 1, instance: 0, partition: 0 }));
     let told = Arc::new(Mutex::new(BTreeSet::new()));
     let hearer = told.clone();
     let observer = move |_| {
         let told = hearer.clone();
-        let observer = move |row: &Told<'_>| {
+        let observer = move |row: &DurableEvent<'_>| {
             told.lock().expect("lock").insert(number(&row.decode().expect("a row")));
         };
         Some(Box::new(observer) as Box<dyn Observer>)

@@ -8,7 +8,7 @@ use crate::embed::LocalCluster;
 use crate::storage::simulated;
 use anabranch_core::data::Bytes;
 use anabranch_core::disk::Crash;
-use anabranch_core::node::{NodeIndex, Seat};
+use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_test_support::TempDir;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ fn survivors_roll_back_and_keep_acknowledged_writes() {
     let mut deployment = Deployment::local(protocol.as_ref(), &[1, 1]).durable_in(folder.path());
     deployment.durability = Durability::Speculative;
     deployment.limits.snapshot_bytes = 20_000;
-    let disk = simulated::mount(&deployment.node_dir(Seat { role: 0, instance: 0, partition: 0 }));
+    let disk = simulated::mount(&deployment.node_dir(NodePosition { role: 0, instance: 0, partition: 0 }));
     let mut cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())
         .expect("connect");

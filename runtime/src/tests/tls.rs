@@ -12,7 +12,7 @@ use crate::transport::tls::provider;
 use anabranch_core::data::Bytes;
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::frame::{self, Header, Kind};
-use anabranch_core::session::hello::{self, Hello, Refusal, Who};
+use anabranch_core::session::hello::{self, Dialler, Hello, Refusal};
 use anabranch_core::session::version::Version;
 use anabranch_test_support::TempDir;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -54,7 +54,7 @@ impl Authority {
     fn encrypt(&self, mut deployment: Deployment, folder: &Path) -> Deployment {
         std::fs::create_dir_all(folder).expect("a folder");
         std::fs::write(folder.join("authority.pem"), &self.pem).expect("write");
-        for holder in deployment.holders() {
+        for holder in deployment.certificate_holders() {
             self.certify(folder, &holder, &holder, 4000);
         }
         deployment.tls = Some(folder.to_path_buf());
@@ -113,7 +113,7 @@ fn nodes_and_clients_talk_encrypted() {
 
 /// Sends a `Hello` that claims `who` to the first node, with the certificate in `file` or without TLS. Returns the
 /// outcome.
-fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, who: Who) -> String {
+fn greet(protocol: &dyn Protocol, deployment: &Deployment, file: Option<&str>, who: Dialler) -> String {
     let socket = TcpStream::connect(deployment.addresses().expect("addresses")[0]).expect("connect");
     socket.set_read_timeout(Some(Duration::from_secs(10))).expect("timeout");
     let folder = deployment.tls.as_ref().expect("encrypted");
@@ -185,16 +185,16 @@ fn a_certificate_gives_the_rights_of_its_holder() {
     let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let deployment = cluster.deployment();
     let cases = [
-        (Some("client"), Who::Client(7), "Welcome", ""),
-        (Some("operator"), Who::Tool, "Welcome", ""),
-        (Some("client"), Who::Tool, "not that of an operator", "not that of an operator"),
-        (Some("operator"), Who::Client(7), "not that of a client", "not that of a client"),
-        (Some("client"), Who::Node(1), "not that of node 1", "not that of node 1"),
-        (Some("back.0"), Who::Node(2), "not that of node 2", "not that of node 2"),
-        (Some("operator"), Who::Node(99), "not that of node 99", "not that of node 99"),
-        (Some("old"), Who::Client(7), "CertificateExpired", "the certificate has expired"),
-        (Some("strange"), Who::Client(7), "UnknownCA", "of another authority"),
-        (None, Who::Client(7), "the other side encrypts", "the other side does not encrypt"),
+        (Some("client"), Dialler::Client(7), "Welcome", ""),
+        (Some("operator"), Dialler::Tool, "Welcome", ""),
+        (Some("client"), Dialler::Tool, "not that of an operator", "not that of an operator"),
+        (Some("operator"), Dialler::Client(7), "not that of a client", "not that of a client"),
+        (Some("client"), Dialler::Node(1), "not that of node 1", "not that of node 1"),
+        (Some("back.0"), Dialler::Node(2), "not that of node 2", "not that of node 2"),
+        (Some("operator"), Dialler::Node(99), "not that of node 99", "not that of node 99"),
+        (Some("old"), Dialler::Client(7), "CertificateExpired", "the certificate has expired"),
+        (Some("strange"), Dialler::Client(7), "UnknownCA", "of another authority"),
+        (None, Dialler::Client(7), "the other side encrypts", "the other side does not encrypt"),
     ];
     for (file, who, told, noted) in cases {
         let answer = greet(protocol.as_ref(), deployment, file, who);

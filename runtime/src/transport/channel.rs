@@ -3,7 +3,7 @@
 use super::tls::{Credentials, Session};
 use crate::deploy::Deployment;
 use anabranch_core::host::{Fill, Sock, append_by};
-use anabranch_core::session::hello::{Refusal, Who};
+use anabranch_core::session::hello::{Dialler, Refusal};
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
@@ -38,7 +38,7 @@ pub(crate) struct Security(Option<Arc<Credentials>>);
 
 impl Security {
     /// Loads the credentials that the deployment requires of `holder`: a node, a client or an operator.
-    pub fn new(deployment: &Deployment, holder: Who) -> Result<Security, TlsError> {
+    pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
         let credentials = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
         Ok(Security(credentials.transpose()?.map(Arc::new)))
     }
@@ -107,7 +107,7 @@ impl<S: Sock> Sock for Channel<S> {
             None => Ok(true),
         }
     }
-    fn permits(&self, who: Who) -> Result<(), Refusal> {
+    fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
     }
     fn other_end(&self) -> Option<std::net::SocketAddr> {

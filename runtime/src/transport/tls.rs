@@ -11,7 +11,7 @@
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
 use anabranch_core::host::Sock;
-use anabranch_core::session::hello::{Refusal, Who};
+use anabranch_core::session::hello::{Dialler, Refusal};
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -49,7 +49,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 pub(super) struct Credentials {
     accepts: Arc<ServerConfig>,
     dials: Arc<ClientConfig>,
-    /// The certificate names, in the order of [`Deployment::holders`].
+    /// The certificate names, in the order of [`Deployment::certificate_holders`].
     names: Vec<ServerName<'static>>,
     /// When the holder's certificate expires, since the Unix epoch and accurate to a day.
     ends: Duration,
@@ -66,8 +66,8 @@ impl Credentials {
     }
 
     /// Reads a holder's files, and verifies them as its peers will.
-    pub fn open(deployment: &Deployment, folder: &Path, holder: Who) -> Result<Credentials, TlsError> {
-        let holders = deployment.holders();
+    pub fn open(deployment: &Deployment, folder: &Path, holder: Dialler) -> Result<Credentials, TlsError> {
+        let holders = deployment.certificate_holders();
         let name = |holder: &String| {
             let odd = || TlsError::new(folder, format!("`{holder}` cannot be written into a certificate"));
             ServerName::try_from(certificate_name(holder)).map_err(|_| odd())
@@ -123,14 +123,14 @@ impl Credentials {
         dials.enable_sni = false;
         let own = Credentials { accepts: Arc::new(accepts), dials: Arc::new(dials), names, ends };
         // A node reports this warning continuously, in its statistics.
-        if let (Some(warning), Who::Client(_) | Who::Tool) = (own.warning(), holder) {
+        if let (Some(warning), Dialler::Client(_) | Dialler::Tool) = (own.warning(), holder) {
             tracing::warn!("{}: {warning}", path.display());
         }
         Ok(own)
     }
 
     fn dial(&self, node: u32) -> io::Result<ClientConnection> {
-        let name = self.names.get(place(Who::Node(node))).expect("a node of the deployment").clone();
+        let name = self.names.get(place(Dialler::Node(node))).expect("a node of the deployment").clone();
         ClientConnection::new(self.dials.clone(), name).map_err(io::Error::other)
     }
 
@@ -147,12 +147,12 @@ impl Credentials {
     }
 }
 
-/// A holder's index in [`Deployment::holders`].
-fn place(holder: Who) -> usize {
+/// A holder's index in [`Deployment::certificate_holders`].
+fn place(holder: Dialler) -> usize {
     match holder {
-        Who::Client(_) => 0,
-        Who::Tool => 1,
-        Who::Node(node) => 2 + node as usize,
+        Dialler::Client(_) => 0,
+        Dialler::Tool => 1,
+        Dialler::Node(node) => 2 + node as usize,
     }
 }
 
@@ -284,7 +284,7 @@ impl Session {
     }
 
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
-    pub fn permits(&self, who: Who) -> Result<(), Refusal> {
+    pub fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         let shown = self.tls.peer_certificates().and_then(<[_]>::first);
         let named = shown.zip(self.own.names.get(place(who))).is_some_and(|(shown, name)| {
             ParsedCertificate::try_from(shown).and_then(|shown| verify_server_name(&shown, name)).is_ok()

@@ -1,4 +1,4 @@
-// Small and busy: nearly every rule fires, and takes back what it did, in a few ticks. For planted faults.
+// Small and busy: nearly every rule fires, and takes back what it did, in a few ticks. For injected bugs.
 protocol random;
 role node;
 role peer;

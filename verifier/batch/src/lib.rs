@@ -21,7 +21,7 @@ pub fn choose(number: Option<u32>) {
 }
 
 /// Returns whether injected bug `number` is active. Mutated code calls this at each mutation site.
-pub fn planted(number: u32) -> bool {
+pub fn is_bug_active(number: u32) -> bool {
     let (chosen, asked) = ACTIVE_BUG.get();
     assert!(asked < ENDLESS, "the faulty program does not end");
     ACTIVE_BUG.set((chosen, asked + 1));

@@ -2,7 +2,7 @@
 
 use anabranch_campaigns::campaign::run::{Inputs, Program, run};
 use anabranch_verifier::compiled::Compiled;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 
 #[test]
 fn compiled_programs_match_the_interpreter() {
@@ -15,7 +15,7 @@ fn compiled_programs_match_the_interpreter() {
             };
             let ran = run(
                 &program,
-                Inputs::Drawn(Dice::new(seed * 100 + round), 25),
+                Inputs::Drawn(Rng::new(seed * 100 + round), 25),
                 Some(&maker),
                 &mut |_, _, _| {},
             );

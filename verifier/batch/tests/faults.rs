@@ -4,11 +4,11 @@
 //! therefore injected at several sites, and at least one must be detected. Without environment variables, the test has
 //! a few programs and only some of the kinds.
 
-use anabranch_campaigns::campaign::misprints;
+use anabranch_campaigns::campaign::code_mutants;
 use anabranch_campaigns::campaign::run::{Inputs, Program, Ran, run};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::caught;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeMap;
 
 /// Runs per mutant, each with different inputs.
@@ -36,7 +36,7 @@ fn faults_in_generated_code_are_noticed() {
         let differs = |fault: Option<u32>| {
             (0..ROUNDS).find_map(|round| {
                 anabranch_batch::choose(fault);
-                let inputs = Inputs::Drawn(Dice::new(seed * 100 + round), 25);
+                let inputs = Inputs::Drawn(Rng::new(seed * 100 + round), 25);
                 let ran = caught(|| run(&program, inputs, Some(&maker), &mut |_, _, _| {}));
                 ran.unwrap_or_else(|panic| Ran { difference: Some(panic), ..Ran::default() }).difference
             })
@@ -69,7 +69,7 @@ fn faults_in_generated_code_are_noticed() {
         all.iter().map(|t| t.places).sum::<usize>(),
         all.iter().map(|t| t.noticed).sum::<usize>(),
     );
-    if all.len() == misprints::ALL.len() {
+    if all.len() == code_mutants::ALL.len() {
         assert!(missed.is_empty(), "not noticed: {missed:?}");
     }
     assert!(all.len() - missed.len() >= KINDS, "only {} kinds are noticed", all.len() - missed.len());

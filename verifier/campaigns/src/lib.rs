@@ -1,6 +1,6 @@
 //! Tests of the compiler and the verifier themselves. No user's program depends on this crate.
 //!
-//! [`random`] generates programs. [`campaign`] runs them on two engines and shrinks any difference. [`planted`]
+//! [`random`] generates programs. [`campaign`] runs them on two engines and shrinks any difference. [`mutants`]
 //! (generated) and [`pairs`] (handwritten) provide incorrect rewrites, which the equivalence check must detect. Random
 //! rewrites need the rewriter: see `anabranch-soundness`.
 
@@ -8,6 +8,6 @@
 #![allow(clippy::arc_with_non_send_sync)]
 
 pub mod campaign;
+pub mod mutants;
 pub mod pairs;
-pub mod planted;
 pub mod random;

@@ -7,7 +7,7 @@ use anabranch_verifier::world::{Call, Scope, System};
 
 /// A pair of programs and the expected verdict.
 #[derive(Clone, Copy, Debug)]
-pub struct HandMade {
+pub struct Handwritten {
     /// What the pair demonstrates.
     pub name: &'static str,
     /// Whether `derived` is a correct rewrite of `base`.
@@ -24,7 +24,7 @@ pub struct HandMade {
     pub crashes: u32,
 }
 
-impl HandMade {
+impl Handwritten {
     /// Builds the pair, on the plan executor if `planned` and otherwise on the reference interpreter.
     pub fn pair(&self, planned: bool) -> Result<Pair, String> {
         let system = |text: &str, instances: &[u32]| {
@@ -271,8 +271,8 @@ const BY_KEY_RULES: &str = "at c {
     }";
 
 /// All pairs.
-pub const ALL: &[HandMade] = &[
-    HandMade {
+pub const ALL: &[Handwritten] = &[
+    Handwritten {
         name: "mutually independent halves",
         right: true,
         base: "role c; request a(x: u64) -> (n: u64) at c; request b(x: u64) -> (n: u64) at c;
@@ -287,7 +287,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("a", &[1]), ("b", &[1])], &[("b", &[2]), ("a", &[2])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "halves that share what both count",
         right: false,
         base: "role c; request a(x: u64) -> (n: u64) at c; request b(x: u64) -> (n: u64) at c;
@@ -301,7 +301,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("a", &[1]), ("b", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "functional: an event crosses",
         right: true,
         base: KV,
@@ -314,7 +314,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("put", &[1, 1]), ("put", &[1, 2]), ("get", &[1])], &[("get", &[1])]],
         crashes: 1,
     },
-    HandMade {
+    Handwritten {
         name: "functional without `one atom`: the table crosses",
         right: false,
         base: KV,
@@ -326,7 +326,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("put", &[1, 1]), ("put", &[1, 2]), ("get", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a request overtakes what it reads",
         right: false,
         base: SEEN,
@@ -338,7 +338,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("put", &[1]), ("get", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "monotone: an answer is a view",
         right: true,
         base: ANSWER,
@@ -347,7 +347,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("commit", &[1])], &[("commit", &[2])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "monotone without `edge alone`",
         right: false,
         base: EDGE,
@@ -356,7 +356,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("commit", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a value is replaced in the wrong order",
         right: false,
         base: KV,
@@ -368,7 +368,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("put", &[1, 1]), ("put", &[1, 2]), ("get", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a threshold without a ceiling",
         right: false,
         base: CEILING,
@@ -377,7 +377,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("go", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "an exported count",
         right: false,
         base: COUNT,
@@ -386,7 +386,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("go", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "an exported lattice value",
         right: false,
         base: LATTICE,
@@ -395,7 +395,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("go", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "monotone: a threshold",
         right: true,
         base: ENOUGH,
@@ -404,7 +404,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("go", &[1])], &[("go", &[2])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "negation of what crosses",
         right: false,
         base: "role c; request take(x: u64) -> () at c; request want(x: u64) -> (free: bool) at c;
@@ -419,7 +419,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("take", &[1]), ("want", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a collector forgets before what it answers has come",
         right: false,
         base: FORGET,
@@ -428,7 +428,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("commit", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "forgetting what is answered",
         right: true,
         base: ANSWERED,
@@ -437,7 +437,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("commit", &[1])], &[("commit", &[2])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a state machine without its sub-ticks",
         right: false,
         base: "role c; request m(x: u64) -> (x: u64) at c;
@@ -451,7 +451,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("m", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "co-hashing by the key",
         right: true,
         base: BY_KEY,
@@ -460,7 +460,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("put", &[1, 7]), ("get", &[1])], &[("put", &[2, 8]), ("get", &[1])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "one winner per partition",
         right: false,
         base: CHOOSE,
@@ -469,7 +469,7 @@ pub const ALL: &[HandMade] = &[
         clients: &[&[("bid", &[1]), ("bid", &[2]), ("bid", &[3]), ("bid", &[4])]],
         crashes: 0,
     },
-    HandMade {
+    Handwritten {
         name: "a crash takes what crosses into a durable table",
         right: false,
         base: LOGS,

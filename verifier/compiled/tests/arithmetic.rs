@@ -1,12 +1,12 @@
 //! Verification from source and compiled rules must agree on arithmetic: the same values, and the same errors.
 
 use anabranch_core::data::Data;
-use anabranch_core::node::{Env, Layout, Leaves, Seat};
+use anabranch_core::node::{Env, Layout, Leaves, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Head, Literal};
 use anabranch_verifier::eval::ty::{Ty, Width};
 use anabranch_verifier::eval::{Closed, Items};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
 // A `match` selects the operation, because a rule for each would take long to compile. The cast to `u128` keeps
@@ -140,7 +140,7 @@ fn integer(bits: u128, width: Width) -> Value {
 }
 
 /// Operands near zero, the type's limits, the longest shift and the largest square, plus a few random ones.
-fn operands(width: Width, rng: &mut Dice) -> BTreeSet<Value> {
+fn operands(width: Width, rng: &mut Rng) -> BTreeSet<Value> {
     let size = u32::from(width.bits);
     let edges: [u128; 5] = [0, 2, 1 << (size - 1), size.into(), 1 << (size / 2)];
     let near = edges.into_iter().flat_map(|edge| [edge.wrapping_sub(1), edge, edge + 1]);
@@ -155,9 +155,9 @@ fn the_verifier_calculates_as_compiled_rules_do() {
     let items = Items::of_file("");
     Closed::require_exact(&rules, &items).expect("every operation is built in");
     let source = Closed::with_symbols(&rules, &items, 0);
-    let seat = Seat { role: 0, instance: 0, partition: 0 };
+    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: Layout::of(&[1]).into(), seat, params: BTreeMap::new() };
-    let mut rng = Dice::new(81);
+    let mut rng = Rng::new(81);
     let (mut values, mut errors, mut differences) = (0, 0, BTreeMap::new());
     assert_eq!(rules.rules.len(), 20, "two rules for each integer type");
     for rule in &rules.rules {

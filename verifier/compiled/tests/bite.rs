@@ -210,7 +210,7 @@ fn an_acceptor_that_forgets_its_promise_alone_in_all_orders() {
     let report = search(&mut world, &Default::default());
     println!("{report}");
     let found = report.violations.first().expect("it is found");
-    println!("{}", world.story(&found.moves));
+    println!("{}", world.describe_moves(&found.moves));
     assert_eq!((found.name.as_str(), found.moves.len()), ("disagree", 18));
 }
 

@@ -3,7 +3,7 @@
 
 use anabranch_core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch_core::value::Value;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{AtEnd, Options, must_pass};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::kv::{Linearizable, Store, commands, commands_and_reads};
@@ -315,10 +315,10 @@ fn of_five(protocol: &'static dyn Protocol) -> Result<Tester, Vec<String>> {
 /// Generates store commands, and occasionally a request to add or remove up to two members of each role.
 fn commands_and_members(tester: &Tester) -> Workload {
     let (commands, seats) = (commands_and_reads(), tester.layout.roles[1].instances as usize);
-    let some = move |role: u16, dice: &mut Dice| {
+    let some = move |role: u16, dice: &mut Rng| {
         Value::List((0..dice.below(3)).map(|_| Value::Addr(role, dice.below(seats) as u32)).collect())
     };
-    let generator = move |dice: &mut Dice, number: u32| match dice.below(12) {
+    let generator = move |dice: &mut Rng, number: u32| match dice.below(12) {
         0 => ("membership".to_string(), vec![some(1, dice), some(2, dice), Value::Bool(dice.below(2) == 0)]),
         _ => commands(dice, number),
     };
@@ -361,7 +361,7 @@ fn the_scaled_protocol_changes_members_under_all_faults() {
 fn an_acceptor_needs_all_its_partitions() {
     let tester = scaled(&[1, 3, 3], &[]).unwrap();
     let (commands, leaving) = (commands(), Value::List([Value::Addr(1, 2)].into()));
-    let generator = move |dice: &mut Dice, number: u32| match number {
+    let generator = move |dice: &mut Rng, number: u32| match number {
         0 => ("membership".to_string(), vec![leaving.clone(), Value::List([].into()), Value::Bool(false)]),
         _ => commands(dice, number),
     };
@@ -387,7 +387,7 @@ fn an_acceptor_needs_all_its_partitions() {
 fn an_acceptor_counts_only_once_it_can_vote() {
     let tester = of_five(anabranch_protocols::multi_paxos::multi_paxos::protocol()).unwrap();
     let wish = vec![Value::List([Value::Addr(1, 3)].into()), Value::List([].into()), Value::Bool(true)];
-    let generator = move |_: &mut Dice, _| ("membership".to_string(), wish.clone());
+    let generator = move |_: &mut Rng, _| ("membership".to_string(), wish.clone());
     let workload = Workload::of(tester.protocol, tester.layout.clone(), Arc::new(generator));
     let shape = Shape { clients: 1, requests: 1, faults: Faults::none(), ..Shape::default() };
     for (down_us, granted) in [(1000, true), (20_000_000, false)] {

@@ -6,7 +6,7 @@
 use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
 use anabranch_verifier::equivalence::{Budget, Pair, exhaustive};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::{Check, Faults, RunEnd, Shape, Tester, Workload};
 use anabranch_verifier::world::{Call, Scope, System};
@@ -169,7 +169,7 @@ fn run(protocol: &'static dyn anabranch_core::node::Protocol, faults: Faults, se
         let tester = Tester::new(protocol, layout.clone(), Default::default())?;
         Ok(tester.with_check(Arc::new(|| Box::new(AllWorked::default()))))
     };
-    let put = |_: &mut Dice, number: u32| ("put".to_string(), vec![Value::Int(i128::from(number))]);
+    let put = |_: &mut Rng, number: u32| ("put".to_string(), vec![Value::Int(i128::from(number))]);
     let workload = Workload::of(protocol, Arc::new(layout.clone()), Arc::new(put));
     let shape = Shape { clients: 8, requests: 60, faults, ..Shape::default() };
     let options = Options { seeds, threads: 2, compare: 20, shrink: 0, shape, ..Options::default() };

@@ -1,6 +1,6 @@
 //! Tests of a campaign's coverage: programs that would pass if the simulator did not reach or check some case.
 
-use anabranch_core::node::{Layout, Protocol, Seat, Setup};
+use anabranch_core::node::{Layout, NodePosition, Protocol, Setup};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
 use anabranch_verifier::equivalence::check::{Judgement, Wanted, of_compiled};
@@ -719,7 +719,7 @@ mod resting {
 fn a_search_sees_the_views_of_a_node_that_has_not_ticked() {
     let system = System::compiled(resting::resting::protocol(), &[1], Default::default()).unwrap();
     let rests = system.protocol.relations.iter().position(|relation| relation.name == "rests").unwrap();
-    let setup = Setup::first(system.layout, Seat { role: 0, instance: 0, partition: 0 });
+    let setup = Setup::first(system.layout, NodePosition { role: 0, instance: 0, partition: 0 });
     let node = Compiled::new(system.protocol, resting::resting::protocol(), &setup);
     assert!(node.resting().keys().any(|rel| rel.index() == rests));
 }

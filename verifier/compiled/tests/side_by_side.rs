@@ -15,7 +15,7 @@ use anabranch_protocols::{micro, multi_paxos, two_pc, voting};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
 use anabranch_verifier::exec::Exec;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::{End, Faults, Shape, Tester, Workload};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -137,7 +137,7 @@ fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, step
             Box::new(Exec::with_plan(protocol, plan.clone(), leaves, &p.setup, &p.defaults))
         };
         for seed in 0..runs {
-            let mut echo = Echo::new(descriptor, &program, Dice::part(seed, u64::from(role)), steps);
+            let mut echo = Echo::new(descriptor, &program, Rng::part(seed, u64::from(role)), steps);
             let ran = run(&program, Inputs::Echo(&mut echo), Some(&compiled), &mut |_, outcome, _| {
                 for (rel, rows) in &outcome.facts {
                     alive.insert((role, program.protocol.relation(*rel).name.clone()));
@@ -326,8 +326,8 @@ fn errors_in_intermediate_states_are_no_violation() {
 /// Traced nodes keep all their rows for the comparison, but deployed nodes do not.
 #[test]
 fn an_alarm_is_seen_without_tracing() {
-    use anabranch_core::node::{Outbox, Seat, Setup, TickArgs};
-    let seat = Seat { role: 0, instance: 0, partition: 0 };
+    use anabranch_core::node::{NodePosition, Outbox, Setup, TickArgs};
+    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
     let mut node = mixes::halfway::protocol().node(Setup::first(Arc::new(Layout::of(&[1])), seat));
     node.tick(&TickArgs { now_ms: 0, seed: 0 }, &mut Outbox::default()).expect("nothing breaks");
     assert_eq!(node.rows("alarm").map(|rows| rows.len()), Some(1));

@@ -1,7 +1,7 @@
 //! Any source file can be interpreted without compiling it: the library's protocols, the examples, and the programs in
 //! `testdata/programs`, which were written from the documentation alone.
 
-use anabranch_campaigns::planted::{Scaled, argued};
+use anabranch_campaigns::mutants::{Scaled, justified};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
@@ -70,15 +70,15 @@ fn every_protocol_runs_from_its_source() {
     assert!(silent.len() <= 3, "{silent:?}");
 }
 
-/// A sample of the `planted` command: mutants of small protocols, most of which clients can observe.
+/// A sample of the `mutants` command: mutants of small protocols, most of which clients can observe.
 #[test]
 fn injected_bugs_are_found() {
     let all = Scaled::checked_in();
-    let argued = argued();
+    let argued = justified();
     let small = Scaled::order(&all).into_iter().map(|(scaled, rule)| (&all[scaled], rule));
     let small = small.filter(|(scaled, _)| scaled.derived.rules.len() < 25);
     let (mut found, mut missed) = (0, Vec::new());
-    for (scaled, mutant) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.planted(rule)?))).take(6) {
+    for (scaled, mutant) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.mutant(rule)?))).take(6) {
         let wanted = Wanted { budget: 60_000, ..Wanted::default() };
         let checked = scaled.compare(&mutant.protocol, &wanted).expect("a comparison");
         match checked.judgement() {

@@ -1,4 +1,4 @@
-//! The library's MultiPaxos, with bugs that `build.rs` injects and the parameter `mistake` switches on.
+//! The library's MultiPaxos, with bugs that `build.rs` injects and the parameter `bug` switches on.
 
 use anabranch::core::machine::Machine;
 use anabranch::core::wire::Reader;
@@ -7,7 +7,7 @@ use anabranch_multi_paxos::{bears, kv, majority, nth_largest, toward};
 
 /// An injected bug. The parameter value 0 selects none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mistake {
+pub enum Bug {
     /// A new leader fills all slots found in phase 1 with no-ops.
     NoReproposal = 1,
     /// An acceptor that restarts remembers its votes, but not its promise.
@@ -26,30 +26,30 @@ pub enum Mistake {
     NoKeyInImage,
 }
 
-impl Mistake {
-    fn is(self, mistake: u64) -> bool {
-        self as u64 == mistake
+impl Bug {
+    fn is(self, bug: u64) -> bool {
+        self as u64 == bug
     }
 }
 
-fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, mistake: u64) -> Vec<A> {
-    let steps = if Mistake::TwoChangesAtOnce.is(mistake) { named.len() } else { 1 };
+fn all_at_once<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool, bug: u64) -> Vec<A> {
+    let steps = if Bug::TwoChangesAtOnce.is(bug) { named.len() } else { 1 };
     (0..steps).fold(now.to_vec(), |members, _| toward(&members, named, count))
 }
 
 /// Applies the snapshot bugs. A `Sessions` snapshot is the inner snapshot, the time, and a list of session records.
-fn damaged(image: &Image, mistake: u64) -> Image {
+fn damaged(image: &Image, bug: u64) -> Image {
     let image = image.read(0, u64::MAX);
     let mut input = Reader::new(&image);
     let (mut machine, time) = <(Bytes, u64)>::decode(&mut input).expect("an image");
-    if Mistake::NoKeyInImage.is(mistake) {
+    if Bug::NoKeyInImage.is(bug) {
         let mut store = kv::KvStore::load(&machine).expect("an image of the store");
         store.apply(0, &kv::Command::Delete("c".into()));
         machine = store.save();
     }
     let mut out = Vec::new();
     (machine, time).encode(&mut out);
-    match Mistake::NoRecordsInImage.is(mistake) {
+    match Bug::NoRecordsInImage.is(bug) {
         true => Vec::<u64>::new().encode(&mut out),
         false => out.extend_from_slice(input.rest()),
     }

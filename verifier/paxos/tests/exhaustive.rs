@@ -7,7 +7,7 @@ use anabranch::Data;
 use anabranch::core::machine::Machine;
 use anabranch::core::node::{Layout, Protocol, RoleInfo, RoleLayout};
 use anabranch::core::value::Value;
-use anabranch_broken_paxos::{Mistake, multi_paxos};
+use anabranch_broken_paxos::{Bug, multi_paxos};
 use anabranch_multi_paxos::kv::{Command, KvStore};
 use anabranch_multi_paxos::multi_paxos_scaled::multi_paxos_scaled;
 use anabranch_verifier::explore::Options;
@@ -95,10 +95,10 @@ impl Case {
         assert_eq!(self.search(multi_paxos_scaled::protocol(), BTreeMap::new()), None);
     }
 
-    fn shows(&self, mistake: Mistake) {
-        let params = [("mistake".to_string(), Value::Int(mistake as i128))].into();
+    fn shows(&self, bug: Bug) {
+        let params = [("bug".to_string(), Value::Int(bug as i128))].into();
         let found = self.search(multi_paxos::protocol(), params);
-        println!("{mistake:?}: `{}`", found.unwrap_or_else(|| panic!("{mistake:?} was not detected")));
+        println!("{bug:?}: `{}`", found.unwrap_or_else(|| panic!("{bug:?} was not detected")));
     }
 }
 
@@ -121,7 +121,7 @@ fn has_order(world: &World, history: &History, commands: &[&Command], done: u64,
 fn two_leaders_choose_one_value() {
     let case = Case::duel(1, 2);
     case.passes();
-    case.shows(Mistake::NoReproposal);
+    case.shows(Bug::NoReproposal);
     Case::duel(2, 1).passes();
     Case::duel(1, 1).passes_scaled();
 }
@@ -130,14 +130,14 @@ fn two_leaders_choose_one_value() {
 fn replicas_execute_in_one_order() {
     let case = Case { clients: vec![vec![put(0, "a")], vec![put(0, "b")]], ..Case::duel(1, 2) };
     case.passes();
-    case.shows(Mistake::OutOfOrder);
+    case.shows(Bug::OutOfOrder);
 }
 
 #[test]
 fn a_read_sees_acknowledged_writes() {
     let case = Case { clients: vec![vec![put(1, "a"), read(0)]], ..Case::duel(1, 2) };
     case.passes();
-    case.shows(Mistake::UnconfirmedRead);
+    case.shows(Bug::UnconfirmedRead);
 }
 
 #[test]

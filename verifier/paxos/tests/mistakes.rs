@@ -3,8 +3,8 @@
 
 use anabranch::core::node::Layout;
 use anabranch::core::value::Value;
-use anabranch_broken_paxos::{Mistake, multi_paxos};
-use anabranch_verifier::random::Dice;
+use anabranch_broken_paxos::{Bug, multi_paxos};
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::kv::{Linearizable, Store, commands_and_reads};
 use anabranch_verifier::sim::{Fault, FaultKind, Faults, Outcome, Shape, Tester, Workload};
@@ -21,10 +21,10 @@ type Script = fn(u64) -> Vec<(u64, FaultKind)>;
 
 /// Runs two proposers, three replicas, and five acceptors of which three vote. The workload is designed to expose
 /// `sought`, whether or not that bug is injected.
-fn run(sought: Mistake, injected: bool, script: Script, seed: u64) -> Outcome {
-    let (mistake, grows) = (if injected { sought as u64 } else { 0 }, sought == Mistake::TwoChangesAtOnce);
+fn run(sought: Bug, injected: bool, script: Script, seed: u64) -> Outcome {
+    let (bug, grows) = (if injected { sought as u64 } else { 0 }, sought == Bug::TwoChangesAtOnce);
     let protocol = multi_paxos::protocol();
-    let params = [("mistake", mistake), ("acceptors", 3), ("keep", 6)];
+    let params = [("bug", bug), ("acceptors", 3), ("keep", 6)];
     let params = params.map(|(name, n)| (name.to_string(), Value::Int(n.into()))).into();
     let tester = Tester::new(protocol, Layout::of(&[2, 5, 3]), params).expect("a deployment");
     let mut tester = tester.with_check(Linearizable::of(Store, &["submit", "read"]));
@@ -32,7 +32,7 @@ fn run(sought: Mistake, injected: bool, script: Script, seed: u64) -> Outcome {
     tester.answers = false;
     let commands = commands_and_reads();
     let joining = Value::List([3, 4].map(|i| Value::Addr(1, i)).into());
-    let generator = move |dice: &mut Dice, number: u32| match number {
+    let generator = move |dice: &mut Rng, number: u32| match number {
         0 if grows => ("membership".into(), vec![joining.clone(), Value::List([].into()), Value::Bool(true)]),
         _ => commands(dice, number),
     };
@@ -44,7 +44,7 @@ fn run(sought: Mistake, injected: bool, script: Script, seed: u64) -> Outcome {
         asks.iter_mut().for_each(|ask| ask.think_us = 50 * MS);
         asks[0].think_us = 1000 * MS;
     }
-    if sought == Mistake::UnconfirmedRead {
+    if sought == Bug::UnconfirmedRead {
         // One client only reads, for as long as the others need to find the new leader.
         let read =
             protocol.requests().iter().find(|request| request.name == "read").expect("it has reads").tag;
@@ -59,12 +59,12 @@ fn run(sought: Mistake, injected: bool, script: Script, seed: u64) -> Outcome {
 }
 
 /// Finds a run that detects the bug. Returns the violated property and its message.
-fn noticed(mistake: Mistake, script: Script) -> (String, String) {
-    let caught = (0..60).find_map(|seed| Some((seed, run(mistake, true, script, seed).violation?)));
-    let (seed, violation) = caught.unwrap_or_else(|| panic!("{mistake:?} was not detected"));
-    println!("{mistake:?}: `{}` in run {seed}", violation.property);
+fn noticed(bug: Bug, script: Script) -> (String, String) {
+    let caught = (0..60).find_map(|seed| Some((seed, run(bug, true, script, seed).violation?)));
+    let (seed, violation) = caught.unwrap_or_else(|| panic!("{bug:?} was not detected"));
+    println!("{bug:?}: `{}` in run {seed}", violation.property);
     assert!(["linearizable", "disagree", "broken"].contains(&violation.property.as_str()), "{violation}");
-    assert_eq!(run(mistake, false, script, seed).violation, None, "the same run without the mistake");
+    assert_eq!(run(bug, false, script, seed).violation, None, "the same run without the bug");
     (violation.property, violation.text)
 }
 
@@ -93,15 +93,13 @@ fn minority(_: u64) -> Vec<(u64, FaultKind)> {
 #[test]
 fn a_leader_that_does_not_repropose_accepted_values() {
     // Only one replica knows the latest chosen values.
-    noticed(Mistake::NoReproposal, |_| {
-        vec![(300, apart(&[P[0], R[0]], &R[1..], 2000)), (600, dead(P[0], 2000))]
-    });
+    noticed(Bug::NoReproposal, |_| vec![(300, apart(&[P[0], R[0]], &R[1..], 2000)), (600, dead(P[0], 2000))]);
 }
 
 #[test]
 fn a_promise_that_is_not_durable() {
     // An acceptor that has elected the new leader restarts on the old leader's side of the partition.
-    noticed(Mistake::VolatilePromise, |_| {
+    noticed(Bug::VolatilePromise, |_| {
         vec![
             (300, alone(&[P[0], A[0], R[0]], 1200)),
             (1400, dead(A[1], 100)),
@@ -113,12 +111,12 @@ fn a_promise_that_is_not_durable() {
 
 #[test]
 fn a_quorum_of_one() {
-    noticed(Mistake::QuorumOfOne, minority);
+    noticed(Bug::QuorumOfOne, minority);
 }
 
 #[test]
 fn execution_out_of_order() {
-    noticed(Mistake::OutOfOrder, |_| {
+    noticed(Bug::OutOfOrder, |_| {
         vec![(300, FaultKind::Reorder { node: R[0], by_us: 100 * MS, for_us: 1000 * MS })]
     });
 }
@@ -127,7 +125,7 @@ fn execution_out_of_order() {
 fn a_snapshot_without_session_records() {
     // A client gets no responses and retries its command, while a replica misses the command and skips it by a
     // snapshot.
-    noticed(Mistake::NoRecordsInImage, |_| {
+    noticed(Bug::NoRecordsInImage, |_| {
         vec![
             (200, apart(&[R[0]], &P, 700)),
             (300, apart(&R, &CLIENTS[..2], 2500)),
@@ -141,7 +139,7 @@ fn a_snapshot_without_session_records() {
 fn a_snapshot_that_lacks_a_key() {
     // A replica misses so much that it needs a snapshot.
     let (property, text) =
-        noticed(Mistake::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
+        noticed(Bug::NoKeyInImage, |_| vec![(200, apart(&[R[0]], &P, 700)), (800, dead(R[0], 100))]);
     assert_eq!(property, "linearizable");
     assert!(text.contains("of key b\"c\""), "{text}");
 }
@@ -150,7 +148,7 @@ fn a_snapshot_that_lacks_a_key() {
 fn two_changes_of_members_at_once() {
     // The old majority stays with the old leader, which must have had the change chosen but not learned that it took
     // effect.
-    noticed(Mistake::TwoChangesAtOnce, |seed| {
+    noticed(Bug::TwoChangesAtOnce, |seed| {
         vec![(200 + seed % 12 * 10, alone(&[P[0], A[0], A[1], R[0]], 2000))]
     });
 }
@@ -159,7 +157,7 @@ fn two_changes_of_members_at_once() {
 fn a_deposed_leader_that_answers_reads() {
     // The old leader keeps one replica, and has no pending command to wait for. Clients write to the new leader and
     // read from the old.
-    noticed(Mistake::UnconfirmedRead, |_| {
+    noticed(Bug::UnconfirmedRead, |_| {
         vec![
             (250, apart(&[P[0]], &CLIENTS, 6000)),
             (300, apart(&[P[0], A[0], R[0]], &[P[1], A[1], A[2], A[3], A[4], R[1], R[2]], 6000)),

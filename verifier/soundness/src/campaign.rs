@@ -8,7 +8,7 @@ use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
 use anabranch_rewriter::Assumption;
 use anabranch_verifier::equivalence::{Budget, Compared, Permitted, Verdict};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::world::{Call, Scope};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -22,7 +22,7 @@ const SHOWN: usize = 3;
 
 /// The outcome of comparing a rewritten protocol with its original.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Came {
+pub enum PairOutcome {
     /// No difference is observable.
     Matched,
     /// The budget ran out first.
@@ -42,7 +42,7 @@ pub struct Row {
     pub asked: usize,
     /// How often it was accepted.
     pub accepted: usize,
-    /// By [`Came`].
+    /// By [`PairOutcome`].
     pub came: [usize; 5],
 }
 
@@ -103,7 +103,7 @@ impl Table {
 pub struct Report {
     /// The counts by rewrite.
     pub table: Table,
-    /// The pairs that need each of the [`RELAXATIONS`](crate::pairs::RELAXATIONS), by [`Came`].
+    /// The pairs that need each of the [`RELAXATIONS`](crate::pairs::RELAXATIONS), by [`PairOutcome`].
     pub relaxations: BTreeMap<&'static str, [usize; 5]>,
     /// Programs that the checks accept.
     pub programs: usize,
@@ -132,8 +132,8 @@ pub struct Failure {
 
 /// The requests and faults for all pairs of a seed.
 fn scope(seed: u64, source: &Source) -> Scope {
-    let mut dice = Dice::part(seed, 22);
-    let call = |dice: &mut Dice| {
+    let mut dice = Rng::part(seed, 22);
+    let call = |dice: &mut Rng| {
         let (request, args) = dice.pick(&source.calls).clone();
         let args = (0..args).map(|_| Value::Int(i128::from(*dice.pick(&source.values)))).collect();
         Call { request, at: 0, args }
@@ -171,18 +171,18 @@ pub(crate) fn covered(assumptions: &[Assumption], contradicts: bool) -> bool {
     })
 }
 
-fn judge(found: &Rewriting, base: &Permitted, compared: &Result<Compared, String>) -> Came {
+fn judge(found: &Rewriting, base: &Permitted, compared: &Result<Compared, String>) -> PairOutcome {
     match compared {
-        Err(_) => Came::Failed,
+        Err(_) => PairOutcome::Failed,
         Ok(compared) => match compared.verdict {
-            Verdict::Matched => Came::Matched,
-            Verdict::NotMatched { .. } => Came::Budget,
+            Verdict::Matched => PairOutcome::Matched,
+            Verdict::NotMatched { .. } => PairOutcome::Budget,
             Verdict::Counterexample(_)
                 if base.breaks() || covered(&found.assumptions, compared.contradicts.is_some()) =>
             {
-                Came::Apart
+                PairOutcome::Apart
             }
-            Verdict::Counterexample(_) => Came::Different,
+            Verdict::Counterexample(_) => PairOutcome::Different,
         },
     }
 }
@@ -220,7 +220,7 @@ impl Report {
             row.accepted += usize::from(accepted);
         };
         let Ok(base) = parse(&source.to_string()) else { return };
-        let found = rewritings(&base, &mut Dice::part(seed, 21), asked);
+        let found = rewritings(&base, &mut Rng::part(seed, 21), asked);
         self.programs += 1;
         for rewriting in found.iter().filter(|r| r.steps.len() > 1) {
             let row = self.table.0.entry(rewriting.name()).or_default();
@@ -255,10 +255,10 @@ impl Report {
                 self.relaxations.entry(relaxation).or_default()[came as usize] += 1;
             }
             match (came, compared) {
-                (Came::Failed, Err(problem)) => {
+                (PairOutcome::Failed, Err(problem)) => {
                     self.problems.push(format!("seed {seed}, {}: {problem}", rewriting.plan()));
                 }
-                (Came::Different, _) => {
+                (PairOutcome::Different, _) => {
                     let seeds = self.seeds.entry(rewriting.name()).or_default();
                     if seeds.last() == Some(&seed) {
                         continue;
@@ -284,7 +284,8 @@ fn differs(source: &Source, steps: &Rewriting, scope: &Scope) -> Option<(Rewriti
     let again = steps.replay(&base)?;
     let mut permitted = permitted(source, &base, scope).ok()?;
     let compared = compare(source, &mut permitted, &again.protocol);
-    (judge(&again, &permitted, &compared) == Came::Different).then(|| (again, compared.expect("it differs")))
+    (judge(&again, &permitted, &compared) == PairOutcome::Different)
+        .then(|| (again, compared.expect("it differs")))
 }
 
 /// Shrinks a differing pair by removing one element at a time, and describes the result.

@@ -5,7 +5,7 @@ use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
 use anabranch_verifier::equivalence::check::{Checked, Judgement, Options, of_sources};
 use anabranch_verifier::eval::Items;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeSet;
 
 /// The results for one program.
@@ -48,7 +48,7 @@ pub fn attempt(program: &str, wanted: &Options) -> Tried {
         Ok(base) => base,
         Err(mistake) => return Tried { mistake: Some(mistake), ..tried },
     };
-    let found = rewritings(&base, &mut Dice::new(wanted.seed), &mut |_, accepted| {
+    let found = rewritings(&base, &mut Rng::new(wanted.seed), &mut |_, accepted| {
         tried.asked.0 += 1;
         tried.asked.1 += usize::from(accepted);
     });

@@ -2,9 +2,9 @@
 
 use anabranch_lang::ir::{Head, Protocol, RelationKind, RoleId};
 use anabranch_lang::print::print;
-use anabranch_rewriter::plan::{Plan, Rewrite, Step, carry_out, file};
+use anabranch_rewriter::plan::{Plan, Rewrite, Step, apply_rewrite, file};
 use anabranch_rewriter::{Assumption, Cut, Moved, Naming, carry, cuts, split_message};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeSet;
 
 /// A sequence of accepted rewrites, with its result.
@@ -55,7 +55,7 @@ impl Rewriting {
 
     /// Appends a step, if the rewriter accepts it.
     pub fn then(&self, step: Rewrite) -> Option<Rewriting> {
-        let rewritten = carry_out(&self.protocol, &step).ok()?;
+        let rewritten = apply_rewrite(&self.protocol, &step).ok()?;
         let text = print(&rewritten.protocol);
         let mut next = Rewriting { protocol: rewritten.protocol, text, ..self.clone() };
         next.steps.push(step);
@@ -114,7 +114,8 @@ pub fn all(p: &Protocol) -> Vec<Rewrite> {
         steps.extend(split_message::candidates(p, id, |_| 1.0).into_iter().map(Rewrite::from));
     }
     steps.extend(namings(p));
-    let in_blocks = p.rules.iter().filter(|rule| !anabranch_lang::strata::guarding(rule).is_empty());
+    let in_blocks =
+        p.rules.iter().filter(|rule| !anabranch_lang::strata::fallible_prefix_exprs(rule).is_empty());
     let heads =
         in_blocks.filter_map(|rule| Some((&p.role(rule.role).name, &p.relation(rule.head.relation()?).name)));
     let hoist = |(role, head): (&String, &String)| {
@@ -152,7 +153,7 @@ pub fn namings(p: &Protocol) -> Vec<Rewrite> {
 
 /// The accepted rewritings of a program: each single rewrite, the splits that follow one naming step, and up to three
 /// compositions of up to four steps. `asked` is called for every single rewrite, with whether it was accepted.
-pub fn rewritings(base: &Protocol, dice: &mut Dice, asked: &mut dyn FnMut(&Rewrite, bool)) -> Vec<Rewriting> {
+pub fn rewritings(base: &Protocol, dice: &mut Rng, asked: &mut dyn FnMut(&Rewrite, bool)) -> Vec<Rewriting> {
     let start = Rewriting::none(base);
     let mut found = Vec::new();
     for step in all(&start.protocol) {
@@ -181,7 +182,7 @@ pub fn rewritings(base: &Protocol, dice: &mut Dice, asked: &mut dyn FnMut(&Rewri
 }
 
 /// Appends random accepted rewrites, up to a total of four.
-fn composition(first: Rewriting, dice: &mut Dice) -> Option<Rewriting> {
+fn composition(first: Rewriting, dice: &mut Rng) -> Option<Rewriting> {
     let mut now = first;
     let most = dice.within(2, 4);
     while now.steps.len() < most {

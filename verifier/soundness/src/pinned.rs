@@ -14,7 +14,7 @@ use std::fmt;
 
 /// The expected outcome of a plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Wanted {
+pub enum Expected {
     /// It is refused for this item; for any, if none is named.
     Refused(Option<String>),
     /// It is accepted, and clients cannot distinguish the result from the program.
@@ -35,7 +35,7 @@ pub struct Pinned {
     /// The plan.
     pub plan: String,
     /// The expected outcome.
-    pub wanted: Wanted,
+    pub wanted: Expected,
     /// Whether the expectation is known not to hold yet.
     pub open: bool,
     /// The requests and faults.
@@ -45,7 +45,7 @@ pub struct Pinned {
     /// The wrong result of a rewrite.
     pub wrong: Option<String>,
     /// The expectation and `open` flag for the program without `once`, if they differ.
-    pub plain: Option<(Wanted, bool)>,
+    pub plain: Option<(Expected, bool)>,
 }
 
 /// The actual outcome of a plan.
@@ -114,9 +114,9 @@ impl Pinned {
         }
         let outcome = self.run()?;
         let as_wanted = match (&self.wanted, &outcome) {
-            (Wanted::Refused(item), Outcome::Refused(found, _)) => item.as_ref().is_none_or(|i| i == found),
-            (Wanted::Same, Outcome::Accepted(_, Ok(compared))) => compared.verdict.matched(),
-            (Wanted::Accepted, Outcome::Accepted(_, Err(_))) => true,
+            (Expected::Refused(item), Outcome::Refused(found, _)) => item.as_ref().is_none_or(|i| i == found),
+            (Expected::Same, Outcome::Accepted(_, Ok(compared))) => compared.verdict.matched(),
+            (Expected::Accepted, Outcome::Accepted(_, Err(_))) => true,
             _ => false,
         };
         if !as_wanted && !self.open {
@@ -184,13 +184,13 @@ pub fn read(page: &str) -> Result<Vec<Pinned>, String> {
 
 /// Parses `refused`, `refused: item`, `same` or `accepted`. The prefix `to be` marks an expectation that does not hold
 /// yet.
-fn expected(said: &str) -> Option<(Wanted, bool)> {
+fn expected(said: &str) -> Option<(Expected, bool)> {
     let (said, open) = said.strip_prefix("to be ").map_or((said, false), |said| (said, true));
     let wanted = match said.split_once(": ") {
-        None if said == "refused" => Wanted::Refused(None),
-        None if said == "same" => Wanted::Same,
-        None if said == "accepted" => Wanted::Accepted,
-        Some(("refused", item)) => Wanted::Refused(Some(item.into())),
+        None if said == "refused" => Expected::Refused(None),
+        None if said == "same" => Expected::Same,
+        None if said == "accepted" => Expected::Accepted,
+        Some(("refused", item)) => Expected::Refused(Some(item.into())),
         _ => return None,
     };
     Some((wanted, open))

@@ -4,7 +4,7 @@ use anabranch_core::value::Value;
 use anabranch_rewriter::analysis::apart::apart;
 use anabranch_verifier::explore::search::search;
 use anabranch_verifier::explore::{Options, Order, Report};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use anabranch_verifier::world::{Call, Scope, System, World};
 use std::collections::BTreeSet;
 
@@ -116,14 +116,14 @@ fn protocols_that_cannot_be_divided() {
 /// A random program with a key: two roles, messages that only trigger later messages, tables that they fill, empty and
 /// join, and properties of one key.
 fn keyed(seed: u64) -> String {
-    let mut dice = Dice::part(seed, 40);
+    let mut dice = Rng::part(seed, 40);
     let odd = ["t00(k, 1) at _, t10(k, _) at _", "t01(k, _) at _, t11(k, 2) at _"][dice.below(2)];
     let odd = ["t00(k, 1) at _, t00(k, 2) at _", odd][dice.below(2)];
     let mut rules = [String::new(), String::new()];
     let home = |message: usize| message % 2;
     for message in 0..5usize {
         let at = home(message);
-        let table = |dice: &mut Dice| format!("t{at}{}", dice.below(2));
+        let table = |dice: &mut Rng| format!("t{at}{}", dice.below(2));
         let event = if message == 0 { "ask(req, k, v)".into() } else { format!("m{message}(k, v)") };
         for _ in 0..dice.within(1, 3) {
             let table = table(&mut dice);

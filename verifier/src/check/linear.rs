@@ -27,7 +27,7 @@ use search::{Found, search};
 
 /// A bug that can be injected into the checker. The checker's tests must detect each one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Planted {
+pub enum InjectedBug {
     /// All operations count as concurrent.
     NoRealTime,
     /// Operations with unknown outcome count as failed.
@@ -37,6 +37,8 @@ pub enum Planted {
     /// The memoization of dead ends ignores the state.
     MemoryWithoutState,
 }
+#[doc(hidden)]
+pub use self::InjectedBug as Planted;
 
 /// Checks with the default budget.
 pub fn check<M: Model>(model: &M, history: &History) -> Verdict {
@@ -44,14 +46,19 @@ pub fn check<M: Model>(model: &M, history: &History) -> Verdict {
 }
 
 /// Checks with the given budget and, optionally, an injected bug.
-pub fn check_with<M: Model>(model: &M, history: &History, budget: Budget, bug: Option<Planted>) -> Verdict {
+pub fn check_with<M: Model>(
+    model: &M,
+    history: &History,
+    budget: Budget,
+    bug: Option<InjectedBug>,
+) -> Verdict {
     let mut ops = match operations(history) {
         Ok(ops) => ops,
         Err(verdict) => return verdict,
     };
     ops.retain(|op| match op.outcome {
         Outcome::Failed => false,
-        Outcome::Unknown => bug != Some(Planted::InfoIsFail),
+        Outcome::Unknown => bug != Some(InjectedBug::InfoIsFail),
         Outcome::Ok(_) => true,
     });
     let mut left = budget.steps;
@@ -78,9 +85,9 @@ pub fn check_with<M: Model>(model: &M, history: &History, budget: Budget, bug: O
 
 type Part = (Option<Value>, Vec<Operation>);
 
-fn split<M: Model>(model: &M, ops: Vec<Operation>, bug: Option<Planted>) -> Vec<Part> {
+fn split<M: Model>(model: &M, ops: Vec<Operation>, bug: Option<InjectedBug>) -> Vec<Part> {
     let key = |op: &Operation| match bug {
-        Some(Planted::SplitByArguments) => Some(op.args.clone()),
+        Some(InjectedBug::SplitByArguments) => Some(op.args.clone()),
         _ => model.key(&op.f, &op.args),
     };
     let mut parts: BTreeMap<Value, Vec<Operation>> = BTreeMap::new();
@@ -94,7 +101,7 @@ fn split<M: Model>(model: &M, ops: Vec<Operation>, bug: Option<Planted>) -> Vec<
 
 /// Minimizes a violation: drops responses as long as no order explains the remaining ones. An operation whose response
 /// is dropped stays in the history, with an unknown outcome.
-fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, bug: Option<Planted>) -> Vec<Operation> {
+fn weaken<M: Model>(model: &M, part: &[Operation], last: usize, bug: Option<InjectedBug>) -> Vec<Operation> {
     let forget = |op: &mut Operation| (op.outcome, op.completed) = (Outcome::Unknown, None);
     let mut ops: Vec<Operation> = part.iter().filter(|op| op.invoked < last).cloned().collect();
     // Operations invoked after `last` are irrelevant. The latest responses are the most likely to be part of the

@@ -25,20 +25,22 @@ use edges::{Edge, RT, RW, WR, WW};
 
 /// The consistency model to check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Promise {
+pub enum Consistency {
     /// Some serial order explains all responses.
     Serializable,
     /// Some serial order that respects real time explains all responses.
     Strict,
 }
+#[doc(hidden)]
+pub use self::Consistency as Promise;
 
 /// Checks with the default budget.
-pub fn check(history: &History, promise: Promise) -> Verdict {
+pub fn check(history: &History, promise: Consistency) -> Verdict {
     check_with(history, promise, Budget::default())
 }
 
 /// Checks with the given budget.
-pub fn check_with(history: &History, promise: Promise, budget: Budget) -> Verdict {
+pub fn check_with(history: &History, promise: Consistency, budget: Budget) -> Verdict {
     let facts = match Facts::of(history) {
         Ok(facts) => facts,
         Err(verdict) => return verdict,
@@ -46,7 +48,7 @@ pub fn check_with(history: &History, promise: Promise, budget: Budget) -> Verdic
     let plain = judge(&facts, false, budget);
     // Prefer an explanation that does not involve real time.
     match promise {
-        Promise::Strict if !matches!(plain, Verdict::Violated(_)) => judge(&facts, true, budget),
+        Consistency::Strict if !matches!(plain, Verdict::Violated(_)) => judge(&facts, true, budget),
         _ => plain,
     }
 }

@@ -87,9 +87,9 @@ pub(super) fn difference(
     let events = describe::events(derived, &run.moves);
     let difference = Difference {
         complete,
-        history: format!("{}  emitted: {emitted}\n", run.history.tell(derived)),
+        history: format!("{}  emitted: {emitted}\n", run.history.describe(derived)),
         talk: format!("{events}      `{base}` emits: {instead}\n      `{own}` emits: {emitted}\n"),
-        story: derived.story(&run.moves),
+        story: derived.describe_moves(&run.moves),
         moves: run.moves.clone(),
     };
     difference.shortened()

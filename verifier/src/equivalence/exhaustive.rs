@@ -9,7 +9,7 @@ use super::{Budget, Compared, Difference, Pair, Verdict, Worlds, scopes};
 use crate::explore::command::resends;
 use crate::explore::search::search;
 use crate::explore::{Options, Report};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::local::SEEDS;
 use crate::world::{History, Move, STEP, Scope, System, World};
 use anabranch_lang::ir::{Head, Rule};
@@ -240,7 +240,7 @@ impl Histories {
             if compared.looked >= until {
                 break;
             }
-            let mut dice = Dice::part(seed, number);
+            let mut dice = Rng::part(seed, number);
             let run = Uniform::new(length).run(derived, &Effects::NONE, &mut dice, &mut compared.looked);
             length = length.max(run.moves.len());
             compared.looked += 1;

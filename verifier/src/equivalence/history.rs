@@ -89,7 +89,7 @@ impl ClientHistory {
     }
 
     /// Formats the history, one operation per line.
-    pub fn tell(&self, world: &World) -> String {
+    pub fn describe(&self, world: &World) -> String {
         let mut out = String::new();
         let mut number = 0;
         for (client, script) in world.scope.clients.iter().enumerate() {

@@ -7,7 +7,7 @@ use super::history::{ClientHistory, holds_id};
 use super::walk::{ROOM, SETTLING, Uniform, unchanged, walk};
 use crate::explore::search::{Decision, guided};
 use crate::explore::{Options, Order};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::{Move, Moved, State, World};
 use rustc_hash::FxHashMap;
 
@@ -83,7 +83,7 @@ pub fn find(
         // A run of hundreds of moves always has its crash early, unless crashes are rare.
         let crash_within = [None, Some(100), Some(20), Some(6)][number as usize % 4];
         let (uniform, mut dice) =
-            (Uniform::guided(crash_within, IDLE, &mut guide), Dice::part(seed, 100 + number));
+            (Uniform::guided(crash_within, IDLE, &mut guide), Rng::part(seed, 100 + number));
         is_over =
             is_over || uniform.run(world, &Effects::NONE, &mut dice, &mut 0).end == super::walk::End::Stopped;
     }
@@ -96,7 +96,7 @@ pub fn find(
 fn can_end(world: &mut World, state: &State, seed: u64) -> bool {
     let mut guide = unchanged(world, state);
     let mut uniform = Uniform::guided(None, SETTLING / 2, &mut *guide);
-    let mut run = walk(world, state.clone(), &mut uniform, &Effects::NONE, &mut Dice::part(seed, 99), &mut 0);
+    let mut run = walk(world, state.clone(), &mut uniform, &Effects::NONE, &mut Rng::part(seed, 99), &mut 0);
     run.state = state.clone();
     run.is_complete(world)
 }

@@ -45,7 +45,7 @@ pub use {describe as talk, history as shown};
 #[doc(hidden)]
 pub mod long {}
 
-use crate::interp::MANY;
+use crate::interp::MAX_DERIVATIONS;
 use crate::world::local::SEEDS;
 use crate::world::{Move, Scope, System, World};
 use history::ClientHistory;
@@ -107,9 +107,9 @@ impl Difference {
         let (name, last) = (&base.system.protocol.name, shrink::replay(derived, &moves).1);
         Difference {
             complete,
-            history: ClientHistory::of(derived, derived.history(last.history)).tell(derived),
+            history: ClientHistory::of(derived, derived.history(last.history)).describe(derived),
             talk: describe::conversation(derived, name, &moves, complete, permitted, sampled),
-            story: derived.story(&moves),
+            story: derived.describe_moves(&moves),
             moves,
         }
     }
@@ -120,7 +120,7 @@ impl Difference {
             complete: false,
             history: format!("  a rule fails: {message}"),
             talk: format!("  a rule of `{}` fails: {message}\n", derived.system.protocol.name),
-            story: derived.story(&moves),
+            story: derived.describe_moves(&moves),
             moves,
         }
     }
@@ -266,5 +266,8 @@ impl Worlds {
 fn scopes(scope: &Scope) -> (Scope, Scope) {
     let derived = Scope { histories: true, ..scope.clone() };
     let (together, timers) = (scope.together + 1, scope.timers + 1);
-    (Scope { together, timers, copies: MANY, ..derived.clone() }, Scope { spare_idle: true, ..derived })
+    (
+        Scope { together, timers, copies: MAX_DERIVATIONS, ..derived.clone() },
+        Scope { spare_idle: true, ..derived },
+    )
 }

@@ -9,7 +9,7 @@ use super::walk::Uniform;
 use super::{Budget, Compared, Difference, Pair, Verdict, Worlds};
 use crate::explore::Options;
 use crate::explore::search::{Decision, search};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::{History, Move, Moved, STEP, State, World};
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ pub fn random_run(world: &mut World, runs: Runs, seed: u64) -> (Vec<Move>, State
         if follows { Decision::Follow } else { Decision::Skip }
     };
     let uniform = Uniform::guided(200usize.checked_div(runs.crashes), runs.moves + 200, &mut guide);
-    let run = uniform.run(world, &Effects::NONE, &mut Dice::new(seed), &mut 0);
+    let run = uniform.run(world, &Effects::NONE, &mut Rng::new(seed), &mut 0);
     let complete = !must_halt && run.is_complete(world);
     (run.moves, run.state, complete)
 }
@@ -95,7 +95,7 @@ pub fn some_orders(Worlds { base, derived }: &mut Worlds, runs: Runs, budget: Bu
             }
             Matched::NotFound => {
                 let (kind, text) =
-                    (if complete { "complete history" } else { "history" }, history.tell(derived));
+                    (if complete { "complete history" } else { "history" }, history.describe(derived));
                 let why = format!(
                     "run {seed} has no match among {} states of the original; its {kind}:\n{text}",
                     found.1

@@ -1,9 +1,9 @@
 //! Generates the scripts of requests on which two protocols are compared. Short scripts cover each request and pair.
 
 use super::check::Options;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::text::respelled;
-use crate::workload::{After, Asked, Requests};
+use crate::workload::{After, GeneratedRequest, Requests};
 use crate::world::ask::replaced;
 use crate::world::{Call, told};
 use anabranch_core::data::Schema;
@@ -106,7 +106,7 @@ pub fn ending_with(kinds: usize, unanswered: &[usize]) -> Vec<Template> {
 }
 
 /// Generates a random template.
-pub fn any(options: &Options, dice: &mut Dice) -> Template {
+pub fn any(options: &Options, dice: &mut Rng) -> Template {
     let (requests, clients) = (dice.within(2, 4), dice.within(1, 2));
     let (crashes, timers) = (dice.below(2) as u32, dice.below(2) as u32);
     Template { first: [None; 3], requests, clients, crashes, timers, apart: None }.fixed(options)
@@ -122,7 +122,7 @@ pub fn script(
     plan: Template,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Vec<Vec<Call>> {
     let (all, requests) = (requests, requests.some(dice));
     let mut script = Script::new(plan.clients, 60);
@@ -148,7 +148,7 @@ pub fn long_script(
     length: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Vec<Call> {
     let (mut script, mut requests) = (Script::new(1, 60), requests.clone());
     if dice.percent(25) {
@@ -170,7 +170,7 @@ pub(super) fn respelled_script(
     length: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Vec<Call> {
     let mut calls = long_script(requests, length, layout, roles, dice);
     // Two spellings of the same string must occur together, so half of the scripts use a single alphabetic string.
@@ -217,7 +217,7 @@ pub(super) fn repeated_script(
     round: usize,
     layout: &Layout,
     roles: &[usize],
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Vec<Call> {
     let some = if round == 0 { requests.narrow(dice) } else { requests.some(dice) };
     let mut script = Script::new(1, 100);
@@ -249,7 +249,7 @@ pub(super) fn repeated_script(
 /// A script under construction. Requests are assigned to clients round-robin.
 #[derive(Clone)]
 pub(super) struct Script {
-    clients: Vec<Vec<(Asked, Call)>>,
+    clients: Vec<Vec<(GeneratedRequest, Call)>>,
     /// The argument values used so far, with their names and schemas.
     met: Vec<((String, Schema), Value)>,
     /// Probability, in percent, that an argument reuses the latest value with the same name and schema.
@@ -270,14 +270,14 @@ impl Script {
         kind: Option<usize>,
         layout: &Layout,
         roles: &[usize],
-        dice: &mut Dice,
-        amend: impl FnOnce(&mut [Value], &mut Dice),
+        dice: &mut Rng,
+        amend: impl FnOnce(&mut [Value], &mut Rng),
     ) {
         let (number, clients) = (self.clients.iter().map(Vec::len).sum::<usize>(), self.clients.len());
         let own = &mut self.clients[number % clients];
         let asked = match kind {
             Some(request) => requests.one(request, dice, number as u32),
-            None => requests.draw(dice, number as u32),
+            None => requests.generate(dice, number as u32),
         };
         // Regenerate addresses: the value pool may have been built for other instance counts than this script.
         let mut seated = |part: &Value| {

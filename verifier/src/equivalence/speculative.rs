@@ -3,7 +3,7 @@
 
 use super::history::{ClientHistory, ClientOperation, named};
 use super::matching::{Matched, find};
-use crate::interp::MANY;
+use crate::interp::MAX_DERIVATIONS;
 use crate::sim::{self, End, Faults, Kind, Outcome, Runtime, Shape, Tester, Workload};
 use crate::world::{Call, Scope, System, World};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +71,7 @@ pub fn against_group_commit(tester: &Tester, runtime: Runtime, seeds: u64) -> Re
             Matched::Never => {
                 came.wrong = Some(format!(
                     "seed {seed}: under group commit no client sees this history:\n{}",
-                    shown.tell(&world)
+                    shown.describe(&world)
                 ));
                 break;
             }
@@ -91,7 +91,7 @@ fn scope(tester: &Tester, outcome: &Outcome, crashes: u32) -> Scope {
         crashes,
         timers: REQUESTS * TIMERS,
         together: REQUESTS as usize,
-        copies: MANY,
+        copies: MAX_DERIVATIONS,
         histories: true,
         ..Scope::default()
     }

@@ -15,7 +15,7 @@ use super::effects::{self, Effects};
 use super::timed::{self, Faults, Profile};
 use super::walk::{End, Run};
 use super::{Difference, Worlds};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::local::SEEDS;
 use crate::world::{Call, Scope, World};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ pub(super) enum Aspect {
 }
 
 /// Compares one run of a single client. Both worlds are [prepared](timed::prepare).
-pub(super) fn single(worlds: &mut Worlds, profile: Profile<'_>, dice: &mut Dice) -> Result<Outcome, String> {
+pub(super) fn single(worlds: &mut Worlds, profile: Profile<'_>, dice: &mut Rng) -> Result<Outcome, String> {
     Sample { profile, ..Sample::default() }.compare(worlds, 0, dice)
 }
 
@@ -71,7 +71,7 @@ pub(super) fn concurrent(
     effects: &Effects,
     warm: bool,
     budget: usize,
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Result<Outcome, String> {
     timed::prepare(&mut worlds.derived, clients, 0, false)?;
     let (longest, start) =
@@ -124,7 +124,7 @@ struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    fn compare(mut self, worlds: &mut Worlds, budget: usize, dice: &mut Dice) -> Result<Outcome, String> {
+    fn compare(mut self, worlds: &mut Worlds, budget: usize, dice: &mut Rng) -> Result<Outcome, String> {
         let (mut outcome, mut seen) = (Outcome::default(), Vec::<Run>::new());
         while seen.is_empty() || seen.len() < RACES && outcome.looked < budget {
             let mut same_delays = dice.clone();
@@ -209,7 +209,7 @@ impl Sample<'_> {
     }
 
     /// The schedule of a run of the original, and whether it is harsh.
-    fn schedule(&self, number: usize, dice: &mut Dice) -> (Profile<'_>, bool) {
+    fn schedule(&self, number: usize, dice: &mut Rng) -> (Profile<'_>, bool) {
         let usual = Profile { rough: self.concurrent && !number.is_multiple_of(4), ..self.profile.clone() };
         match number % 4 {
             // Slow links. Pauses may also hit other instances in the original than in the new protocol.
@@ -228,7 +228,7 @@ impl Sample<'_> {
         Worlds { base, derived }: &mut Worlds,
         ours: &Run,
         aspect: Aspect,
-        dice: &mut Dice,
+        dice: &mut Rng,
         looked: &mut usize,
     ) -> Result<Finding, String> {
         // A client's timeout has too many valid outcomes, and refusals during a pause depend on which node times out
@@ -290,7 +290,7 @@ impl Sample<'_> {
         derived: &mut World,
         ours: &Run,
         aspect: Aspect,
-        dice: &mut Dice,
+        dice: &mut Rng,
         looked: &mut usize,
     ) -> bool {
         let (profile, most) = (Profile { lenient: true, ..self.profile.clone() }, derived.effort().0 + STEPS);

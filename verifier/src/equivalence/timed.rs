@@ -10,7 +10,7 @@ use super::effects::Effects;
 use super::walk::{End, Run, Scheduler, walk};
 use crate::draw::hash;
 use crate::durations::first_ms;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::state::Flight;
 use crate::world::{Call, Message, Move, Moved, Operation, Scope, State, World};
 use anabranch_core::value::Value;
@@ -93,7 +93,7 @@ impl Profile<'_> {
         longest: usize,
         faults: Faults,
         redundant: &[u64],
-        dice: &mut Dice,
+        dice: &mut Rng,
     ) -> Profile<'static> {
         let (delays, nodes) = (matches!(faults, Faults::Delays | Faults::Any), base.seats.len());
         let crash = (instance(base, dice.below(nodes) as u32), dice.within(1, 2 * base.calls[0].len() - 1));
@@ -136,7 +136,7 @@ pub(super) fn prepare(
 
 /// One run of a prepared world. It is [complete](End::Complete) if no client waits, and [idle](End::Idle) if one waits
 /// forever.
-pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, looked: &mut usize) -> Run {
+pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Rng, looked: &mut usize) -> Run {
     Timed::run(world, profile, dice, looked).0
 }
 
@@ -144,7 +144,7 @@ pub(super) fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, loo
 pub(super) fn redundant_roles(
     base: &mut World,
     calls: Vec<Call>,
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Result<Vec<u64>, String> {
     let longest = prepare(base, &[calls], 0, false)?;
     let replicas = (0..base.seats.len() as u32).filter(|&node| base.seats[node as usize].instance > 0);
@@ -229,7 +229,7 @@ impl Pause {
         let busiest = |&of: &u64| {
             let all = (0..world.seats.len() as u32).filter(|&node| role(world, node) == of);
             let all = all.map(|node| instance(world, node)).filter(|one| !self.previous.contains(one));
-            all.max_by_key(|one| (self.load.get(one), Dice::part(profile.seed, *one).word()))
+            all.max_by_key(|one| (self.load.get(one), Rng::part(profile.seed, *one).word()))
         };
         self.paused = profile.pauses.iter().filter_map(busiest).collect();
         (self.request, self.until) = (Some(request), Some(now + 2 * profile.longest));
@@ -274,7 +274,7 @@ struct Timed<'a> {
 
 impl Timed<'_> {
     /// Also returns [`Pause::stalled`].
-    fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Dice, looked: &mut usize) -> (Run, bool) {
+    fn run(world: &mut World, profile: &Profile<'_>, dice: &mut Rng, looked: &mut usize) -> (Run, bool) {
         if world.kept() > KEPT {
             world.locals.forget_states();
         }
@@ -292,7 +292,7 @@ impl Timed<'_> {
 
     /// How long a client waits before a request.
     fn think_time(&self, world: &World, request: usize) -> usize {
-        let mut dice = Dice::part(self.profile.seed, request as u64);
+        let mut dice = Rng::part(self.profile.seed, request as u64);
         // Timers must see the advanced clock.
         let pause = if world.scope.pause > 0 { 4 * HOP + span(world.scope.pause) } else { 0 };
         pause
@@ -319,7 +319,7 @@ impl Timed<'_> {
     }
 
     /// Assigns a time to each new move. Only one variant of each tick is scheduled, and represents all its variants.
-    fn plan(&mut self, world: &mut World, state: &State, dice: &mut Dice) {
+    fn plan(&mut self, world: &mut World, state: &State, dice: &mut Rng) {
         world.brief = true;
         world.moves(state, &mut self.moves);
         world.brief = false;
@@ -351,9 +351,9 @@ impl Timed<'_> {
     }
 
     /// The time at which a move that has just become possible is due.
-    fn due(&self, world: &World, state: &State, what: &Move, dice: &mut Dice) -> Option<usize> {
+    fn due(&self, world: &World, state: &State, what: &Move, dice: &mut Rng) -> Option<usize> {
         let Timed { ref profile, now, sent, .. } = *self;
-        let about = |time: usize, dice: &mut Dice| Some(now + time + dice.below(time / 3 + 1));
+        let about = |time: usize, dice: &mut Rng| Some(now + time + dice.below(time / 3 + 1));
         let (node, flight) = match what {
             Move::Tick { fired, .. } if !fired.is_empty() => {
                 let fact = world.facts.get(fired[0]);
@@ -390,7 +390,7 @@ impl Timed<'_> {
             sent
         } else {
             let link = [instance(world, from), instance(world, node)];
-            let mut own = Dice::part(profile.seed, link[0] ^ link[1].rotate_left(1));
+            let mut own = Rng::part(profile.seed, link[0] ^ link[1].rotate_left(1));
             if link[0] != link[1] && own.percent(25) { own.within(profile.calm / 2, profile.calm) } else { 0 }
         };
         Some(now.max(earliest) + 1 + dice.below(HOP))
@@ -435,7 +435,7 @@ impl Timed<'_> {
 
     /// Removes a move from the agenda. A tick gets a random variant and, in a rough run, sometimes the other due
     /// inputs.
-    fn take(&mut self, first: Move, dice: &mut Dice) -> Move {
+    fn take(&mut self, first: Move, dice: &mut Rng) -> Move {
         self.agenda.remove(&first);
         let Move::Tick { node, mut flights, mut fired, crash, .. } = first else { return first };
         let variant = |other: &Move| match other {
@@ -464,7 +464,7 @@ impl Timed<'_> {
     }
 
     /// Schedules the next request and the crash, after a move.
-    fn observe(&mut self, world: &World, from: &State, to: &State, dice: &mut Dice) {
+    fn observe(&mut self, world: &World, from: &State, to: &State, dice: &mut Rng) {
         if ended(to) != ended(from) {
             self.sent = self.now + self.think_time(world, ended(to));
             self.pause.end();
@@ -498,7 +498,7 @@ impl Timed<'_> {
 }
 
 impl Scheduler for Timed<'_> {
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Dice) -> Result<(Move, Moved), End> {
+    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End> {
         let clients_wait = ended(&run.state) < world.calls.iter().map(Vec::len).sum();
         if !clients_wait && self.profile.effects.is_none_or(Effects::is_empty) {
             return Err(End::Complete);

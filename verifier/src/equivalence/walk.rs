@@ -6,7 +6,7 @@ use super::effects::{Effects, Emitted};
 use super::history::ClientHistory;
 use crate::explore::search::{Decision, Guide, guided};
 use crate::explore::{Options, Order};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::{Move, Moved, STEP, State, World};
 
 /// The maximum number of states explored to decide whether a run has [`settled`].
@@ -52,7 +52,7 @@ impl Run {
 
 pub(super) trait Scheduler {
     /// Picks the next move and makes it, or says why the run ends.
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Dice) -> Result<(Move, Moved), End>;
+    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End>;
 }
 
 /// Walks from a state, and adds the cost to `looked`. Only the given `effects` are recorded.
@@ -61,7 +61,7 @@ pub(super) fn walk(
     from: State,
     scheduler: &mut dyn Scheduler,
     effects: &Effects,
-    dice: &mut Dice,
+    dice: &mut Rng,
     looked: &mut usize,
 ) -> Run {
     let (history, emitted, steps) = (ClientHistory(Vec::new()), Emitted::new(), world.effort().0);
@@ -121,14 +121,14 @@ impl<'g> Uniform<'g> {
     }
 
     /// Walks from the first state.
-    pub fn run(mut self, world: &mut World, effects: &Effects, dice: &mut Dice, looked: &mut usize) -> Run {
+    pub fn run(mut self, world: &mut World, effects: &Effects, dice: &mut Rng, looked: &mut usize) -> Run {
         let first = world.first();
         walk(world, first, &mut self, effects, dice, looked)
     }
 }
 
 impl Scheduler for Uniform<'_> {
-    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Dice) -> Result<(Move, Moved), End> {
+    fn next(&mut self, world: &mut World, run: &mut Run, dice: &mut Rng) -> Result<(Move, Moved), End> {
         if run.moves.len() > run.changed + self.idle {
             return Err(End::Idle);
         }

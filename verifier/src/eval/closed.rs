@@ -2,10 +2,10 @@
 
 use super::items::Items;
 use super::machine;
-use super::parse::{About, Frame, parse};
+use super::parse::{Frame, ParseContext, parse};
 use super::pattern::Pat;
-use super::run::{self, Scene, Stop};
-use super::symbol::{PARTING, Reading};
+use super::run::{self, EvalContext, Stop};
+use super::symbol::{IGNORED_ROUTE_BITS, Interpretation};
 use super::tree::Tree;
 use super::ty::Ty;
 use anabranch_core::machine::ErasedMachine;
@@ -30,7 +30,7 @@ pub struct Closed {
     /// The parameters whose defaults were evaluated without a symbol or a guess.
     exact: BTreeSet<String>,
     /// The interpretation of symbols.
-    reading: Arc<Reading>,
+    reading: Arc<Interpretation>,
     /// Whether an expression that panics or cannot be evaluated also becomes a symbol.
     total: bool,
     /// An unsupported pattern, if there is one. A pattern cannot be a symbol, so its rule cannot run.
@@ -79,7 +79,7 @@ impl std::error::Error for Unsupported {}
 impl Closed {
     /// Parses a protocol whose expressions are all in the closed subset. Otherwise returns the unsupported ones.
     pub fn new(protocol: &Protocol) -> Result<Closed, Vec<Unsupported>> {
-        let about = About::new(protocol, None, false);
+        let about = ParseContext::new(protocol, None, false);
         let (out, errors) = take(&about);
         if errors.is_empty() { Ok(out) } else { Err(errors) }
     }
@@ -87,17 +87,17 @@ impl Closed {
     /// Records in `items` which Rust items a protocol mentions. Call this for all protocols of a comparison before
     /// calling [`Closed::with_symbols`] for any of them.
     pub fn learn(protocol: &Protocol, items: &Items) {
-        take(&About::new(protocol, Some(items), true));
+        take(&ParseContext::new(protocol, Some(items), true));
     }
 
     /// Parses any protocol. Anything outside the closed subset becomes a symbol ([`super::symbol`]), under the
     /// interpretation numbered `reading`.
     pub fn with_symbols(protocol: &Protocol, items: &Items, reading: u64) -> Closed {
-        let about = About::new(protocol, Some(items), false);
-        let reading = Arc::new(Reading {
+        let about = ParseContext::new(protocol, Some(items), false);
+        let reading = Arc::new(Interpretation {
             number: reading,
             shapes: about.shapes.clone(),
-            parting: PARTING,
+            parting: IGNORED_ROUTE_BITS,
             guessed: items.guessed.clone(),
         });
         let (mut out, _) = take(&about);
@@ -149,8 +149,8 @@ impl Closed {
     /// A value of type `ty` that an external function returns for `call`. Each `way` selects another interpretation,
     /// and so a different value where the type allows.
     pub(crate) fn result(&self, ty: &Tokens, protocol: &Protocol, call: Value, way: u32) -> Value {
-        let reading = Reading { number: u64::from(way), ..(*self.reading).clone() };
-        reading.draw(&Ty::parse(ty, protocol), &reading.symbol("result", vec![call]))
+        let reading = Interpretation { number: u64::from(way), ..(*self.reading).clone() };
+        reading.concrete_value(&Ty::parse(ty, protocol), &reading.symbol("result", vec![call]))
     }
 
     /// The names of the functions, methods and state machines that are uninterpreted.
@@ -189,7 +189,7 @@ fn can_run(obstacles: Vec<String>) -> Result<(), String> {
 }
 
 /// Parses all leaves of a protocol.
-fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
+fn take(about: &ParseContext<'_>) -> (Closed, Vec<Unsupported>) {
     let protocol = about.protocol;
     let mut walk = Walk {
         about,
@@ -247,7 +247,7 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
             }
             Some(Constant::Rust(tokens)) => {
                 if let Some((tree, _)) = walk.parse(tokens, &ty, &Frame::default(), param.place) {
-                    let scene = Scene { env: &env, reading: &Reading::default() };
+                    let scene = EvalContext { env: &env, reading: &Interpretation::default() };
                     match run::eval(&tree, &mut Vec::new(), &scene) {
                         Ok(value) => drop(walk.out.defaults.insert(param.name.clone(), value)),
                         Err(_) => walk.error(format!("the default of `{}`", param.name), param.place),
@@ -289,7 +289,8 @@ fn take(about: &About<'_>) -> (Closed, Vec<Unsupported>) {
     (walk.out, walk.errors)
 }
 
-const NOWHERE: anabranch_core::node::Seat = anabranch_core::node::Seat { role: 0, instance: 0, partition: 0 };
+const NOWHERE: anabranch_core::node::NodePosition =
+    anabranch_core::node::NodePosition { role: 0, instance: 0, partition: 0 };
 
 /// The initial value of a `var` that is declared without one. For an unknown type it is `()`, which is less than all
 /// other values.
@@ -308,7 +309,7 @@ pub fn usual(ty: &Tokens, protocol: &Protocol) -> Value {
 
 impl Leaves for Closed {
     fn eval(&self, leaf: u32, values: &[Value], env: &Env) -> Option<Value> {
-        let scene = Scene { env, reading: &self.reading };
+        let scene = EvalContext { env, reading: &self.reading };
         let leaf = self.exprs.get(&leaf)?;
         match run::eval(&leaf.tree, &mut values.to_vec(), &scene) {
             Ok(value) | Err(Stop::Return(value)) => match (&leaf.want, &value) {
@@ -321,7 +322,7 @@ impl Leaves for Closed {
                 if let Ok(mut panics) = self.panics.lock() {
                     panics.insert(leaf.text.clone());
                 }
-                Some(self.reading.draw(&leaf.ty, &self.reading.symbol(&leaf.text, values.to_vec())))
+                Some(self.reading.concrete_value(&leaf.ty, &self.reading.symbol(&leaf.text, values.to_vec())))
             }
             Err(Stop::Fault) if self.total => Some(self.reading.guess(&leaf.ty, &leaf.text, values.to_vec())),
             Err(_) => panic!("`{}` cannot be evaluated on {values:?}", leaf.text),
@@ -331,7 +332,7 @@ impl Leaves for Closed {
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>> {
         let (pattern, order) = self.patterns.get(&leaf)?;
         let mut bound = vec![None; pattern.size()];
-        if !pattern.matches(value, &mut bound, &Scene { env, reading: &self.reading }) {
+        if !pattern.matches(value, &mut bound, &EvalContext { env, reading: &self.reading }) {
             return Some(None);
         }
         Some(Some(order.iter().map(|i| bound[*i].clone()).collect::<Option<_>>()?))
@@ -349,7 +350,7 @@ impl Leaves for Closed {
 
 /// Traverses the rules, and tracks the types of their variables.
 struct Walk<'a> {
-    about: &'a About<'a>,
+    about: &'a ParseContext<'a>,
     protocol: &'a Protocol,
     /// The role that `me` is an address of.
     me: Option<u16>,

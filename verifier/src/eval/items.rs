@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 
 /// The syntax of a function.
 #[derive(Clone, Debug)]
-pub struct Written {
+pub struct FunctionSyntax {
     /// The parameters. A `self` receiver is renamed to `this`.
     pub params: Vec<(syn::Pat, syn::Type)>,
     /// The return type.
@@ -27,12 +27,14 @@ pub struct Written {
     /// The body.
     pub body: syn::Block,
 }
+#[doc(hidden)]
+pub use self::FunctionSyntax as Written;
 
 /// The items of a file, by name; a method's is `Type::name`. A constant is a function without parameters.
 #[derive(Clone, Debug, Default)]
 pub struct Items {
     types: BTreeMap<String, Fields<syn::Type>>,
-    pub(super) functions: BTreeMap<String, Written>,
+    pub(super) functions: BTreeMap<String, FunctionSyntax>,
     /// The source tokens of each item.
     texts: BTreeMap<String, TokenStream>,
     /// Functions (`f`) and methods (`.f`) whose results have a type that their caller chooses.
@@ -202,7 +204,7 @@ impl Items {
             syn::ReturnType::Default => None,
             syn::ReturnType::Type(_, ty) => Some((**ty).clone()),
         };
-        self.functions.entry(name).or_insert(Written { params, output, body: body.clone() });
+        self.functions.entry(name).or_insert(FunctionSyntax { params, output, body: body.clone() });
     }
 
     fn declare(&mut self, name: &impl ToString, text: TokenStream) {
@@ -221,7 +223,7 @@ impl Items {
     }
 
     /// The function or constant that `name` refers to, if that is unambiguous.
-    pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&Written> {
+    pub(super) fn written(&self, name: &str, protocol: &Protocol) -> Option<&FunctionSyntax> {
         let is_other = |import: &TokenStream| {
             let root = import.clone().into_iter().map(|token| token.to_string()).find(|word| word != "use");
             imported(import).contains(name) && !root.is_some_and(|root| self.has_module(&root))

@@ -4,7 +4,7 @@
 //! as a symbol of that sequence, and a lost, duplicated or reordered command shows in all later outputs. `Sessions` is
 //! the runtime's real implementation, wrapped around this model: it answers a retried request from its record.
 
-use super::symbol::{Reading, symbol};
+use super::symbol::{Interpretation, symbol};
 use super::ty::Ty;
 use anabranch_core::data::{Bytes, Data, Schema, StableHasher};
 use anabranch_core::id::{Id, Req};
@@ -50,7 +50,7 @@ impl Machine for Tally {
 }
 
 /// An uninterpreted state machine. Its outputs are converted to concrete values of type `output`.
-pub fn listed(sessions: bool, output: Ty, reading: Arc<Reading>) -> Box<dyn ErasedMachine> {
+pub fn listed(sessions: bool, output: Ty, reading: Arc<Interpretation>) -> Box<dyn ErasedMachine> {
     let machine: Box<dyn ErasedMachine> = match sessions {
         true => Box::new(Erased(Sessions::<Listed>::default())),
         false => Box::new(Erased(Listed::default())),
@@ -61,7 +61,7 @@ pub fn listed(sessions: bool, output: Ty, reading: Arc<Reading>) -> Box<dyn Eras
 struct Settled {
     machine: Box<dyn ErasedMachine>,
     output: Ty,
-    reading: Arc<Reading>,
+    reading: Arc<Interpretation>,
 }
 
 impl ErasedMachine for Settled {

@@ -1,7 +1,7 @@
 //! Translates Rust syntax into the evaluator's expression trees.
 
 use super::integer::{self, U128};
-use super::items::{Fields, Items, Shape, Written};
+use super::items::{Fields, FunctionSyntax, Items, Shape};
 use super::pattern::{Constructor, Pat};
 use super::tree::{Arm, Function, Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
@@ -21,7 +21,7 @@ pub struct Frame(pub Vec<(String, Ty)>, pub Option<u16>);
 type Parsed = Result<(Tree, Ty), String>;
 
 /// The context in which expressions are parsed.
-pub struct About<'a> {
+pub struct ParseContext<'a> {
     /// The program.
     pub protocol: &'a Protocol,
     /// The surrounding Rust items. If present, an unknown construct becomes a symbol. Otherwise it is an error.
@@ -33,12 +33,14 @@ pub struct About<'a> {
     /// Whether to record inferred shapes and return types in `items`.
     learning: bool,
 }
+#[doc(hidden)]
+pub use self::ParseContext as About;
 
-impl<'a> About<'a> {
+impl<'a> ParseContext<'a> {
     /// Creates the context for a program and its surrounding Rust items.
-    pub fn new(protocol: &'a Protocol, items: Option<&'a Items>, learning: bool) -> About<'a> {
+    pub fn new(protocol: &'a Protocol, items: Option<&'a Items>, learning: bool) -> ParseContext<'a> {
         let shapes = items.map(|items| items.shapes(protocol)).unwrap_or_default();
-        About { protocol, items, shapes, functions: RefCell::default(), learning }
+        ParseContext { protocol, items, shapes, functions: RefCell::default(), learning }
     }
 
     /// The struct or variant that `path` constructs or matches. It must have the `given` fields.
@@ -143,7 +145,7 @@ impl<'a> About<'a> {
         function
     }
 
-    fn understood(&self, name: &str, written: &Written) -> Result<Function, String> {
+    fn understood(&self, name: &str, written: &FunctionSyntax) -> Result<Function, String> {
         let mut names = Vec::new();
         let mut params = Vec::new();
         for (pat, ty) in &written.params {
@@ -155,13 +157,13 @@ impl<'a> About<'a> {
         Ok(Function { name: name.to_string(), params, body, output })
     }
 
-    fn output(&self, written: &Written) -> Ty {
+    fn output(&self, written: &FunctionSyntax) -> Ty {
         written.output.as_ref().map_or(Ty::Unit, |ty| Ty::of(ty, self.protocol))
     }
 }
 
 /// Parses an expression whose expected type is `want`. An error describes the unsupported construct.
-pub fn parse(e: &syn::Expr, want: &Ty, frame: &Frame, about: &About<'_>) -> Parsed {
+pub fn parse(e: &syn::Expr, want: &Ty, frame: &Frame, about: &ParseContext<'_>) -> Parsed {
     let (tree, ty) = Parser { about, returns: &Ty::Unknown, outer: 0, exact: false }.expr(e, want, frame)?;
     // Convert symbols to concrete values here, where their type is finally known.
     let settle = about.items.is_some() && *want != Ty::Unknown && ty.vague();
@@ -193,7 +195,7 @@ pub fn literal(lit: &syn::Lit, want: &Ty) -> Result<(Value, Ty), String> {
 
 #[derive(Clone, Copy)]
 struct Parser<'a> {
-    about: &'a About<'a>,
+    about: &'a ParseContext<'a>,
     /// The return type of the enclosing function or closure.
     returns: &'a Ty,
     /// The number of slots outside the closure, which it must not assign. Iterators are eager lists here, so the

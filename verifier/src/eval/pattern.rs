@@ -1,8 +1,8 @@
 //! Patterns of the closed subset.
 
 use super::items::{Fields, Shape};
-use super::parse::About;
-use super::run::Scene;
+use super::parse::ParseContext;
+use super::run::EvalContext;
 use super::symbol::is_symbol;
 use super::ty::{Ty, Width};
 use anabranch_core::value::Value;
@@ -44,7 +44,7 @@ impl Pat {
         ty: &Ty,
         known: Option<&[String]>,
         names: &mut Vec<(String, Ty)>,
-        about: &About<'_>,
+        about: &ParseContext<'_>,
     ) -> Result<Pat, String> {
         let unknown = || Err(format!("the pattern `{}`", quote::quote!(#pat)));
         match pat {
@@ -159,9 +159,9 @@ impl Pat {
 
     /// Matches a value. `bound[i]` holds variable `i`, which is set at its first occurrence and compared at later ones.
     /// A symbol is converted to a concrete value as far as the pattern inspects it.
-    pub fn matches(&self, value: &Value, bound: &mut [Option<Value>], scene: &Scene<'_>) -> bool {
+    pub fn matches(&self, value: &Value, bound: &mut [Option<Value>], scene: &EvalContext<'_>) -> bool {
         if is_symbol(value) {
-            let view = |ty: Ty| scene.reading.draw(&ty, value);
+            let view = |ty: Ty| scene.reading.concrete_value(&ty, value);
             let plain = match self {
                 Pat::Tuple(all, rest) => {
                     view(Ty::Tuple(vec![Ty::Unknown; all.len() + rest.as_ref().map_or(0, Vec::len)]))
@@ -220,7 +220,7 @@ impl Pat {
             }
             // For an unknown enum, the interpretation decides separately for each variant whether it matches.
             (Pat::Variant(_, name, parts), _) if is_symbol(value) => {
-                scene.reading.says(&scene.reading.symbol(name, vec![value.clone()]))
+                scene.reading.truth_value(&scene.reading.symbol(name, vec![value.clone()]))
                     && parts.iter().all(|(i, p)| {
                         p.matches(&scene.reading.symbol(&format!(".{i}"), vec![value.clone()]), bound, scene)
                     })
@@ -260,7 +260,7 @@ fn parts(
     ty: &Ty,
     known: Option<&[String]>,
     names: &mut Vec<(String, Ty)>,
-    about: &About<'_>,
+    about: &ParseContext<'_>,
 ) -> Result<Pat, String> {
     let given: Vec<String> = fields.iter().map(|(name, _)| name.clone()).collect();
     let found = about

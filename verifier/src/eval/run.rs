@@ -2,7 +2,7 @@
 
 use super::integer::{self, is_large};
 use super::steps;
-use super::symbol::{Reading, is_symbol};
+use super::symbol::{Interpretation, is_symbol};
 use super::tree::{Method, ORDERINGS, Op, RoleMethod, Target, Tree};
 use super::ty::{Ty, Width};
 use anabranch_core::node::{Env, instance_of, partition_of};
@@ -11,12 +11,14 @@ use std::time::Duration;
 
 /// What an expression may refer to besides its variables.
 #[derive(Clone, Copy)]
-pub struct Scene<'a> {
+pub struct EvalContext<'a> {
     /// The node's environment.
     pub env: &'a Env,
     /// The interpretation of symbols.
-    pub reading: &'a Reading,
+    pub reading: &'a Interpretation,
 }
+#[doc(hidden)]
+pub use self::EvalContext as Scene;
 
 /// The reason why evaluation stopped without a value.
 #[derive(Clone, Debug)]
@@ -39,7 +41,7 @@ const DEPTH: usize = 64;
 const LONGEST: i128 = 100_000;
 
 /// Evaluates a tree. `frame` holds the values of the slots, and has its original length again on return.
-pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
+pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &EvalContext<'_>) -> Done {
     if !steps::take(1) {
         return Err(Stop::Fault);
     }
@@ -221,7 +223,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             let Some(result) = steps::call(&function.name, body) else {
                 return Ok(scene
                     .reading
-                    .draw(&function.output, &scene.reading.symbol(&function.name, arguments)));
+                    .concrete_value(&function.output, &scene.reading.symbol(&function.name, arguments)));
             };
             match result {
                 Ok(value) | Err(Stop::Return(value)) => value,
@@ -232,7 +234,7 @@ pub fn eval(tree: &Tree, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
             }
         }
         Tree::Symbol(name, arguments, ty) => {
-            scene.reading.draw(ty, &scene.reading.symbol(name, all(arguments, frame)?))
+            scene.reading.concrete_value(ty, &scene.reading.symbol(name, all(arguments, frame)?))
         }
         Tree::Settle(ty, t) => scene.reading.settle(ty, eval(t, frame, scene)?),
     })
@@ -259,7 +261,12 @@ fn deeper(body: impl FnOnce() -> Done) -> Done {
 }
 
 /// Appends a pattern's variables to the frame. If the pattern does not match, binds nothing and returns false.
-fn bind(pattern: &super::pattern::Pat, value: &Value, frame: &mut Vec<Value>, scene: &Scene<'_>) -> bool {
+fn bind(
+    pattern: &super::pattern::Pat,
+    value: &Value,
+    frame: &mut Vec<Value>,
+    scene: &EvalContext<'_>,
+) -> bool {
     let mut bound = vec![None; pattern.size()];
     let matched = pattern.matches(value, &mut bound, scene);
     if matched {
@@ -272,32 +279,34 @@ fn some(value: Value) -> Value {
     Value::Option(Some(Box::new(value)))
 }
 
-fn int(value: &Value, scene: &Scene<'_>) -> Done<i128> {
+fn int(value: &Value, scene: &EvalContext<'_>) -> Done<i128> {
     match value {
         Value::Int(n) => Ok(*n),
-        term if is_symbol(term) => int(&scene.reading.draw(&Ty::Int(Width::U64), term), scene),
+        term if is_symbol(term) => int(&scene.reading.concrete_value(&Ty::Int(Width::U64), term), scene),
         _ => Err(Stop::Fault),
     }
 }
 
 /// An integer of any type: unlike [`int`], also a `u128` above `i128::MAX`.
-fn number(value: &Value, scene: &Scene<'_>) -> Done {
+fn number(value: &Value, scene: &EvalContext<'_>) -> Done {
     if is_large(value) { Ok(value.clone()) } else { int(value, scene).map(Value::Int) }
 }
 
-fn truth(value: &Value, scene: &Scene<'_>) -> Done<bool> {
+fn truth(value: &Value, scene: &EvalContext<'_>) -> Done<bool> {
     match value {
         Value::Bool(b) => Ok(*b),
-        term if is_symbol(term) => Ok(scene.reading.says(term)),
+        term if is_symbol(term) => Ok(scene.reading.truth_value(term)),
         _ => Err(Stop::Fault),
     }
 }
 
-fn list(value: &Value, scene: &Scene<'_>) -> Done<Vec<Value>> {
+fn list(value: &Value, scene: &EvalContext<'_>) -> Done<Vec<Value>> {
     match value {
         Value::List(items) => Ok(items.to_vec()),
         Value::Option(item) => Ok(item.iter().map(|v| (**v).clone()).collect()),
-        term if is_symbol(term) => list(&scene.reading.draw(&Ty::List(Box::new(Ty::Unknown)), term), scene),
+        term if is_symbol(term) => {
+            list(&scene.reading.concrete_value(&Ty::List(Box::new(Ty::Unknown)), term), scene)
+        }
         _ => Err(Stop::Fault),
     }
 }
@@ -322,7 +331,7 @@ fn times(time: Duration, n: i128) -> Option<Duration> {
     Some(Duration::new(seconds, (nanos % 1_000_000_000) as u32))
 }
 
-fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>) -> Done {
+fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &EvalContext<'_>) -> Done {
     // A symbol that is compared with a number is converted to a number.
     let order = || match (a, b) {
         _ if is_large(a) || is_large(b) => Ok(a.cmp(b)),
@@ -359,7 +368,7 @@ fn binary(op: Op, a: &Value, b: &Value, width: Option<Width>, scene: &Scene<'_>)
 }
 
 /// Applies a closure to a value.
-fn apply(closure: &Tree, argument: Value, frame: &mut Vec<Value>, scene: &Scene<'_>) -> Done {
+fn apply(closure: &Tree, argument: Value, frame: &mut Vec<Value>, scene: &EvalContext<'_>) -> Done {
     let Tree::Closure(pattern, first, body) = closure else { return Err(Stop::Fault) };
     assert_eq!(*first, frame.len(), "closure parameters start at the end of the frame");
     if !bind(pattern, &argument, frame, scene) {
@@ -376,12 +385,12 @@ fn method(
     arguments: &[Tree],
     width: Option<Width>,
     frame: &mut Vec<Value>,
-    scene: &Scene<'_>,
+    scene: &EvalContext<'_>,
 ) -> Done {
     use Method::*;
     // Convert a symbol to the receiver type that the method expects.
     if is_symbol(&receiver) {
-        let of = |ty: Ty| scene.reading.draw(&ty, &receiver);
+        let of = |ty: Ty| scene.reading.concrete_value(&ty, &receiver);
         let seen = match method {
             UnwrapOr | UnwrapOrElse | Unwrap | IsSome | IsNone | IsSomeAnd | IsNoneOr | Map | MapOr
             | AndThen | Filter | Flatten | OrElse | ToOption | IsOk | IsErr => {
@@ -553,7 +562,7 @@ fn of_list(
     arguments: &[Tree],
     width: Option<Width>,
     frame: &mut Vec<Value>,
-    scene: &Scene<'_>,
+    scene: &EvalContext<'_>,
 ) -> Done {
     use Method::*;
     let option = |v: Option<&Value>| Ok(Value::Option(v.cloned().map(Box::new)));
@@ -674,7 +683,7 @@ fn role_method(
     whole: u16,
     method: RoleMethod,
     argument: Option<&Value>,
-    scene: &Scene<'_>,
+    scene: &EvalContext<'_>,
 ) -> Option<Value> {
     let size = scene.env.layout.roles.get(usize::from(role))?;
     let instances = size.instances;

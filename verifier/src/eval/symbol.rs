@@ -3,7 +3,7 @@
 //! An unknown function, method or constant returns a *symbol*: a term made of its name and arguments. Equal arguments
 //! give equal symbols on all nodes, in all ticks, and in all programs that share the same [`Items`](super::Items).
 //!
-//! Where a concrete value is needed (in a condition, a column of known type, or a refutable pattern), [`Reading::draw`]
+//! Where a concrete value is needed (in a condition, a column of known type, or a refutable pattern), [`Interpretation::concrete_value`]
 //! derives one from the term and from the number of an interpretation, called a *reading*. So each reading replaces an
 //! unknown function with one fixed function, and any difference found is real for that function. Every condition is
 //! true in reading 0, false in reading 1, and decided by a hash in later readings. Comparing two programs under several
@@ -31,7 +31,7 @@ pub const READINGS: u64 = 64;
 
 /// The symbol of a function on some arguments, in the first reading.
 pub fn symbol(name: &str, args: Vec<Value>) -> Value {
-    Reading::default().symbol(name, args)
+    Interpretation::default().symbol(name, args)
 }
 
 /// Whether a value is a symbol.
@@ -40,11 +40,12 @@ pub fn is_symbol(value: &Value) -> bool {
 }
 
 /// Converts a symbol to a concrete value of type `ty`, under the reading stored in the symbol. For callers that have no
-/// [`Reading`].
+/// [`Interpretation`].
 pub fn plain(ty: &Ty, value: Value) -> Value {
     match &value {
         Value::Variant(place, ..) if is_symbol(&value) => {
-            Reading { number: u64::from(SYMBOL - place), ..Reading::default() }.draw(ty, &value)
+            Interpretation { number: u64::from(SYMBOL - place), ..Interpretation::default() }
+                .concrete_value(ty, &value)
         }
         _ => value,
     }
@@ -60,23 +61,27 @@ pub fn number(value: &Value) -> i128 {
 
 /// One interpretation of a program's uninterpreted functions.
 #[derive(Clone, Debug, Default)]
-pub struct Reading {
+pub struct Interpretation {
     /// The number that selects the interpretation.
     pub number: u64,
     /// The fields and variants of known types.
     pub shapes: BTreeMap<String, Shape>,
-    /// The number of low bits of a route that are ignored when choosing a partition. See [`PARTING`].
+    /// The number of low bits of a route that are ignored when choosing a partition. See [`IGNORED_ROUTE_BITS`].
     pub parting: u32,
-    /// The names that were passed to [`Reading::guess`].
+    /// The names that were passed to [`Interpretation::guess`].
     pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
+#[doc(hidden)]
+pub use self::Interpretation as Reading;
 
 /// The number of low bits of a route that runs from source ignore. Any function of a key is a valid choice of
 /// partition. Compiled code uses the low bits, which put 0, 1, 2 and 3 in the same partition. Ignoring them spreads the
 /// small numbers that programs mention.
-pub const PARTING: u32 = 13;
+pub const IGNORED_ROUTE_BITS: u32 = 13;
+#[doc(hidden)]
+pub use self::IGNORED_ROUTE_BITS as PARTING;
 
-impl Reading {
+impl Interpretation {
     /// The symbol of a function on some arguments.
     pub fn symbol(&self, name: &str, args: Vec<Value>) -> Value {
         assert!(self.number < READINGS, "the reading number is too large");
@@ -86,7 +91,7 @@ impl Reading {
     /// Invents a result for code that could not be evaluated on `args`, and records its name for the verdict.
     pub(super) fn guess(&self, ty: &Ty, name: &str, args: Vec<Value>) -> Value {
         self.guessed.lock().expect("the lock is not poisoned").insert(name.into());
-        self.draw(ty, &self.symbol(name, args))
+        self.concrete_value(ty, &self.symbol(name, args))
     }
 
     /// Hashes a term without its ids. Two programs generate different ids for the same thing, so functions are assumed
@@ -107,23 +112,27 @@ impl Reading {
     }
 
     /// The truth value of a term in this reading.
-    pub fn says(&self, term: &Value) -> bool {
+    pub fn truth_value(&self, term: &Value) -> bool {
         match self.number {
             0 => true,
             1 => false,
             _ => self.hash(term, 1) & 1 == 1,
         }
     }
+    #[doc(hidden)]
+    pub fn says(&self, term: &Value) -> bool {
+        self.truth_value(term)
+    }
 
     /// The concrete value of type `ty` that a symbol stands for. For an unknown type, returns the symbol itself.
-    pub fn draw(&self, ty: &Ty, term: &Value) -> Value {
+    pub fn concrete_value(&self, ty: &Ty, term: &Value) -> Value {
         let part = |name: &str| self.symbol(name, vec![term.clone()]);
         let parts = |all: &[(String, Ty)]| -> Vec<Value> {
-            all.iter().map(|(name, ty)| self.draw(ty, &part(&format!(".{name}")))).collect()
+            all.iter().map(|(name, ty)| self.concrete_value(ty, &part(&format!(".{name}")))).collect()
         };
         match ty {
             Ty::Unit => Value::Unit,
-            Ty::Bool => Value::Bool(self.says(term)),
+            Ty::Bool => Value::Bool(self.truth_value(term)),
             Ty::Int(_) => {
                 let size = if self.number.is_multiple_of(2) { 61 } else { 3 };
                 Value::Int(i128::from(self.hash(term, 2) % size))
@@ -136,13 +145,16 @@ impl Reading {
                 Value::Id(Id { route: self.exact(term, 3) as u32, node: 0, serial: self.exact(term, 4) })
             }
             Ty::Req => Value::Req(Req { session: u64::MAX, number: self.exact(term, 5) }),
-            Ty::Tuple(items) => {
-                Value::tuple(items.iter().enumerate().map(|(i, ty)| self.draw(ty, &part(&format!(".{i}")))))
+            Ty::Tuple(items) => Value::tuple(
+                items.iter().enumerate().map(|(i, ty)| self.concrete_value(ty, &part(&format!(".{i}")))),
+            ),
+            Ty::Option(item) => {
+                Value::Option(self.truth_value(term).then(|| Box::new(self.concrete_value(item, &part("?")))))
             }
-            Ty::Option(item) => Value::Option(self.says(term).then(|| Box::new(self.draw(item, &part("?"))))),
             Ty::List(item) => {
-                let len = usize::from(self.says(term)) + usize::from(self.hash(term, 6).is_multiple_of(4));
-                Value::List((0..len).map(|i| self.draw(item, &part(&format!("[{i}]")))).collect())
+                let len =
+                    usize::from(self.truth_value(term)) + usize::from(self.hash(term, 6).is_multiple_of(4));
+                Value::List((0..len).map(|i| self.concrete_value(item, &part(&format!("[{i}]")))).collect())
             }
             Ty::Named(name) => match self.shapes.get(name) {
                 Some(Fields::Struct(fields)) => Value::tuple(parts(fields)),
@@ -160,6 +172,10 @@ impl Reading {
             Ty::Unknown => term.clone(),
         }
     }
+    #[doc(hidden)]
+    pub fn draw(&self, ty: &Ty, term: &Value) -> Value {
+        self.concrete_value(ty, term)
+    }
 
     /// Replaces the symbols in a value with concrete values, as far as `ty` determines their types.
     pub fn settle(&self, ty: &Ty, value: Value) -> Value {
@@ -168,7 +184,7 @@ impl Reading {
         };
         match (ty, &value) {
             (Ty::Unknown, _) => value,
-            _ if is_symbol(&value) => self.draw(ty, &value),
+            _ if is_symbol(&value) => self.concrete_value(ty, &value),
             (Ty::Tuple(types), Value::Tuple(items)) if types.len() == items.len() => {
                 Value::tuple(each(items, &|i| types[i].clone()))
             }
@@ -181,7 +197,7 @@ impl Reading {
     }
 }
 
-/// The instance that an address names. A symbol of unknown type is converted as [`Reading::draw`] would.
+/// The instance that an address names. A symbol of unknown type is converted as [`Interpretation::concrete_value`] would.
 pub(crate) fn instance(value: &Value) -> u32 {
     match value {
         Value::Addr(_, instance) => *instance,

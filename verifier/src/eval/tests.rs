@@ -1,5 +1,5 @@
 use super::{Closed, Items};
-use anabranch_core::node::{Env, Layout, Leaves, Seat};
+use anabranch_core::node::{Env, Layout, Leaves, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Head, Protocol};
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ fn value(e: &str, x: u64, reading: u64) -> Value {
     let items = Items::of_file(&[AROUND, COMPILED].concat());
     Closed::learn(&protocol, &items);
     let closed = Closed::with_symbols(&protocol, &items, reading);
-    let seat = Seat { role: 0, instance: 0, partition: 0 };
+    let seat = NodePosition { role: 0, instance: 0, partition: 0 };
     let env = Env { layout: Layout::of(&[1]).into(), seat, params: BTreeMap::new() };
     let Head::Reply { args, .. } = &protocol.rules[1].head else { panic!("the second rule answers") };
     let values: Vec<Value> = args[0].vars.iter().map(|_| Value::Int(i128::from(x))).collect();

@@ -4,7 +4,7 @@ use super::Exec;
 use super::store::project;
 use crate::draw::drawn;
 use crate::draw::{self, Minter};
-use crate::engine::{Row, no_value};
+use crate::engine::{Row, arithmetic_error};
 use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
 use anabranch_core::node::Broken;
@@ -213,7 +213,7 @@ impl Exec {
         let rule = self.protocol.rules.iter().find(|rule| exprs(rule).into_iter().any(has));
         let rule =
             rule.map_or("a rule".into(), |rule| format!("`{}`", rule_text(&self.protocol, rule).trim()));
-        Err(Broken { message: no_value(&rule) })
+        Err(Broken { message: arithmetic_error(&rule) })
     }
 }
 

@@ -25,7 +25,7 @@ use std::sync::atomic::AtomicUsize;
 
 /// The options of `anabranch verify --exhaustive`.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct Settings {
     /// Instances per role. By default, a part has those of its original role, a role that serves alone has one, and
     /// other roles have two.
     pub instances: BTreeMap<String, u32>,
@@ -58,10 +58,12 @@ pub struct Wanted {
     /// See [`Options::seen`].
     pub seen: Arc<AtomicUsize>,
 }
+#[doc(hidden)]
+pub use self::Settings as Wanted;
 
-impl Default for Wanted {
-    fn default() -> Wanted {
-        Wanted {
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
             instances: BTreeMap::new(),
             partitions: BTreeMap::new(),
             params: BTreeMap::new(),
@@ -83,7 +85,7 @@ impl Default for Wanted {
 
 /// The outcome of model checking.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct Outcome {
     /// The report as text.
     pub text: String,
     /// The report as JSON.
@@ -91,17 +93,23 @@ pub struct Told {
     /// The exit code: 0, 1, 4 or 5.
     pub code: u8,
 }
+#[doc(hidden)]
+pub use self::Outcome as Told;
 
-impl Told {
-    pub(super) fn panic(what: &str) -> Told {
+impl Outcome {
+    pub(super) fn panic(what: &str) -> Outcome {
         let text = format!(
             "VIOLATION: a rule or a property panics: {what}\n  help: simulate the compiled protocol to get a trace\n"
         );
-        Told { text, json: serde_json::json!({ "verdict": "violation", "violations": ["panic"] }), code: 1 }
+        Outcome {
+            text,
+            json: serde_json::json!({ "verdict": "violation", "violations": ["panic"] }),
+            code: 1,
+        }
     }
 }
 
-impl Wanted {
+impl Settings {
     /// Builds the request lists: from `asks`, or else from `kinds` with each strategy in `arguments`. Each list is sent
     /// to the instances in turn, and then entirely to one instance.
     fn scripts(
@@ -113,7 +121,7 @@ impl Wanted {
     ) -> Result<Vec<Vec<Vec<Call>>>, String> {
         let mut scripts = Vec::new();
         for arguments in arguments {
-            let mut all = asked(&system.protocol, requests, &self.asks, self.clients)?;
+            let mut all = parse_requests(&system.protocol, requests, &self.asks, self.clients)?;
             for (number, request) in kinds.iter().map(|kind| &requests[*kind]).enumerate() {
                 let falls = matches!(arguments, Arguments::OneKeyFalling | Arguments::Falling);
                 let number = if falls { kinds.len() - 1 - number } else { number };
@@ -165,16 +173,18 @@ impl Wanted {
         system: &System,
         requests: &[workload::Request],
         left: &[&str],
-    ) -> Result<Told, String> {
-        for arg in
-            asked(&system.protocol, requests, &self.asks, self.clients)?.iter().flat_map(|call| &call.args)
+    ) -> Result<Outcome, String> {
+        for arg in parse_requests(&system.protocol, requests, &self.asks, self.clients)?
+            .iter()
+            .flat_map(|call| &call.args)
         {
             system.layout.has_all(arg, &role_names(&system.protocol))?;
         }
-        let searches = match catch_quietly(|| self.searches(requests, &system.clone().insisting())) {
-            Ok(searches) => searches?,
-            Err(panic) => return Ok(Told::panic(&panic)),
-        };
+        let searches =
+            match catch_quietly(|| self.searches(requests, &system.clone().halting_on_arithmetic_errors())) {
+                Ok(searches) => searches?,
+                Err(panic) => return Ok(Outcome::panic(&panic)),
+            };
         let Searches { all, skipped, .. } = &searches;
         let wrong = |wanted: u8| all.iter().find(|searched| code(&searched.report) == wanted);
         let (told, report) = match wrong(1).or(wrong(5)) {
@@ -252,7 +262,7 @@ impl Wanted {
         json["not_tried"] = spared.into();
         json["all_choices"] =
             (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
-        Ok(Told { text, json, code })
+        Ok(Outcome { text, json, code })
     }
 
     /// Searches the request lists of each [choice](choices) of requests, up to the first violation. If rules read the
@@ -274,7 +284,7 @@ impl Wanted {
         let (mut done, mut known) = (Searches::default(), Vec::new());
         // A user who lowers the bound wants the search to terminate, not to try fewer lists.
         let mut left =
-            (self.max_states / FURTHER).max(self.max_states.min(Wanted::default().max_states / FURTHER));
+            (self.max_states / FURTHER).max(self.max_states.min(Settings::default().max_states / FURTHER));
         for (number, (choice, arguments)) in with(&[Two, Equal])
             .chain(with(&[Heard]))
             .chain(with(&Arguments::cases(kinds, &system.layout)))
@@ -312,7 +322,7 @@ impl Wanted {
                 }
                 // Prefer a counterexample without crashes, because an irrelevant crash would mislead the reader.
                 if code(&searched.report) == 1 && self.crashes > 0 {
-                    let plain = Wanted { crashes: 0, ..self.clone() }.search(
+                    let plain = Settings { crashes: 0, ..self.clone() }.search(
                         system,
                         kinds,
                         clients,
@@ -397,7 +407,7 @@ impl Wanted {
         }
         let mut story = String::new();
         for found in report.violations.iter().chain(&report.not_reached).chain(&report.cut_short) {
-            story += &world.story(&found.moves);
+            story += &world.describe_moves(&found.moves);
             story += &world.rows_after(&found.moves);
         }
         Ok(Searched { lists, pause, asked, notes, report, requests, story })
@@ -698,7 +708,7 @@ impl Searches {
         for (request, was) in self.all.iter().flat_map(|searched| &searched.requests) {
             *answered.entry(request).or_default() |= was;
         }
-        for ((_, request), _) in answered.iter().filter(|(_, was)| !**was && !report.is_empty()) {
+        for ((_, request), _) in answered.iter().filter(|(_, was)| !**was && !report.is_vacuous()) {
             text += &format!("never answered, except by a refusal: {request}\n");
         }
         (text, report)
@@ -770,7 +780,7 @@ pub(crate) fn outlast_clients(system: &System, scope: &Scope) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if a text is not a valid request of the protocol, or uses an id that its client has not received.
-pub fn asked(
+pub fn parse_requests(
     p: &Rules,
     requests: &[workload::Request],
     texts: &[String],
@@ -829,6 +839,8 @@ pub fn asked(
     };
     texts.iter().enumerate().map(call).collect()
 }
+#[doc(hidden)]
+pub use self::parse_requests as asked;
 
 /// Splits a request's text from the instance that a trailing `at` names.
 fn placed(text: &str) -> (&str, Option<&str>) {
@@ -887,7 +899,7 @@ pub fn code(report: &Report) -> u8 {
         (false, Some(_)) => 5,
         (false, None) if !report.cut_short.is_empty() => 5,
         (false, None)
-            if !report.never_held.is_empty() || !report.untested.is_empty() || report.is_empty() =>
+            if !report.never_held.is_empty() || !report.untested.is_empty() || report.is_vacuous() =>
         {
             4
         }

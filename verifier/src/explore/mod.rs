@@ -93,7 +93,9 @@ impl Default for Options {
 }
 
 /// Advice for a search that does not finish.
-pub const ENDLESS: &str = "Use fewer nodes, requests, crashes or `--timers` to reduce the state space. It is infinite if rules count the firings of a timer that no `--firings TIMER=N` bounds.";
+pub const STATE_SPACE_ADVICE: &str = "Use fewer nodes, requests, crashes or `--timers` to reduce the state space. It is infinite if rules count the firings of a timer that no `--firings TIMER=N` bounds.";
+#[doc(hidden)]
+pub use self::STATE_SPACE_ADVICE as ENDLESS;
 
 /// The reason why a search stopped before it had explored all states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -182,8 +184,12 @@ pub struct Report {
 
 impl Report {
     /// Whether the search is vacuous: it finished, but no tick ran, or no request got a response other than a refusal.
-    pub fn is_empty(&self) -> bool {
+    pub fn is_vacuous(&self) -> bool {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())
+    }
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.is_vacuous()
     }
 
     /// Merges the reports of two searches that finished without a violation.
@@ -238,7 +244,7 @@ impl fmt::Display for Report {
         let well = self.violations.is_empty() && self.not_reached.is_empty() && self.cut_short.is_empty();
         match self.stopped {
             None if self.kinds[0] == 0 => writeln!(f, "VACUOUS: nothing happens in this scope")?,
-            None if well && self.is_empty() => writeln!(
+            None if well && self.is_vacuous() => writeln!(
                 f,
                 "VACUOUS: no request is answered in this scope, except by a refusal\n  help: give other requests with --ask"
             )?,
@@ -248,11 +254,11 @@ impl fmt::Display for Report {
             None => writeln!(f, "finished: explored all interleavings of these requests in this scope")?,
             Some(Bound::Found) => writeln!(f, "stopped at the first violation")?,
             Some(Bound::States) => {
-                writeln!(f, "INCOMPLETE: stopped by {}\n  help: {ENDLESS}", Bound::States)?
+                writeln!(f, "INCOMPLETE: stopped by {}\n  help: {STATE_SPACE_ADVICE}", Bound::States)?
             }
             Some(bound) => writeln!(f, "INCOMPLETE: stopped by {bound}")?,
         }
-        if self.waits && !self.is_empty() {
+        if self.waits && !self.is_vacuous() {
             writeln!(
                 f,
                 "in some runs a request is never answered, so its client's later requests are not tried\n  help: to see such a run, add an `eventually` property that no request is pending"
@@ -270,7 +276,7 @@ impl fmt::Display for Report {
                 )?;
             }
         }
-        if self.is_sound() && !self.is_empty() {
+        if self.is_sound() && !self.is_vacuous() {
             self.unasked
                 .iter()
                 .try_for_each(|atom| writeln!(f, "not tried: {atom}: no such row ever existed"))?;

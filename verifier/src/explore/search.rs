@@ -420,7 +420,7 @@ impl Search<'_> {
             self.report.timed = self.report.never_held.iter().filter(timed).cloned().collect();
             for (i, matched) in self.world.matched.iter().enumerate().take(self.properties.len()) {
                 let Some(name) = self.properties.needs_rows(i) else { continue };
-                let atoms = self.properties.unasked(i, *matched).into_iter();
+                let atoms = self.properties.unmatched_atoms(i, *matched).into_iter();
                 self.report.untested.extend(self.properties.is_untested(i, *matched).then(|| name.clone()));
                 self.report.unasked.extend(atoms.map(|atom| format!("`{name}` reads `{atom}`")));
             }

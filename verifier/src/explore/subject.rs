@@ -1,6 +1,6 @@
 //! The entry points for model checking a compiled protocol, or a protocol from source.
 
-use super::command::{Told, Wanted};
+use super::command::{Outcome, Settings};
 use crate::eval::closed::none_guessed;
 use crate::eval::items::schema;
 use crate::eval::ty::Ty;
@@ -13,9 +13,9 @@ use anabranch_core::node::{self, Layout};
 use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use std::sync::Arc;
 
-impl Wanted {
+impl Settings {
     /// Model-checks a compiled protocol, and reports the result.
-    pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Told, String> {
+    pub fn explore(&self, descriptor: &'static dyn node::Protocol) -> Result<Outcome, String> {
         let layout = self.layout(&rules_of(descriptor, &self.params)?)?;
         let sizes: Vec<u32> = layout.roles.iter().map(|r| r.instances).collect();
         let mut system = System::compiled(descriptor, &sizes, self.params.clone())?.sized(layout);
@@ -35,7 +35,7 @@ impl Wanted {
 
     /// Model-checks a protocol from source. `items` is the Rust code around it, and `file` names its source file in
     /// reports.
-    pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Told, String> {
+    pub fn explore_source(&self, written: &Protocol, items: &Items, file: &str) -> Result<Outcome, String> {
         let p = plain(Arc::new(written.clone()))?;
         Closed::require_exact(&p, items)?;
         let mut system =
@@ -57,7 +57,7 @@ impl Wanted {
             .map(|seen| seen.lock().expect("the lock is not poisoned").clone());
         none_guessed(&guessed)?;
         // A run in which an expression panicked continued with an invented value, so report the panic instead.
-        Ok(panics.first().map_or(told, |expression| Told::panic(&format!("in `{expression}`"))))
+        Ok(panics.first().map_or(told, |expression| Outcome::panic(&format!("in `{expression}`"))))
     }
 
     fn layout(&self, p: &Protocol) -> Result<Layout, String> {
@@ -65,7 +65,8 @@ impl Wanted {
         if let Some(name) = named.find(|name| p.roles.iter().all(|role| role.name != **name)) {
             return Err(format!("there is no role `{name}`"));
         }
-        let usual = |role| if p.serves_alone(role) { 1 } else { p.several_instances(&p.role(role).name) };
+        let usual =
+            |role| if p.has_unrelated_instances(role) { 1 } else { p.several_instances(&p.role(role).name) };
         Ok(layout(p, &p.permitted_instances(&self.instances, usual), &self.partitions))
     }
 }

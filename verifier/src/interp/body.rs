@@ -10,7 +10,7 @@ use super::Program;
 use super::walk::{self, exprs_of, head_exprs};
 use super::ways::{Ways, add};
 use crate::draw::{self, Minter};
-use crate::engine::MANY;
+use crate::engine::MAX_DERIVATIONS;
 use crate::engine::{Facts, Row};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
@@ -164,7 +164,7 @@ impl Program {
     /// prefix, and are preceded only by conditions. If it has one, the whole block does nothing for that match.
     fn has_values(&self, rule: &Rule, n: usize, b: &Binding<'_>, world: &World<'_>, moment: Moment) -> bool {
         let told = |e: &Expr| {
-            e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::calculates(&e.tokens.0)
+            e.holes.is_empty() && e.vars.iter().all(|v| b.get(v).is_some()) && expr::is_call_free(&e.tokens.0)
         };
         for literal in &rule.body[n..] {
             match literal {
@@ -268,7 +268,7 @@ impl Program {
                         }
                         if let Some(ways) = world.ways.get(&atom.rel) {
                             let given = ways.get(row).copied().unwrap_or(0);
-                            found.ways = found.ways.saturating_mul(given).min(MANY);
+                            found.ways = found.ways.saturating_mul(given).min(MAX_DERIVATIONS);
                         }
                         out.push(found);
                     }

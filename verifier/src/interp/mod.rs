@@ -51,8 +51,12 @@ use std::sync::Arc;
 use timers::Waits;
 use ways::Ways;
 
-pub use crate::engine::MANY;
-pub use ways::Onlooker;
+#[doc(hidden)]
+pub use self::DerivationCounter as Onlooker;
+#[doc(hidden)]
+pub use self::MAX_DERIVATIONS as MANY;
+pub use crate::engine::MAX_DERIVATIONS;
+pub use ways::DerivationCounter;
 
 /// The reference interpreter of one node.
 #[derive(Clone)]

@@ -8,7 +8,7 @@ use super::body::{Moment, World};
 use super::head::rows;
 use super::walk::{atoms, exprs_of, lookups};
 use super::{Interp, Program};
-use crate::engine::MANY;
+use crate::engine::MAX_DERIVATIONS;
 use crate::engine::{Facts, Row, Sent};
 use anabranch_core::node::TickArgs;
 use anabranch_lang::ir::*;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 /// The number of derivations of each row, by event. Rows of relations that are absent count once.
 pub type Ways = BTreeMap<RelId, BTreeMap<Row, u32>>;
 
-/// Adds to a derivation count, saturating at [`MANY`].
+/// Adds to a derivation count, saturating at [`MAX_DERIVATIONS`].
 pub fn add(to: &mut u32, more: u32) {
-    *to = to.saturating_add(more).min(MANY);
+    *to = to.saturating_add(more).min(MAX_DERIVATIONS);
 }
 
 /// The events of a role whose derivations must be counted, because messages that are not `once` derive from them.
@@ -94,7 +94,7 @@ impl Program {
 /// It may undercount in the later ticks of a macro-step. If a deletion makes a view row false and an insertion makes it
 /// true again in the same tick, the row is not recognized as new.
 #[derive(Clone)]
-pub struct Onlooker {
+pub struct DerivationCounter {
     program: Arc<Program>,
     /// The state relations that are read through `old` or `new`.
     reads: BTreeSet<RelId>,
@@ -103,12 +103,12 @@ pub struct Onlooker {
     scheduled: Ways,
 }
 
-impl Onlooker {
+impl DerivationCounter {
     /// Creates an observer for nodes of the same program as `like`. `repeated` holds the messages that may have several
     /// derivations ([`Keys::repeated`](anabranch_lang::keys::Keys::repeated)).
     ///
     /// Returns `None` if the node never sends such a message.
-    pub fn new(like: &Interp, repeated: &BTreeSet<RelId>) -> Option<Onlooker> {
+    pub fn new(like: &Interp, repeated: &BTreeSet<RelId>) -> Option<DerivationCounter> {
         let program = like.program.clone();
         let sends = |rule: &Rule| {
             matches!(&rule.head, Head::Send { rel, .. } if repeated.contains(rel)) && program.matters(rule)
@@ -129,10 +129,10 @@ impl Onlooker {
                 reads.extend(exprs.into_iter().flat_map(lookups).map(|l| l.0));
             }
         }
-        Some(Onlooker { program, reads, last: None, scheduled: Ways::new() })
+        Some(DerivationCounter { program, reads, last: None, scheduled: Ways::new() })
     }
 
-    /// The state relations whose rows before a tick must be passed to [`Onlooker::look`].
+    /// The state relations whose rows before a tick must be passed to [`DerivationCounter::look`].
     pub fn reads(&self) -> &BTreeSet<RelId> {
         &self.reads
     }
@@ -142,7 +142,7 @@ impl Onlooker {
         (self.last, self.scheduled) = (None, Ways::new());
     }
 
-    /// The messages of a tick, with their derivation counts. `before` holds the relations of [`Onlooker::reads`] as the
+    /// The messages of a tick, with their derivation counts. `before` holds the relations of [`DerivationCounter::reads`] as the
     /// last tick left them, and `facts` is this tick's fixpoint.
     pub fn look(
         &mut self,

@@ -19,7 +19,7 @@ pub use monitor::{Change, Monitor};
 
 use crate::engine::{Facts, Row};
 use anabranch_core::data::Schema;
-use anabranch_core::node::{Env, Layout, Leaves, Seat};
+use anabranch_core::node::{Env, Layout, Leaves, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::query::atoms;
 use anabranch_lang::ir::*;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug)]
 pub struct NodeState<'a> {
     /// The node.
-    pub seat: Seat,
+    pub seat: NodePosition,
     /// Its state relations, at least those in [`Properties::reads`].
     pub rows: &'a Facts,
 }
@@ -42,7 +42,7 @@ pub struct NodeState<'a> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Held {
     /// The node that holds it.
-    pub seat: Seat,
+    pub seat: NodePosition,
     /// The relation.
     pub rel: RelId,
     /// The row.
@@ -103,7 +103,7 @@ impl Properties {
         layout: Arc<Layout>,
         params: BTreeMap<String, Value>,
     ) -> Properties {
-        let env = Env { layout, seat: Seat { role: 0, instance: 0, partition: 0 }, params };
+        let env = Env { layout, seat: NodePosition { role: 0, instance: 0, partition: 0 }, params };
         let atoms = protocol.invariants.iter().flat_map(|i| atoms(&i.body));
         let kept = |rel: &RelId| !matches!(protocol.relation(*rel).kind, RelationKind::Instances(_));
         let reads = atoms.map(|(atom, _)| atom.rel).filter(kept).collect();
@@ -140,7 +140,7 @@ impl Properties {
         &self,
         property: usize,
         rel: RelId,
-        seat: Seat,
+        seat: NodePosition,
         rows: impl Iterator<Item = &'r Value>,
     ) -> Vec<String> {
         let mut read = atoms(&self.protocol.invariants[property].body).into_iter();
@@ -174,7 +174,7 @@ impl Properties {
 
     /// The atoms of a property that never matched a row. `matched` comes from [`Monitor::matched`]. A property that
     /// forbids single rows (`never late(t) <= late(t) at _`) reports none, because a correct run has no such row.
-    pub fn unasked(&self, property: usize, matched: u64) -> Vec<String> {
+    pub fn unmatched_atoms(&self, property: usize, matched: u64) -> Vec<String> {
         let invariant = &self.protocol.invariants[property];
         if let [Literal::Atom(_)] = &invariant.body[..] {
             return Vec::new();
@@ -185,12 +185,16 @@ impl Properties {
         names.dedup();
         names
     }
+    #[doc(hidden)]
+    pub fn unasked(&self, property: usize, matched: u64) -> Vec<String> {
+        self.unmatched_atoms(property, matched)
+    }
 
     /// Whether the property is a vacuous `never`: none of its atoms ever matched a row.
     pub fn is_untested(&self, property: usize, matched: u64) -> bool {
         self.of(property).1 == PropertyKind::Never
             && matched == 0
-            && !self.unasked(property, matched).is_empty()
+            && !self.unmatched_atoms(property, matched).is_empty()
     }
 
     /// The property's keyword and name, if its kind passes more easily when relations stay empty.
@@ -331,7 +335,7 @@ impl Properties {
         value.named(&self.protocol.roles.iter().map(|role| &*role.name).collect::<Vec<_>>())
     }
 
-    fn show_seat(&self, seat: Seat) -> String {
+    fn show_seat(&self, seat: NodePosition) -> String {
         let name = &self.protocol.role(RoleId(u32::from(seat.role))).name;
         match self.env.layout.roles.get(usize::from(seat.role)) {
             Some(role) if role.partitions > 1 => format!("{name}.{}.{}", seat.instance, seat.partition),
@@ -340,7 +344,7 @@ impl Properties {
     }
 
     /// The address that `at p` binds for a node.
-    fn location(&self, seat: Seat) -> Value {
+    fn location(&self, seat: NodePosition) -> Value {
         let family = self.protocol.family(RoleId(u32::from(seat.role)));
         Value::Addr(family.0 as u16, seat.instance)
     }

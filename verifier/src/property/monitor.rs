@@ -4,7 +4,7 @@
 use super::solve::Driver;
 use super::{NodeState, Properties, Violation, Witness};
 use crate::engine::{Facts, Row};
-use anabranch_core::node::Seat;
+use anabranch_core::node::NodePosition;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub struct Change {
 /// Tracks, during one run, the rows of all nodes that properties read.
 pub struct Monitor<'p> {
     properties: &'p Properties,
-    seats: Vec<Seat>,
+    seats: Vec<NodePosition>,
     rows: Vec<Facts>,
     /// The `sometimes` and `eventually` properties that have held, with their first witness.
     held: BTreeMap<usize, Witness>,
@@ -32,7 +32,7 @@ pub struct Monitor<'p> {
     calm: bool,
     /// See [`Monitor::holding`].
     holding: BTreeSet<usize>,
-    /// See [`Monitor::holds_of_nothing`].
+    /// See [`Monitor::holds_initially`].
     of_nothing: BTreeSet<usize>,
     /// For each property, a bit set of the positive atoms that have matched some row.
     matched: Vec<u64>,
@@ -48,7 +48,7 @@ pub struct Monitor<'p> {
 
 impl<'p> Monitor<'p> {
     /// Creates a monitor for nodes that have no rows yet.
-    pub fn new(properties: &'p Properties, seats: Vec<Seat>) -> Monitor<'p> {
+    pub fn new(properties: &'p Properties, seats: Vec<NodePosition>) -> Monitor<'p> {
         let rows = vec![Facts::new(); seats.len()];
         let mut open: BTreeMap<RelId, Vec<_>> = BTreeMap::new();
         for (i, property) in properties.protocol().invariants.iter().enumerate() {
@@ -56,7 +56,7 @@ impl<'p> Monitor<'p> {
                 open.entry(atom.rel).or_default().push((i, bit, atom));
             }
         }
-        let read = |seat: &Seat| {
+        let read = |seat: &NodePosition| {
             let mut roles =
                 properties.reads().iter().filter_map(|rel| properties.protocol().relation(*rel).role);
             roles.any(|role| role.index() == usize::from(seat.role))
@@ -80,7 +80,7 @@ impl<'p> Monitor<'p> {
     }
 
     /// Supplies the rows that nodes have before any input: the initial values of variables.
-    pub fn begins_with(&mut self, rows: impl Fn(Seat) -> Facts) {
+    pub fn begins_with(&mut self, rows: impl Fn(NodePosition) -> Facts) {
         let properties = self.properties;
         let once = |i: &usize| matches!(properties.of(*i).1, PropertyKind::Eventually { always: false, .. });
         for i in (0..properties.len()).filter(once) {
@@ -92,8 +92,12 @@ impl<'p> Monitor<'p> {
 
     /// Whether the property is an `eventually` without `always` that already holds in the initial state, as "no work is
     /// left" does.
-    pub fn holds_of_nothing(&self, property: usize) -> bool {
+    pub fn holds_initially(&self, property: usize) -> bool {
         self.of_nothing.contains(&property)
+    }
+    #[doc(hidden)]
+    pub fn holds_of_nothing(&self, property: usize) -> bool {
+        self.holds_initially(property)
     }
 
     /// Whether evaluating a property now would mistake a node that has not reported yet for an empty one.
@@ -106,7 +110,7 @@ impl<'p> Monitor<'p> {
 
     /// Records that faults have stopped. `eventually` properties are evaluated from now on, starting with the current
     /// state.
-    pub fn calm(&mut self) {
+    pub fn faults_stopped(&mut self) {
         self.calm = true;
         let eventually = |i: &usize| matches!(self.properties.of(*i).1, PropertyKind::Eventually { .. });
         let judged = (0..self.properties.len()).filter(eventually).filter(|i| !self.lacks_nodes(*i));
@@ -124,6 +128,10 @@ impl<'p> Monitor<'p> {
         self.by_shard = by_shard;
         self.holding = held.iter().map(|(i, _)| *i).collect();
         self.held.extend(held);
+    }
+    #[doc(hidden)]
+    pub fn calm(&mut self) {
+        self.faults_stopped()
     }
 
     /// Records that a node has received a request.
@@ -158,13 +166,13 @@ impl<'p> Monitor<'p> {
     }
 
     /// The `eventually` properties known to hold. One that has `always`, or that
-    /// [holds initially](Monitor::holds_of_nothing), must hold now. Any other must have held at some time since faults
+    /// [holds initially](Monitor::holds_initially), must hold now. Any other must have held at some time since faults
     /// stopped.
     pub fn holding(&self) -> &BTreeSet<usize> {
         &self.holding
     }
 
-    /// For each property, a bit set of the positive atoms that have matched some row ([`Properties::unasked`]).
+    /// For each property, a bit set of the positive atoms that have matched some row ([`Properties::unmatched_atoms`]).
     pub fn matched(&self) -> &[u64] {
         &self.matched
     }
@@ -274,7 +282,7 @@ impl<'p> Monitor<'p> {
         for i in 0..properties.len() {
             let (_, kind) = properties.of(i);
             let (eventually, always) = match kind {
-                PropertyKind::Eventually { always, .. } => (true, always || self.holds_of_nothing(i)),
+                PropertyKind::Eventually { always, .. } => (true, always || self.holds_initially(i)),
                 _ => (false, false),
             };
             if eventually && !self.calm

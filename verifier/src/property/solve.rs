@@ -72,7 +72,7 @@ impl Properties {
         &self,
         property: usize,
         states: &[NodeState<'_>],
-        driver: Option<(anabranch_core::node::Seat, Driver<'_>)>,
+        driver: Option<(anabranch_core::node::NodePosition, Driver<'_>)>,
     ) -> Option<Witness> {
         let invariant = &self.protocol.invariants[property];
         let mut found = Found::default();
@@ -292,7 +292,7 @@ impl Properties {
     }
 
     /// Whether an atom matches a row, ignoring the rest of its property.
-    pub(super) fn fits(&self, atom: &Atom, seat: anabranch_core::node::Seat, row: &Row) -> bool {
+    pub(super) fn fits(&self, atom: &Atom, seat: anabranch_core::node::NodePosition, row: &Row) -> bool {
         self.take(atom, seat, row, &mut Found::default())
     }
 
@@ -300,7 +300,7 @@ impl Properties {
     fn take<'p>(
         &'p self,
         atom: &'p Atom,
-        seat: anabranch_core::node::Seat,
+        seat: anabranch_core::node::NodePosition,
         row: &Row,
         found: &mut Found<'p>,
     ) -> bool {

@@ -10,7 +10,7 @@ use super::plan::{Plan, Shape};
 use super::shrink::{Shrunk, shrink};
 use super::tester::Tester;
 use super::workload::Workload;
-use super::{End, Outcome, Reach, Violation};
+use super::{Coverage, End, Outcome, Violation};
 use crate::routing::place_name;
 use anabranch_lang::ir::PropertyKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,13 +67,15 @@ const MORE_FAULTS: u64 = 20;
 
 /// The distribution of a number over runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Spread(BTreeMap<u64, u64>);
+pub struct Distribution(BTreeMap<u64, u64>);
+#[doc(hidden)]
+pub use self::Distribution as Spread;
 
-impl Spread {
+impl Distribution {
     fn add(&mut self, n: u64) {
         *self.0.entry(n).or_default() += 1;
     }
-    fn merge(&mut self, other: Spread) {
+    fn merge(&mut self, other: Distribution) {
         other.0.into_iter().for_each(|(n, runs)| *self.0.entry(n).or_default() += runs);
     }
     /// The minimum, median and maximum. `None` if there were no runs.
@@ -92,7 +94,7 @@ impl Spread {
     }
 }
 
-impl fmt::Display for Spread {
+impl fmt::Display for Distribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [least, median, most] = self.range().unwrap_or_default();
         write!(f, "{least} to {most}, median {median}")
@@ -164,7 +166,7 @@ impl fmt::Display for Failure {
             write!(f, "\nthe violation also occurs without speculation: the shrunk run uses group commit")?;
         }
         let name = |place: &u32| place_name(self.roles, &plan.layout, *place);
-        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.tell(&name)))?;
+        plan.faults.iter().try_for_each(|fault| write!(f, "\n  {}", fault.describe(&name)))?;
         if self.shrunk.as_ref().is_some_and(|shrunk| shrunk.faults.0.contains_key(&Kind::Call)) {
             write!(
                 f,
@@ -202,9 +204,9 @@ pub struct Report {
     /// Requests that failed because the protocol refused them.
     pub refused: u64,
     /// Requests answered in each run.
-    pub answered: Spread,
+    pub answered: Distribution,
     /// Faults that happened in each run.
-    pub fault_counts: Spread,
+    pub fault_counts: Distribution,
     /// The first seed whose run fell short of [`Options::least_faults`] or [`Options::least_answered`].
     pub meagre: Option<u64>,
     /// Faults that actually happened.
@@ -214,7 +216,7 @@ pub struct Report {
     /// All `sometimes` properties.
     pub sometimes: BTreeSet<String>,
     /// The campaign's coverage of the protocol.
-    pub reach: Reach,
+    pub reach: Coverage,
     /// Requests, nodes and rules that were never exercised. These do not fail the campaign.
     pub untried: Vec<String>,
     /// Requested faults that cannot happen in this deployment.
@@ -463,7 +465,7 @@ pub fn must_pass(
     let mut options = options.clone();
     // Use a smaller budget: test builds are not optimized, and the budget does not count the cost of their checks.
     options.shrink = options.shrink.min(SHRINK / 20);
-    let report = campaign(make, workload, &options, &found_at_once);
+    let report = campaign(make, workload, &options, &print_violation);
     let report = report.unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
     if let Some(failure) = &report.failure {
         let folder = std::env::var_os("ANABRANCH_COUNTEREXAMPLES").unwrap_or("counterexamples".into());
@@ -485,7 +487,7 @@ pub fn must_pass(
 }
 
 /// A progress callback that prints a violation immediately, because shrinking may take minutes.
-pub fn found_at_once(progress: &Progress<'_>) {
+pub fn print_violation(progress: &Progress<'_>) {
     if let Progress::Found(failure) = progress {
         // The test harness would capture `eprintln!` until the test ends.
         let _ = writeln!(
@@ -496,6 +498,8 @@ pub fn found_at_once(progress: &Progress<'_>) {
         );
     }
 }
+#[doc(hidden)]
+pub use self::print_violation as found_at_once;
 
 /// Fills in what the campaign did not exercise, and whether that makes it vacuous.
 fn judge(tester: &Tester, options: &Options, report: &mut Report) {
@@ -516,7 +520,7 @@ fn judge(tester: &Tester, options: &Options, report: &mut Report) {
     if !tester.protocol.calls().is_empty() && !report.faults.0.contains_key(&Kind::Call) {
         report.untried.insert(0, "no call failed: calls fail only while a fault is active".into());
     }
-    let [nothing, some] = report.reach.unasked(tester);
+    let [nothing, some] = report.reach.unexercised_properties(tester);
     report.vacuous.extend(nothing);
     report.untried.splice(0..0, some);
     if report.faults.0.contains_key(&Kind::Replace) {

@@ -7,7 +7,7 @@ use super::shapes::{Shapes, single};
 use crate::engine::Row;
 use crate::history::{History, Recorder};
 use crate::property::{Change, Monitor, Properties};
-use anabranch_core::node::{Layout, Node, NodeIndex, Seat};
+use anabranch_core::node::{Layout, Node, NodeIndex, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use anabranch_lang::ir::{PropertyKind, RelId};
@@ -202,7 +202,7 @@ impl<'p> Checks<'p> {
     }
 
     /// Passes the nodes' initial states to the properties.
-    pub fn begin(&mut self, fresh: impl Fn(Seat) -> Box<dyn Node>) {
+    pub fn begin(&mut self, fresh: impl Fn(NodePosition) -> Box<dyn Node>) {
         let Some(monitor) = &mut self.monitor else { return };
         monitor.begins_with(|seat| {
             let mut node = fresh(seat);
@@ -254,7 +254,7 @@ impl<'p> Checks<'p> {
         let PropertyKind::Eventually { within_ms, always: false } = properties.of(property).1 else {
             return u64::MAX;
         };
-        if monitor.holds_of_nothing(property) { self.rest_us.saturating_add(within_ms * 1000 / 2) } else { 0 }
+        if monitor.holds_initially(property) { self.rest_us.saturating_add(within_ms * 1000 / 2) } else { 0 }
     }
 
     /// Whether the run must continue at `now_us`, after clients are done and faults have stopped.
@@ -305,7 +305,7 @@ impl<'p> Checks<'p> {
     /// Records that faults have stopped and all nodes are up. Call this right after evaluating properties.
     pub fn calm(&mut self, now_us: u64) {
         self.is_calm = true;
-        self.monitor.iter_mut().for_each(Monitor::calm);
+        self.monitor.iter_mut().for_each(Monitor::faults_stopped);
         self.hold(now_us);
     }
 

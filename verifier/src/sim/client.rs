@@ -6,7 +6,7 @@ use super::net::Sock;
 use super::plan::{Ask, Plan};
 use super::workload::encoded;
 use super::world::{Event, World};
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::Bytes;
 use anabranch_core::host::client::{CallError, Client as Core, Completion, shard_session};
 use anabranch_core::host::{HEARD, Limits};
@@ -69,14 +69,14 @@ pub(super) struct Client {
 
 impl Client {
     pub fn new(protocol: &dyn Protocol, plan: &Plan, names: &[String], number: u32) -> Client {
-        let mut dice = Dice::part(plan.seed, 4 << 32 | u64::from(number));
+        let mut dice = Rng::part(plan.seed, 4 << 32 | u64::from(number));
         let first =
             plan.layout.roles.iter().map(|r| dice.below(r.instances.max(1) as usize) as u32).collect();
         let session = session(number);
         let frame_bytes = Limits::default().frame_bytes;
         let mut core =
             Core::new(protocol, plan.layout.clone(), names, 0, frame_bytes, session, Duration::ZERO);
-        core.begin_with(first);
+        core.set_preferred_instances(first);
         core.pace = PACE;
         let (calls, asked, dialled) = (Vec::new(), BTreeMap::new(), Vec::new());
         Client { session, core, next: 0, calls, asked, dialled, alarm_us: None }
@@ -123,7 +123,7 @@ impl World<'_> {
     /// requests of runs with synchronized clients. The RNG is seeded by `think_us`, so that the choice survives
     /// shrinking.
     fn at_a_timer(&mut self, think_us: u64) -> Option<u64> {
-        let (vary, mut dice) = (self.plan.vary, Dice::new(think_us));
+        let (vary, mut dice) = (self.plan.vary, Rng::new(think_us));
         if vary.beat_us == 0 || !dice.percent(75) {
             return None;
         }
@@ -148,7 +148,7 @@ impl World<'_> {
         self.tell_invoke(client, number, tag, &args);
         let route = self.shapes.route(tag, &args).map(u64::from);
         // If rules react to a client that has gone, some clients leave early: at once, or after up to a second.
-        let mut dice = Dice::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
+        let mut dice = Rng::part(plan.seed, 6 << 32 | u64::from(client) << 20 | number);
         let leaves = self.shapes.request(tag).gone.is_some() && dice.percent(20);
         let patience = if leaves {
             (1 << dice.within(4, 20)).min(plan.patience_us / 2)
@@ -170,7 +170,7 @@ impl World<'_> {
         let columns = &shapes.asked.iter().find(|request| request.name == name).expect("it is asked").args;
         let mut args = shapes.args(ask.tag, &ask.args);
         for after in after.all() {
-            let from = shapes.drawn(after.request).tag;
+            let from = shapes.request_at(after.request).tag;
             let answers = self.answered.iter().rev().filter_map(|(client, number)| {
                 let call = &self.clients[*client as usize].calls[*number as usize - 1];
                 match &call.end {

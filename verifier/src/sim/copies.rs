@@ -12,7 +12,7 @@ use super::tester::Thunks;
 use super::world::{Event, World};
 use crate::compiled::RoleShapes;
 use crate::engine::{Facts, Sent};
-use crate::interp::{Interp, Onlooker};
+use crate::interp::{DerivationCounter, Interp};
 use anabranch_core::node::{Ids, Layout, Node, NodeIndex, Outbox, Protocol, Setup, TickArgs};
 use anabranch_core::wire::Reader;
 use anabranch_lang::ir::{self, RelId, RelationKind};
@@ -48,7 +48,7 @@ pub(super) struct Copies {
 
 struct Looked {
     role: u16,
-    onlooker: Onlooker,
+    onlooker: DerivationCounter,
     before: Facts,
     incarnation: u64,
     tick: u64,
@@ -68,7 +68,7 @@ impl Copies {
             let (layout, params) = (layout.clone(), plan.params.clone());
             let setup = Setup { params, ids: Ids::Hashed, ..Setup::first(layout, seat) };
             let interp = Interp::new(ir.clone(), Arc::new(Thunks(protocol)), &setup, &defaults);
-            let onlooker = Onlooker::new(&interp, kinds)?;
+            let onlooker = DerivationCounter::new(&interp, kinds)?;
             Some(Looked { role: seat.role, onlooker, before: Facts::new(), incarnation: 0, tick: 0 })
         });
         let nodes = nodes.collect();

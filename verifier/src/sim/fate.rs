@@ -2,7 +2,7 @@
 
 use super::faults::{Fault, FaultKind, Faults, Kind, Point};
 use super::world::World;
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::node::{Layout, NodeIndex, Protocol, fate_groups};
 
 /// The name under which violations are reported.
@@ -20,7 +20,7 @@ pub(super) fn disturb_barriers(
     layout: &Layout,
     allowed: &Faults,
     faults: &mut Vec<Fault>,
-    rng: &mut Dice,
+    rng: &mut Rng,
 ) {
     let groups = fate_groups(&protocol.role_infos(), layout);
     for index in 0..faults.len() {

@@ -5,7 +5,7 @@
 
 use super::pace::Span;
 use super::tester::Tester;
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_lang::ir::{Head, Relation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -446,7 +446,7 @@ impl Fault {
     }
 
     /// Describes the fault in one line. `name` gives the names of nodes and clients.
-    pub fn tell(&self, name: &dyn Fn(&u32) -> String) -> String {
+    pub fn describe(&self, name: &dyn Fn(&u32) -> String) -> String {
         let ms = |us: &u64| format!("{} ms", *us as f64 / 1e3);
         let all = |places: &[u32]| places.iter().map(name).collect::<Vec<_>>().join(", ");
         let what = match &self.what {
@@ -471,6 +471,10 @@ impl Fault {
         let lasts = if lasts > 0 { format!(", for {}", ms(&lasts)) } else { String::new() };
         format!("from {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
     }
+    #[doc(hidden)]
+    pub fn tell(&self, name: &dyn Fn(&u32) -> String) -> String {
+        self.describe(name)
+    }
 
     /// The time at which the fault ends.
     pub fn ends_us(&self) -> u64 {
@@ -490,7 +494,7 @@ impl Fault {
 
 impl Faults {
     /// Generates a run's faults, sorted by time. Holds depend on the protocol, and are generated separately.
-    pub fn draw(&self, dice: &mut Dice, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
+    pub fn generate(&self, dice: &mut Rng, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (&kind, &rate) in &self.rates {
             let mut count = rate.floor() as usize;
@@ -510,16 +514,13 @@ impl Faults {
         faults.sort_by_key(|fault| fault.at_us);
         faults
     }
+    #[doc(hidden)]
+    pub fn draw(&self, dice: &mut Rng, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
+        self.generate(dice, nodes, clients, span)
+    }
 }
 
-fn draw(
-    kind: Kind,
-    dice: &mut Dice,
-    nodes: u32,
-    clients: u32,
-    left_us: u64,
-    span: Span,
-) -> Option<FaultKind> {
+fn draw(kind: Kind, dice: &mut Rng, nodes: u32, clients: u32, left_us: u64, span: Span) -> Option<FaultKind> {
     let all = (nodes + clients) as usize;
     let node = dice.below(nodes as usize) as u32;
     // A mix of short and long durations, which mostly end within the run's span.
@@ -643,7 +644,7 @@ mod tests {
         let span = Span { us: 1_000_000, longest_us: 1_500_000, slow: false };
         let most = |asked: &str| {
             let dense = Faults::parse(asked).unwrap().missing(&Tally::default(), 20.0);
-            (0..50).map(|seed| dense.draw(&mut Dice::new(seed), 4, 8, span).len()).max()
+            (0..50).map(|seed| dense.generate(&mut Rng::new(seed), 4, 8, span).len()).max()
         };
         assert_eq!(["replace=0.1", "replace", "replace=2"].map(most), [Some(1), Some(1), Some(4)]);
     }
@@ -652,7 +653,7 @@ mod tests {
     fn all_faults_of_a_run_end_in_time() {
         let span = Span { us: 1_000_000, longest_us: 1_500_000, slow: false };
         for seed in 0..200 {
-            for fault in Faults::all().draw(&mut Dice::new(seed), 4, 8, span) {
+            for fault in Faults::all().generate(&mut Rng::new(seed), 4, 8, span) {
                 assert!(fault.at_us < 1_000_000 && fault.ends_us() < 1_100_000, "{fault:?}");
             }
         }

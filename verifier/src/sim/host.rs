@@ -4,10 +4,10 @@ use super::faults::{Kind, Point};
 use super::net::{Sock, Written};
 use super::shadow::INTERPRETER;
 use super::world::{Event, World};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::{BEGIN_MS, Pool};
 use anabranch_core::disk::{Crash, SimDisk};
-use anabranch_core::host::{Config, Exit, Host, Onlooker, Outside, Pace, Speculates};
+use anabranch_core::host::{Config, Environment, Exit, Host, HostObserver, Pace, SpeculationConfig};
 use anabranch_core::id::Req;
 use anabranch_core::log::{Batch as Records, Catalog, Log, LogError, LogOptions, claim};
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
@@ -58,7 +58,7 @@ pub(super) struct Shell {
     called: Vec<Batch>,
 }
 
-impl Outside for Shell {
+impl Environment for Shell {
     type Sock = Sock;
     type Error = LogError;
 
@@ -136,15 +136,15 @@ pub(super) struct Home {
     pub reorder: Option<(u64, u64)>,
     /// The node's clock: a virtual time, the clock's reading at that time, and its drift in parts per thousand.
     pub clock: (u64, u64, i64),
-    pub dice: Dice,
+    pub dice: Rng,
     /// The RNG of this incarnation.
-    seeds: Dice,
+    seeds: Rng,
     snapshot_bytes: u64,
 }
 
 impl Home {
     pub fn new(seed: u64, number: u32) -> Home {
-        let mut dice = Dice::part(seed, 2 << 32 | u64::from(number));
+        let mut dice = Rng::part(seed, 2 << 32 | u64::from(number));
         let snapshot_bytes = [300, 2000, 10_000, u64::MAX][dice.below(4)];
         Home {
             life: None,
@@ -192,7 +192,7 @@ struct Observer<'w, 'a> {
     node: u32,
 }
 
-impl Onlooker for Observer<'_, '_> {
+impl HostObserver for Observer<'_, '_> {
     fn messages<'b>(&mut self, from: u32, messages: &'b [u8]) -> Cow<'b, [u8]> {
         self.world.taken_now(self.node, from, messages)
     }
@@ -308,7 +308,7 @@ impl World<'_> {
         let (now, home) = (self.now_us, &mut self.homes[node as usize]);
         let ahead_ms = home.clock_us(now).saturating_sub(TRUE_CLOCK.1 + now) / 1000;
         if ahead_ms > 0
-            && Dice::part(self.plan.seed, 7 << 32 | u64::from(node) << 16 | incarnation).percent(50)
+            && Rng::part(self.plan.seed, 7 << 32 | u64::from(node) << 16 | incarnation).percent(50)
         {
             home.clock = TRUE_CLOCK;
             self.tell_note(format!(
@@ -327,7 +327,7 @@ impl World<'_> {
         let last = self.homes[node as usize].incarnation;
         let skips = last > 0
             && self.fates.iter().any(|group| group.contains(&NodeIndex(node)))
-            && Dice::part(self.plan.seed, 21 << 32 | u64::from(node) << 16 | last).percent(30);
+            && Rng::part(self.plan.seed, 21 << 32 | u64::from(node) << 16 | last).percent(30);
         let (mut recovered, log) =
             match Log::open_from(disk, &identity, options, if skips { last + 2 } else { 0 }) {
                 Ok(opened) => opened,
@@ -362,7 +362,7 @@ impl World<'_> {
         let home = &mut self.homes[node as usize];
         home.incarnation = incarnation;
         home.boot = (u64::from(node) + 1) << 32 | incarnation;
-        home.seeds = Dice::part(self.plan.seed, 3 << 32 | u64::from(node) << 16 | incarnation);
+        home.seeds = Rng::part(self.plan.seed, 3 << 32 | u64::from(node) << 16 | incarnation);
         (home.deferred, home.left_over, home.calls) = (false, false, 0);
         home.ready.clear();
         let shell = Shell {
@@ -399,7 +399,7 @@ impl World<'_> {
                 ends.iter_mut().for_each(|(_, record)| *record = u64::MAX);
             }
             let nodes = (0..self.nodes()).map(|n| self.plan.vary.role_speculates(self.role(n))).collect();
-            config.speculates = Some(Speculates {
+            config.speculates = Some(SpeculationConfig {
                 nodes,
                 ends,
                 past: Some(past),
@@ -512,7 +512,8 @@ impl World<'_> {
         called.iter().for_each(|calls| self.called(node, calls));
         if let Some(rule) = lost {
             let place = self.place(node);
-            return self.violation("no-value", format!("{place}: {}", crate::engine::no_value(&rule)));
+            return self
+                .violation("no-value", format!("{place}: {}", crate::engine::arithmetic_error(&rule)));
         }
         if self.outcome.violation.is_some() {
             return;
@@ -768,7 +769,7 @@ impl World<'_> {
                     let mut bytes = Vec::new();
                     for (_, schema) in &call.reply {
                         let number = dice.below(1000) as u32;
-                        let value = pool.draw(schema, dice, number);
+                        let value = pool.generate(schema, dice, number);
                         schema.encode(&value, &mut bytes).expect("a value of its shape");
                     }
                     Ok(bytes)

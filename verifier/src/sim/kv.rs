@@ -8,7 +8,7 @@ use super::check::{Check, RunEnd};
 use super::tester::CheckMaker;
 use super::workload::Generator;
 use crate::check::{Model, Verdict, linear};
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::Bytes;
 use anabranch_core::value::Value;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Model for Store {
 /// Generates commands on four keys. Seven in eight written values are unique, so that a read identifies its writer. A
 /// compare-and-set often expects a recently written value.
 pub fn commands() -> Arc<Generator> {
-    Arc::new(|dice: &mut Dice, number: u32| {
+    Arc::new(|dice: &mut Rng, number: u32| {
         let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
         let bytes = |n: u32| Value::Bytes(Bytes::from(format!("v{n}")));
         let fresh = if dice.below(8) == 0 { bytes(0) } else { bytes(number) };
@@ -74,7 +74,7 @@ pub fn commands() -> Arc<Generator> {
 /// Like [`commands`], but sends half of the reads as a separate request, `read(command) -> outcome`.
 pub fn commands_and_reads() -> Arc<Generator> {
     let commands = commands();
-    Arc::new(move |dice: &mut Dice, number: u32| {
+    Arc::new(move |dice: &mut Rng, number: u32| {
         let (submit, command) = commands(dice, number);
         let reads = matches!(&command[..], [Value::Variant(_, name, _)] if &**name == "Get");
         let request = if reads && dice.percent(50) { "read".to_string() } else { submit };
@@ -85,7 +85,7 @@ pub fn commands_and_reads() -> Arc<Generator> {
 /// Generates `put(key, value)` and `get(key)` on four keys, for [`Builtin::Map`](crate::check::models::Builtin). All
 /// values are unique.
 pub fn puts_and_gets() -> Arc<Generator> {
-    Arc::new(|dice: &mut Dice, number: u32| {
+    Arc::new(|dice: &mut Rng, number: u32| {
         let key = Value::Bytes(Bytes::from_static([b"a", b"b", b"c", b"d"][dice.below(4)]));
         match dice.percent(50) {
             true => ("put".to_string(), vec![key, Value::Bytes(Bytes::from(format!("v{number}")))]),

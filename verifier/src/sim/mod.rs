@@ -26,7 +26,7 @@
 //! # How runs differ
 //! Timing varies even without faults ([`plan::Vary`]), and some links are much slower than others. Requests and faults
 //! are spread over milliseconds, over seconds, or over the duration of the protocol's timers ([`pace`],
-//! [`Plan::draw`]).
+//! [`Plan::generate`]).
 //!
 //! Messages on one connection stay in order, as in TCP, except under [`faults::Kind::Reorder`], which the language
 //! permits.
@@ -57,11 +57,13 @@ mod tester;
 pub mod workload;
 mod world;
 
+#[doc(hidden)]
+pub use self::Coverage as Reach;
 pub use check::{Check, RunEnd, history};
 pub use client::{Call, End};
 pub use faults::{Fault, FaultKind, Faults, Kind, Tally};
 pub use plan::{Ask, Plan, Runtime, Shape, Vary};
-pub use reach::Reach;
+pub use reach::Coverage;
 pub use shapes::Shapes;
 pub use tester::{CheckMaker, Tester};
 pub use workload::Workload;
@@ -96,7 +98,7 @@ pub struct Outcome {
     /// The clients' requests and their outcomes.
     pub calls: Vec<Call>,
     /// The run's coverage of the protocol.
-    pub reach: Reach,
+    pub reach: Coverage,
     /// The `sometimes` and `eventually` properties that held, as indices into the protocol's list.
     pub held: Vec<usize>,
     /// The violation that ended the run, if any.

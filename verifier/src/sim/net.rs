@@ -6,7 +6,7 @@
 
 use super::faults::Kind;
 use super::world::{Event, World};
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::host;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -118,7 +118,7 @@ pub(super) struct Way {
     pub lag: Option<(u64, u64)>,
     /// The factor by which this direction's latency exceeds the usual one.
     far: u64,
-    dice: Dice,
+    dice: Rng,
 }
 
 /// The link between two endpoints.
@@ -135,7 +135,7 @@ impl Link {
     pub fn new(seed: u64, low: u32, high: u32, number: u32, uneven: bool) -> Link {
         let way = |from, to, side: u64| {
             let number = u64::from(number) << 1 | side;
-            let far = [1, 1, 4, 16, 64][Dice::part(seed, 6 << 32 | number).below(5)];
+            let far = [1, 1, 4, 16, 64][Rng::part(seed, 6 << 32 | number).below(5)];
             Way {
                 from,
                 to,
@@ -144,7 +144,7 @@ impl Link {
                 last_us: 0,
                 lag: None,
                 far: if uneven { far } else { 1 },
-                dice: Dice::part(seed, 1 << 32 | number),
+                dice: Rng::part(seed, 1 << 32 | number),
             }
         };
         Link { ways: [way(low, high, 0), way(high, low, 1)], epoch: 0, open: Vec::new() }

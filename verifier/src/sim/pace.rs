@@ -6,7 +6,7 @@
 
 use super::faults::{Fault, FaultKind};
 use crate::durations::{Estimate, UNKNOWN_MS};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::Constants;
 use anabranch_core::sessions::REMEMBERED_FOR;
 use anabranch_core::value::Value;
@@ -101,7 +101,7 @@ impl Pace {
     }
 
     /// Extends most clock jumps past one of the durations in `leaps_ms`.
-    pub(super) fn leap(&self, faults: &mut [Fault], dice: &mut Dice) {
+    pub(super) fn leap(&self, faults: &mut [Fault], dice: &mut Rng) {
         for fault in faults.iter_mut().filter(|_| !self.leaps_ms.is_empty()) {
             if let FaultKind::Skew { by_ms, .. } = &mut fault.what
                 && dice.percent(75)
@@ -112,7 +112,7 @@ impl Pace {
     }
 
     /// Picks a span in which timers matter. Half of the time, it is long enough for all timers to fire in sequence.
-    pub fn span(&self, dice: &mut Dice) -> Option<Span> {
+    pub fn span(&self, dice: &mut Rng) -> Option<Span> {
         let last = self.steps_us.last()?;
         let step = if dice.percent(50) { last } else { dice.pick(&self.steps_us) };
         let us = step.saturating_mul(4).min(self.most_us);
@@ -204,7 +204,7 @@ mod tests {
             Pace { steps_us: vec![300_000, 2_300_000], most_us: 400_000_000, ..Pace::default() }
         );
         let spans = |pace: &Pace| -> BTreeSet<u64> {
-            (0..20).filter_map(|seed| Some(pace.span(&mut Dice::new(seed))?.us)).collect()
+            (0..20).filter_map(|seed| Some(pace.span(&mut Rng::new(seed))?.us)).collect()
         };
         assert_eq!(spans(&pace), [1_200_000, 9_200_000].into());
         let hour = BTreeMap::from([("mercy".to_string(), Value::Int(3_600_000))]);

@@ -7,7 +7,7 @@
 use super::faults::{Fault, FaultKind, Faults, Point};
 use super::pace::{Pace, Span};
 use super::workload::Workload;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::After;
 use anabranch_core::host::Breach;
 use anabranch_core::node::{Layout, Protocol};
@@ -161,7 +161,7 @@ impl Vary {
 }
 
 /// Picks the roles that use group commit: none in half of the runs, and never all.
-fn committing(roles: usize, dice: &mut Dice) -> u64 {
+fn committing(roles: usize, dice: &mut Rng) -> u64 {
     let all = (1 << roles.min(63)) - 1;
     if dice.percent(50) { 0 } else { dice.word() % all }
 }
@@ -178,7 +178,7 @@ pub(super) fn calm_us(faults: &[Fault]) -> u64 {
 /// rarely coincide there. Faults spread over milliseconds do, but never overlap with timers. Runs therefore use both
 /// scales, and one run in four lasts as long as the protocol's timers need.
 fn span(shape: &Shape, pace: &Pace, seed: u64) -> Span {
-    let mut dice = Dice::part(seed, 4);
+    let mut dice = Rng::part(seed, 4);
     let hurried = |by: u64| Span { us: shape.span_us / by, longest_us: shape.span_us, slow: false };
     match if shape.faults.holds().is_some() { 0 } else { dice.below(4) } {
         0 => pace.span(&mut dice).unwrap_or(hurried(1)),
@@ -226,7 +226,7 @@ pub struct Plan {
 
 impl Plan {
     /// Generates the plan for `seed`.
-    pub fn draw(
+    pub fn generate(
         protocol: &dyn Protocol,
         layout: Arc<Layout>,
         params: BTreeMap<String, Value>,
@@ -239,22 +239,22 @@ impl Plan {
         let shape = &Shape { speculates: shape.speculates && !protocol.is_sharded(), ..shape.clone() };
         let count = shape.clients.max(1);
         let each = u64::from(shape.requests / count).max(1);
-        let mut dice = Dice::part(seed, 1);
+        let mut dice = Rng::part(seed, 1);
         let span = span(shape, pace, seed);
         let span_us = span.us;
         // The mean think time varies between runs.
         let think = span_us / each * [1, 2, 4][dice.below(3)] / 2;
         let mut clients = vec![Vec::new(); count as usize];
-        let workload = workload.some(&mut Dice::part(seed, 9));
+        let workload = workload.some(&mut Rng::part(seed, 9));
         for number in 0..shape.requests {
-            let mut dice = Dice::part(seed, 1000 + u64::from(number));
+            let mut dice = Rng::part(seed, 1000 + u64::from(number));
             let think_us = dice.word() % (2 * think).max(1);
-            let ask = workload.draw(protocol, &mut dice, number);
+            let ask = workload.generate(protocol, &mut dice, number);
             clients[(number % count) as usize].push(Ask { think_us, ..ask });
         }
-        let mut faults = shape.faults.draw(&mut Dice::part(seed, 2), layout.nodes(), count, span);
+        let mut faults = shape.faults.generate(&mut Rng::part(seed, 2), layout.nodes(), count, span);
         if let Some(rate) = shape.faults.holds() {
-            faults.extend(super::storm::draw(protocol, &layout, rate, span_us, &mut Dice::part(seed, 12)));
+            faults.extend(super::storm::draw(protocol, &layout, rate, span_us, &mut Rng::part(seed, 12)));
             faults.sort_by_key(|fault| fault.at_us);
         }
         super::fate::disturb_barriers(
@@ -262,22 +262,22 @@ impl Plan {
             &layout,
             &shape.faults,
             &mut faults,
-            &mut Dice::part(seed, 22),
+            &mut Rng::part(seed, 22),
         );
-        pace.leap(&mut faults, &mut Dice::part(seed, 20));
+        pace.leap(&mut faults, &mut Rng::part(seed, 20));
         let calm_us = calm_us(&faults);
         let patience_us = shape.patience_us.max(2 * pace.whole_us());
         let roles = layout.roles.len();
         // Only in slow runs can requests coincide with the longer timers.
-        let together = Dice::part(seed, 11).percent(if span.slow { 66 } else { 33 });
-        let drawn = (committing(roles, &mut Dice::part(seed, 10)), Dice::part(seed, 8).percent(50));
+        let together = Rng::part(seed, 11).percent(if span.slow { 66 } else { 33 });
+        let drawn = (committing(roles, &mut Rng::part(seed, 10)), Rng::part(seed, 8).percent(50));
         let (committing, cuts_off) =
-            shape.deployed.filter(|_| Dice::part(seed, 21).percent(50)).unwrap_or(drawn);
+            shape.deployed.filter(|_| Rng::part(seed, 21).percent(50)).unwrap_or(drawn);
         // In half of the runs `forget` rules see every event, as they do in deployed nodes.
         let vary = Vary {
-            forgets: Dice::part(seed, 3).percent(50),
-            uneven: Dice::part(seed, 6).percent(40),
-            repeats: Dice::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
+            forgets: Rng::part(seed, 3).percent(50),
+            uneven: Rng::part(seed, 6).percent(40),
+            repeats: Rng::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
             speculates: shape.speculates,
             committing: if shape.speculates { committing } else { 0 },
             insists: shape.insists,
@@ -306,14 +306,26 @@ impl Plan {
             runtime: shape.runtime,
         }
     }
+    #[doc(hidden)]
+    pub fn draw(
+        protocol: &dyn Protocol,
+        layout: Arc<Layout>,
+        params: BTreeMap<String, Value>,
+        shape: &Shape,
+        pace: &Pace,
+        workload: &Workload,
+        seed: u64,
+    ) -> Plan {
+        Self::generate(protocol, layout, params, shape, pace, workload, seed)
+    }
 
     /// Adds more faults to the plan. `more` numbers the attempt, and selects the RNG stream.
     pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {
         let (nodes, clients) = (self.layout.nodes(), self.clients.len() as u32);
-        let mut dice = Dice::part(self.seed, 5 << 32 | more);
+        let mut dice = Rng::part(self.seed, 5 << 32 | more);
         let span = span(shape, pace, self.seed);
-        let mut further = shape.faults.beside(&self.faults).draw(&mut dice, nodes, clients, span);
-        pace.leap(&mut further, &mut Dice::part(self.seed, 20 << 32 | more));
+        let mut further = shape.faults.beside(&self.faults).generate(&mut dice, nodes, clients, span);
+        pace.leap(&mut further, &mut Rng::part(self.seed, 20 << 32 | more));
         self.faults.extend(further);
         if let Some(rate) = shape.faults.holds() {
             self.faults.extend(super::storm::draw(protocol, &self.layout, rate, span.us, &mut dice));

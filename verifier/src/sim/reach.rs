@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The coverage of one or several runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Reach {
+pub struct Coverage {
     /// By receiver and sender: whether a message or request was delivered. All clients count as one sender, after the
     /// nodes.
     met: Vec<bool>,
@@ -26,6 +26,8 @@ pub struct Reach {
     /// Runs in which properties saw no state after the faults.
     pub(super) never_certain: u64,
 }
+#[doc(hidden)]
+pub use self::Coverage as Reach;
 
 /// A role that a property reads `at` two different variables.
 fn of_two_nodes(protocol: &Protocol, body: &[Literal]) -> Option<RoleId> {
@@ -39,9 +41,9 @@ fn of_two_nodes(protocol: &Protocol, body: &[Literal]) -> Option<RoleId> {
     })
 }
 
-impl Reach {
-    pub(super) fn new(nodes: u32) -> Reach {
-        Reach { met: vec![false; (nodes * (nodes + 1)) as usize], ..Reach::default() }
+impl Coverage {
+    pub(super) fn new(nodes: u32) -> Coverage {
+        Coverage { met: vec![false; (nodes * (nodes + 1)) as usize], ..Coverage::default() }
     }
 
     /// Records a delivery from a node or client to a node.
@@ -57,7 +59,7 @@ impl Reach {
     }
 
     /// Adds the coverage of other runs with the same layout.
-    pub fn merge(&mut self, other: &Reach) {
+    pub fn merge(&mut self, other: &Coverage) {
         fn each<X: Copy + Default>(to: &mut Vec<X>, from: &[X], join: impl Fn(X, X) -> X) {
             to.resize(to.len().max(from.len()), X::default());
             to.iter_mut().zip(from).for_each(|(a, b)| *a = join(*a, *b));
@@ -90,13 +92,13 @@ impl Reach {
     /// 1. Vacuous `never` properties: none of their atoms ever matched.
     /// 2. `never` properties of which only some atoms matched, and `eventually` properties. Here the missing rows may
     ///    be exactly what the property forbids.
-    pub fn unasked(&self, tester: &Tester) -> [Vec<String>; 2] {
+    pub fn unexercised_properties(&self, tester: &Tester) -> [Vec<String>; 2] {
         let properties = tester.properties();
         let mut out = [Vec::new(), Vec::new()];
         for i in 0..properties.len() {
             let Some(name) = properties.needs_rows(i) else { continue };
             let matched = self.matched.get(i).copied().unwrap_or(0);
-            let missing = properties.unasked(i, matched);
+            let missing = properties.unmatched_atoms(i, matched);
             if !missing.is_empty() {
                 let all: Vec<String> = missing.iter().map(|r| format!("`{r}`")).collect();
                 out[usize::from(!properties.is_untested(i, matched))]
@@ -104,6 +106,10 @@ impl Reach {
             }
         }
         out
+    }
+    #[doc(hidden)]
+    pub fn unasked(&self, tester: &Tester) -> [Vec<String>; 2] {
+        self.unexercised_properties(tester)
     }
 
     /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.

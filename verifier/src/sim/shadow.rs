@@ -126,7 +126,7 @@ impl Shadow {
     pub fn recovered(&mut self, node: u32, round: u64, replaced: bool, compiled: &dyn Node) {
         let half = &mut self.nodes[node as usize];
         let Some(incarnation) = half.restart.take() else { return };
-        let mut durable = self.roles[usize::from(half.role)].resting(&self.ir, compiled);
+        let mut durable = self.roles[usize::from(half.role)].stored_state(&self.ir, compiled);
         durable.retain(|rel, _| {
             let relation = self.ir.relation(*rel);
             relation.is_table() && relation.durable
@@ -168,7 +168,7 @@ impl Shadow {
                 self.fired.extend(interp.fired());
                 let shapes = &self.roles[usize::from(half.role)];
                 let found = shapes.outcome(&self.ir, self.protocol, &self.layout, compiled, out);
-                let after = shapes.resting(&self.ir, compiled);
+                let after = shapes.stored_state(&self.ir, compiled);
                 difference(&self.ir, &expected, &interp.resting(), &found, &after)
             }
         }

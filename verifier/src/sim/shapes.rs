@@ -73,8 +73,12 @@ impl Shapes {
     }
 
     /// The request at index `place` of `asked`.
-    pub fn drawn(&self, place: usize) -> &RequestInfo {
+    pub fn request_at(&self, place: usize) -> &RequestInfo {
         self.request(self.tags[place])
+    }
+    #[doc(hidden)]
+    pub fn drawn(&self, place: usize) -> &RequestInfo {
+        self.request_at(place)
     }
 
     /// The routing hash of the argument that selects a request's instance.

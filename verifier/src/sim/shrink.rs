@@ -13,8 +13,8 @@ use super::faults::{Fault, FaultKind, Kind, Point, Tally};
 use super::plan::{Ask, Plan, Vary};
 use super::tester::Tester;
 use super::{Outcome, Violation};
-use crate::random::Dice;
-use anabranch_core::node::{Layout, Seat};
+use crate::random::Rng;
+use anabranch_core::node::{Layout, NodePosition};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -189,7 +189,7 @@ impl Search<'_> {
         (0..=self.seeds).any(|n| {
             let mut plan = Plan { seed: plan.seed + n, ..plan.clone() };
             if n % 2 == 1 {
-                let mut dice = Dice::part(plan.seed, 7);
+                let mut dice = Rng::part(plan.seed, 7);
                 for fault in &mut plan.faults {
                     fault.at_us = fault.at_us / 2 + dice.word() % fault.at_us.max(1);
                 }
@@ -450,7 +450,7 @@ fn plainer(what: &FaultKind) -> Vec<FaultKind> {
 /// Removes the last instance of a role. Its crashes move to the first instance, which may now have its keys.
 fn without_last(plan: &Plan, role: usize) -> Plan {
     let sizes = plan.layout.roles[role];
-    let place = |instance| plan.layout.index(Seat { role: role as u16, instance, partition: 0 }).0;
+    let place = |instance| plan.layout.index(NodePosition { role: role as u16, instance, partition: 0 }).0;
     let (first, last) = (place(0), place(sizes.instances - 1));
     let mut smaller = plan.clone();
     for fault in &mut smaller.faults {

@@ -6,7 +6,7 @@
 
 use super::faults::{Fault, FaultKind, Kind};
 use super::world::{Event, World};
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::node::{Layout, NodeIndex, Protocol};
 use anabranch_core::wire::Reader;
 
@@ -22,7 +22,7 @@ pub(super) fn draw(
     layout: &Layout,
     rate: f64,
     span_us: u64,
-    dice: &mut Dice,
+    dice: &mut Rng,
 ) -> Vec<Fault> {
     // Retry, because with few message names often none is chosen.
     (0..20)
@@ -31,7 +31,7 @@ pub(super) fn draw(
         .unwrap_or_default()
 }
 
-fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, dice: &mut Dice) -> Vec<Fault> {
+fn choose(protocol: &dyn Protocol, layout: &Layout, rate: f64, span_us: u64, dice: &mut Rng) -> Vec<Fault> {
     let all: Vec<u32> = (0..layout.nodes()).collect();
     let mut holds = Vec::new();
     for info in protocol.messages() {

@@ -596,7 +596,7 @@ impl World<'_> {
     pub(super) fn tell_appended(&mut self, node: u32, record: u64) {
         let point = |point: &Point| LogRecord { node: point.node as usize, record: point.record };
         let life = self.homes[node as usize].life.as_ref().filter(|_| self.teller.is_some());
-        let on: Vec<LogRecord> = life.map_or(Vec::new(), |life| life.rests_on().map(point).collect());
+        let on: Vec<LogRecord> = life.map_or(Vec::new(), |life| life.dependencies().map(point).collect());
         if let Some((teller, _)) = self.teller() {
             if !on.is_empty() {
                 teller.step(What::Rests { node: node as usize, record, on });

@@ -221,7 +221,7 @@ impl Tester {
     /// Generates the plan for `seed`.
     pub fn plan(&self, shape: &Shape, workload: &Workload, seed: u64) -> Plan {
         let (layout, params) = (self.layout.clone(), self.params.clone());
-        Plan::draw(self.protocol, layout, params, shape, &self.pace, workload, seed)
+        Plan::generate(self.protocol, layout, params, shape, &self.pace, workload, seed)
     }
 
     /// Runs a plan.

@@ -1,7 +1,7 @@
 //! Workloads: requests that are generated from the protocol ([`crate::workload`]) or by the user's generator.
 
 use super::plan::Ask;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::{Constants, Request, Requests};
 use anabranch_core::node::{Layout, Protocol, RequestInfo};
 use anabranch_core::value::Value;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A user's generator. Given an RNG and a request's number in the run, it returns the request's name and arguments.
-pub type Generator = dyn Fn(&mut Dice, u32) -> (String, Vec<Value>) + Send + Sync;
+pub type Generator = dyn Fn(&mut Rng, u32) -> (String, Vec<Value>) + Send + Sync;
 
 /// The source of the clients' requests.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ impl Workload {
         Workload { generator: Some(generator), ..Workload::random(protocol, layout) }
     }
     /// Parses `name=value`, and adds the value to those that replace generated values for all arguments called `name`.
-    pub fn give(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
+    pub fn add_argument(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
         let (name, text) =
             given.split_once('=').ok_or_else(|| format!("`{given}` has no value: write NAME=VALUE"))?;
         let mut found = Err(format!("no request has an argument `{name}`"));
@@ -58,18 +58,22 @@ impl Workload {
         }
         found
     }
+    #[doc(hidden)]
+    pub fn give(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
+        self.add_argument(protocol, given)
+    }
     /// Whether the protocol takes requests at all.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
     /// Specializes the workload for one run: its own mix of requests, with values that they share.
-    pub fn some(&self, dice: &mut Dice) -> Workload {
+    pub fn some(&self, dice: &mut Rng) -> Workload {
         if self.is_empty() || self.generator.is_some() {
             return self.clone();
         }
         let drawn = self.drawn.some(dice);
-        let drawn = if dice.percent(50) { drawn.about_few(dice) } else { drawn };
+        let drawn = if dice.percent(50) { drawn.with_few_values(dice) } else { drawn };
         Workload { drawn, ..self.clone() }
     }
 
@@ -77,10 +81,10 @@ impl Workload {
     ///
     /// # Panics
     /// If the user's generator names an unknown request, or returns arguments that do not match its schema.
-    pub fn draw(&self, protocol: &dyn Protocol, dice: &mut Dice, number: u32) -> Ask {
+    pub fn generate(&self, protocol: &dyn Protocol, dice: &mut Rng, number: u32) -> Ask {
         let (request, mut values, mut after) = match &self.generator {
             None => {
-                let asked = self.drawn.draw(dice, number);
+                let asked = self.drawn.generate(dice, number);
                 (&self.requests[asked.request], asked.args, asked.after)
             }
             Some(generator) => {
@@ -97,6 +101,10 @@ impl Workload {
             after.iter_mut().for_each(|after| after.spare(*place));
         }
         Ask { tag: request.tag, args: encoded(request, &values), after, think_us: 0 }
+    }
+    #[doc(hidden)]
+    pub fn draw(&self, protocol: &dyn Protocol, dice: &mut Rng, number: u32) -> Ask {
+        self.generate(protocol, dice, number)
     }
 }
 

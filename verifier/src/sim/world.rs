@@ -10,7 +10,7 @@ use super::plan::Plan;
 use super::shadow::Shadow;
 use super::shapes::Shapes;
 use super::tell::Teller;
-use super::{Outcome, Reach, Violation};
+use super::{Coverage, Outcome, Violation};
 use crate::engine::Row;
 use crate::workload::Pool;
 use anabranch_core::id::Req;
@@ -178,7 +178,7 @@ impl<'a> World<'a> {
             cut: vec![0; (places * places) as usize],
             cuts: Vec::new(),
             holds: Vec::new(),
-            outcome: Outcome { reach: Reach::new(nodes), ..Outcome::default() },
+            outcome: Outcome { reach: Coverage::new(nodes), ..Outcome::default() },
             checks,
             teller: None,
             shadow: None,
@@ -424,7 +424,7 @@ impl<'a> World<'a> {
                 self.homes[node as usize].reorder = Some((until + for_us, by_us));
             }
             FaultKind::Hold { .. } => {
-                self.tell_note(fault.tell(&|place| self.place(*place)));
+                self.tell_note(fault.describe(&|place| self.place(*place)));
                 self.holds.push(fault);
             }
             FaultKind::Delay { from, to, by_us, for_us } => {

@@ -20,7 +20,7 @@ pub enum Detail {
 
 impl Trace {
     /// Formats the trace as text.
-    pub fn tell(&self, detail: Detail) -> String {
+    pub fn to_text(&self, detail: Detail) -> String {
         let peers = (0..self.nodes.len()).map(Peer::Node).chain((0..self.clients).map(Peer::Client));
         let width = peers.map(|p| self.name(p).chars().count()).max().unwrap_or(0);
         let mut teller = Teller {
@@ -55,6 +55,10 @@ impl Trace {
         );
         [&teller.out[..calm], &rest[..first].concat(), &left_out, &rest[rest.len() - last..].concat()]
             .concat()
+    }
+    #[doc(hidden)]
+    pub fn tell(&self, detail: Detail) -> String {
+        self.to_text(detail)
     }
 }
 

@@ -10,11 +10,11 @@ mod sampler;
 use crate::engine::{Answer, Engine, Facts, Input, Outcome, ROWS, catch_quietly};
 use crate::eval::{Closed, Items, closed, steps};
 use crate::interp::Interp;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::BEGIN_MS;
 use crate::world::sizes::layout;
 use crate::world::system::plain;
-use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
+use anabranch_core::node::{Ids, Layout, NodePosition, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::query::body_vars;
 use anabranch_lang::ir::{Literal, Pattern, Protocol, RelId, RoleId, Rule, RuleId};
@@ -181,7 +181,7 @@ impl Validator<'_> {
             if trial >= TRIALS && firings.values().all(|n| *n >= FIRINGS) {
                 break;
             }
-            let mut dice = Dice::part(seed, trial as u64);
+            let mut dice = Rng::part(seed, trial as u64);
             sampler.choose_values(&mut dice);
             let watched = firings.keys().copied().collect();
             // The evaluator panics on values that fit no declared type, which a random state may hold.
@@ -211,7 +211,7 @@ impl Validator<'_> {
         for param in &protocol.params {
             params.entry(param.name.clone()).or_insert_with(|| closed::usual(&param.ty, protocol));
         }
-        let seat = Seat { role: version.role.0 as u16, instance, partition: 0 };
+        let seat = NodePosition { role: version.role.0 as u16, instance, partition: 0 };
         let setup = Setup { ids: Ids::Hashed, ..Setup::first(self.layout.clone(), seat) };
         let mut node = Interp::new(protocol.clone(), leaves.clone(), &setup, &params);
         node.bound(ROWS);
@@ -220,7 +220,7 @@ impl Validator<'_> {
     }
 
     /// Runs both versions for a few ticks from one state.
-    fn trial(&self, sampler: &Sampler<'_>, watched: BTreeSet<RuleId>, dice: &mut Dice) -> Trial {
+    fn trial(&self, sampler: &Sampler<'_>, watched: BTreeSet<RuleId>, dice: &mut Rng) -> Trial {
         let [before, after] = &self.versions;
         let instances = self.layout.roles[before.role.index()].instances as usize;
         let (reading, instance) = (dice.below(READINGS as usize), dice.below(instances) as u32);

@@ -7,7 +7,7 @@ use crate::engine::{Facts, Row};
 use crate::eval::Items;
 use crate::eval::items::schema;
 use crate::eval::ty::{Ty, Width};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::{Constants, made_up_id};
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::id::Req;
@@ -76,7 +76,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// Chooses the values of the next trial.
-    pub fn choose_values(&mut self, dice: &mut Dice) {
+    pub fn choose_values(&mut self, dice: &mut Rng) {
         self.range = dice.within(1, 4);
         let least = i128::from(dice.percent(25));
         self.ints = (least..).take(self.range).collect();
@@ -84,7 +84,7 @@ impl<'a> Sampler<'a> {
         if dice.percent(50) {
             let (ints, texts) = (Vec::from_iter(&self.constants.ints), Vec::from_iter(&self.constants.strs));
             for _ in 0..dice.within(1, 3) {
-                let near = |dice: &mut Dice| dice.pick(&ints).saturating_add(*dice.pick(&[-1, 0, 0, 1]));
+                let near = |dice: &mut Rng| dice.pick(&ints).saturating_add(*dice.pick(&[-1, 0, 0, 1]));
                 self.ints.extend((!ints.is_empty()).then(|| near(dice)));
                 self.texts.extend((!texts.is_empty()).then(|| dice.pick(&texts).to_string()));
             }
@@ -92,7 +92,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// Rows for the role's tables and variables.
-    pub fn state(&self, dice: &mut Dice) -> Facts {
+    pub fn state(&self, dice: &mut Rng) -> Facts {
         let mut state = Facts::new();
         for rel in self.relations.keys().filter(|rel| self.protocol.relation(**rel).is_table()) {
             if dice.percent(if self.focus.contains(rel) { 75 } else { 30 }) {
@@ -103,7 +103,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// The inputs of a tick. They include derived events, and new rows of tables, as if other rules had derived them.
-    pub fn inputs(&self, state: &Facts, dice: &mut Dice) -> Facts {
+    pub fn inputs(&self, state: &Facts, dice: &mut Rng) -> Facts {
         let mut inputs = Facts::new();
         for rel in self.relations.keys() {
             let percent = match (self.focus.contains(rel), self.protocol.relation(*rel).is_table()) {
@@ -120,7 +120,7 @@ impl<'a> Sampler<'a> {
     }
 
     /// Some rows whose keys differ from each other, and from those of the `stored` rows.
-    fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, dice: &mut Dice) -> BTreeSet<Row> {
+    fn rows(&self, rel: RelId, stored: &BTreeSet<Row>, dice: &mut Rng) -> BTreeSet<Row> {
         let columns = &self.relations[&rel];
         let relation = self.protocol.relation(rel);
         // A client sends one list of arguments with each `Req`.
@@ -136,8 +136,8 @@ impl<'a> Sampler<'a> {
         rows
     }
 
-    fn value(&self, schema: &Schema, dice: &mut Dice) -> Value {
-        let fields = |fields: &[(String, Schema)], dice: &mut Dice| {
+    fn value(&self, schema: &Schema, dice: &mut Rng) -> Value {
+        let fields = |fields: &[(String, Schema)], dice: &mut Rng| {
             Vec::from_iter(fields.iter().map(|(_, field)| self.value(field, dice)))
         };
         match schema {

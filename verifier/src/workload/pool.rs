@@ -1,7 +1,7 @@
 //! Generates values of any schema from a small pool.
 
 use super::Constants;
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::{Bytes, Schema};
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::{Layout, instance_of, partition_of};
@@ -52,7 +52,7 @@ impl Pool {
     }
 
     /// A random subset of the pool. The requests of one run share it, so that their arguments collide.
-    pub fn some(&self, dice: &mut Dice) -> Pool {
+    pub fn some(&self, dice: &mut Rng) -> Pool {
         let (ints, strs) = (dice.within(3, 8), dice.within(2, 5));
         Pool {
             ints: few(&self.ints, ints, dice),
@@ -65,18 +65,20 @@ impl Pool {
     }
 
     /// An even smaller subset: a few strings, and the smallest non-negative numbers.
-    pub fn narrow(&self, dice: &mut Dice) -> Pool {
+    pub fn narrow(&self, dice: &mut Rng) -> Pool {
         let ints = self.ints.iter().copied().filter(|n| *n >= 0).take(dice.within(2, 4)).collect();
         Pool { ints, strs: few(&self.strs, dice.within(2, 4), dice), shares_bytes: true, ..self.clone() }
     }
 
     /// Generates a value. Byte strings that are not shared contain `number`, the request's number, so that they are
     /// distinguishable. One in ten begins with `no`, for applications that refuse such values.
-    pub fn draw(&self, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
+    pub fn generate(&self, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
         match schema {
             Schema::Unit => Value::Unit,
-            Schema::Tuple(items) => Value::tuple(items.iter().map(|s| self.draw(s, dice, number))),
-            Schema::Struct(_, fields) => Value::tuple(fields.iter().map(|(_, s)| self.draw(s, dice, number))),
+            Schema::Tuple(items) => Value::tuple(items.iter().map(|s| self.generate(s, dice, number))),
+            Schema::Struct(_, fields) => {
+                Value::tuple(fields.iter().map(|(_, s)| self.generate(s, dice, number)))
+            }
             Schema::Bool => Value::Bool(dice.percent(50)),
             Schema::Int { signed, bits } => {
                 let fit: Vec<i128> = self.ints.iter().copied().filter(|n| fits(*n, *signed, *bits)).collect();
@@ -103,7 +105,7 @@ impl Pool {
             Schema::Id => made_up_id(dice.below(4)),
             Schema::Req => Value::Req(Req { session: 1, number: dice.below(4) as u64 }),
             Schema::Option(_) if dice.percent(30) => Value::Option(None),
-            Schema::Option(inner) => Value::Option(Some(Box::new(self.draw(inner, dice, number)))),
+            Schema::Option(inner) => Value::Option(Some(Box::new(self.generate(inner, dice, number)))),
             Schema::List(inner) => {
                 let mut len = dice.below(3);
                 // Rules may compare its length with a constant.
@@ -111,24 +113,28 @@ impl Pool {
                 if len == 2 && !longer.is_empty() && dice.percent(30) {
                     len = **dice.pick(&longer) as usize;
                 }
-                Value::List((0..len).map(|_| self.draw(inner, dice, number)).collect())
+                Value::List((0..len).map(|_| self.generate(inner, dice, number)).collect())
             }
             Schema::Enum(_, variants) if variants.is_empty() => Value::Unit,
             Schema::Enum(_, variants) => {
                 let index = dice.below(variants.len());
                 let (name, fields) = &variants[index];
-                let items = fields.iter().map(|(_, s)| self.draw(s, dice, number)).collect();
+                let items = fields.iter().map(|(_, s)| self.generate(s, dice, number)).collect();
                 Value::Variant(index as u32, name.as_str().into(), items)
             }
         }
     }
+    #[doc(hidden)]
+    pub fn draw(&self, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
+        self.generate(schema, dice, number)
+    }
 
     /// At most `most` distinct values of a schema, for exhaustive searches. The result is deterministic.
     pub fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {
-        let mut dice = Dice::new(most as u64);
+        let mut dice = Rng::new(most as u64);
         let mut out: Vec<Value> = Vec::new();
         for number in 0..8 * most as u32 {
-            let value = self.draw(schema, &mut dice, number);
+            let value = self.generate(schema, &mut dice, number);
             if out.len() < most && !out.contains(&value) {
                 out.push(value);
             }
@@ -193,7 +199,7 @@ fn once<X: Ord>(mut all: Vec<X>) -> Vec<X> {
 }
 
 /// Picks up to `n` items at random, without replacement.
-fn few<X: Clone>(all: &[X], n: usize, dice: &mut Dice) -> Vec<X> {
+fn few<X: Clone>(all: &[X], n: usize, dice: &mut Rng) -> Vec<X> {
     let mut rest: Vec<&X> = all.iter().collect();
     let take = n.min(rest.len());
     (0..take).map(|_| rest.swap_remove(dice.below(rest.len())).clone()).collect()
@@ -246,7 +252,7 @@ mod tests {
         );
         assert!(all.iter().any(|v| matches!(v, Value::Variant(_, name, _) if &**name == "Get")));
         let pair = shape::column(&ask.columns[4], &program, &constants);
-        assert!(matches!(pool.draw(&pair, &mut Dice::new(1), 0), Value::Tuple(items) if items.len() == 2));
+        assert!(matches!(pool.generate(&pair, &mut Rng::new(1), 0), Value::Tuple(items) if items.len() == 2));
     }
 
     #[test]

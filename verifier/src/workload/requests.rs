@@ -7,7 +7,7 @@
 
 use super::pool::fits;
 use super::{Constants, Pool, shape};
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::Schema;
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
@@ -69,7 +69,7 @@ pub struct After {
 
 /// A generated request, ready for a client to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Asked {
+pub struct GeneratedRequest {
     /// The kind of request, as an index among all requests.
     pub request: usize,
     /// The arguments. Those named in `after` are fallbacks, for the case that there is no such response.
@@ -77,6 +77,8 @@ pub struct Asked {
     /// The arguments to take from an earlier response.
     pub after: Option<After>,
 }
+#[doc(hidden)]
+pub use self::GeneratedRequest as Asked;
 
 impl Request {
     fn new(name: &str, args: Vec<(String, Schema)>, reply: Vec<(String, Schema)>) -> Request {
@@ -329,7 +331,7 @@ pub struct Requests {
     sources: Arc<[Vec<(usize, usize, usize)>]>,
     /// Whether responses are usually reused even if only their schema fits, such as a revision for an argument `base`.
     pub eager: bool,
-    /// The seed of the few values, if [`Requests::about_few`] was called.
+    /// The seed of the few values, if [`Requests::with_few_values`] was called.
     subjects: Option<u64>,
 }
 
@@ -353,7 +355,7 @@ impl Requests {
     }
 
     /// A generator for one run: it has a subset of the values, so that requests conflict, and a random mix of requests.
-    pub fn some(&self, dice: &mut Dice) -> Requests {
+    pub fn some(&self, dice: &mut Rng) -> Requests {
         let mut weights: Vec<usize> =
             self.all.iter().map(|_| [0, 1, 1, 1, 2, 2, 4, 8][dice.below(8)]).collect();
         // If a request is enabled, also enable the requests whose responses it needs.
@@ -373,29 +375,33 @@ impl Requests {
 
     /// Restricts all arguments of one name to between one and three values, which change slowly. Requests then agree in
     /// several arguments at once, as the successive steps of one order or lease do.
-    pub fn about_few(self, dice: &mut Dice) -> Requests {
+    pub fn with_few_values(self, dice: &mut Rng) -> Requests {
         Requests { subjects: Some(dice.word()), ..self }
     }
+    #[doc(hidden)]
+    pub fn about_few(self, dice: &mut Rng) -> Requests {
+        self.with_few_values(dice)
+    }
 
-    fn argument(&self, name: &str, schema: &Schema, dice: &mut Dice, number: u32) -> Value {
+    fn argument(&self, name: &str, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
         match (self.subjects, schema) {
             (Some(seed), Schema::Int { .. } | Schema::Str | Schema::Bytes) if dice.percent(90) => {
-                let mut named = Dice::part(seed, Value::str(name).route().into());
+                let mut named = Rng::part(seed, Value::str(name).route().into());
                 let (values, lasts) = (named.within(1, 3), *named.pick(&[20, u32::MAX]));
                 let which = u64::from(number / lasts) + dice.below(values) as u64;
-                self.pool.draw(schema, &mut Dice::part(named.word(), which), which as u32)
+                self.pool.generate(schema, &mut Rng::part(named.word(), which), which as u32)
             }
-            _ => self.pool.draw(schema, dice, number),
+            _ => self.pool.generate(schema, dice, number),
         }
     }
 
     /// A generator without the program's constants, and with so few values that any two arguments are often equal.
-    pub fn narrow(&self, dice: &mut Dice) -> Requests {
+    pub fn narrow(&self, dice: &mut Rng) -> Requests {
         Requests { pool: self.pool.narrow(dice), constants: Arc::default(), ..self.clone() }
     }
 
     /// A random number or string of the given schema that the program mentions.
-    pub fn constant(&self, schema: &Schema, dice: &mut Dice) -> Option<Value> {
+    pub fn constant(&self, schema: &Schema, dice: &mut Rng) -> Option<Value> {
         let all = self.constants_of(schema);
         (!all.is_empty()).then(|| dice.pick(&all).clone())
     }
@@ -419,7 +425,7 @@ impl Requests {
 
     /// A random pause between requests, in milliseconds: zero, or such that one of the program's time spans ends after
     /// one or two pauses.
-    pub fn pause(&self, dice: &mut Dice) -> u64 {
+    pub fn pause(&self, dice: &mut Rng) -> u64 {
         let spans = self.constants.spans();
         if spans.is_empty() || dice.percent(35) {
             return 0;
@@ -453,7 +459,7 @@ impl Requests {
     ///
     /// # Panics
     /// If there are no requests.
-    pub fn draw(&self, dice: &mut Dice, number: u32) -> Asked {
+    pub fn generate(&self, dice: &mut Rng, number: u32) -> GeneratedRequest {
         let mut at = dice.below(self.weights.iter().sum());
         let chosen = self.weights.iter().position(|w| match at.checked_sub(*w) {
             Some(rest) => {
@@ -464,13 +470,17 @@ impl Requests {
         });
         self.one(chosen.expect("the number drawn is below the sum"), dice, number)
     }
+    #[doc(hidden)]
+    pub fn draw(&self, dice: &mut Rng, number: u32) -> GeneratedRequest {
+        self.generate(dice, number)
+    }
 
     /// Generates a request of the kind `request`. `number` is its position in the run.
-    pub fn one(&self, request: usize, dice: &mut Dice, number: u32) -> Asked {
+    pub fn one(&self, request: usize, dice: &mut Rng, number: u32) -> GeneratedRequest {
         let mut args: Vec<Value> =
             self.all[request].args.iter().map(|(name, s)| self.argument(name, s, dice, number)).collect();
         self.shorten(request, &mut args);
-        Asked { request, args, after: self.after(request, dice) }
+        GeneratedRequest { request, args, after: self.after(request, dice) }
     }
 
     /// Reduces arguments that bound a range. A limit such as `if seats <= 10_000` is a constant too, and a run with
@@ -485,7 +495,7 @@ impl Requests {
         }
     }
 
-    fn after(&self, request: usize, dice: &mut Dice) -> Option<After> {
+    fn after(&self, request: usize, dice: &mut Rng) -> Option<After> {
         let sources = &self.sources[request];
         let best = sources.iter().map(|(_, _, most)| *most).max()?;
         if !dice.percent([0, if self.eager { 90 } else { 25 }, 80, 80, 90][best]) {
@@ -530,7 +540,7 @@ impl Requests {
     }
 
     /// If this response has no part specifically for an argument, usually fills the argument from another response.
-    fn also(&self, request: usize, arg: usize, after: &mut After, dice: &mut Dice) {
+    fn also(&self, request: usize, arg: usize, after: &mut After, dice: &mut Rng) {
         let (args, parts) = (&self.all[request].args, &self.all[after.request].parts);
         let (name, schema) = &args[arg];
         if parts.iter().any(|part| part.name == *name && part.is_meant_for(name, schema)) {
@@ -585,7 +595,7 @@ mod tests {
         let requests = Requests::new(vec![request], &Constants::default(), Arc::new(Layout::of(&[1])));
         let id = Value::Id(anabranch_core::id::Id { route: 0, node: 7, serial: 9 });
         let parent = |number| {
-            let mut ask = requests.draw(&mut Dice::part(1, number), 0);
+            let mut ask = requests.generate(&mut Rng::part(1, number), 0);
             ask.after?.fill(
                 &requests.all,
                 &requests.all[ask.request].args,
@@ -605,12 +615,13 @@ mod tests {
         let all = vec![Request::new("reserve", args.to_vec(), vec![])];
         let any = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[8])));
         let repeats = |requests: Requests, seed: u64| {
-            let mut dice = Dice::new(seed);
-            let drawn: Vec<Asked> = (0..10).map(|number| requests.draw(&mut dice, number)).collect();
+            let mut dice = Rng::new(seed);
+            let drawn: Vec<GeneratedRequest> =
+                (0..10).map(|number| requests.generate(&mut dice, number)).collect();
             drawn.windows(2).filter(|pair| pair[0] == pair[1]).count()
         };
         let few: usize =
-            (0..100).map(|seed| repeats(any.clone().about_few(&mut Dice::new(seed)), seed)).sum();
+            (0..100).map(|seed| repeats(any.clone().with_few_values(&mut Rng::new(seed)), seed)).sum();
         let others: usize = (0..100).map(|seed| repeats(any.clone(), seed)).sum();
         assert!(few > 100 && others < 10, "{few} and {others} of 900");
     }
@@ -624,7 +635,7 @@ mod tests {
         let requests =
             Requests::new(Request::of_source(&program, &constants), &constants, Arc::new(Layout::of(&[1])));
         let large =
-            |i: usize| (0..100).any(|n| requests.draw(&mut Dice::part(1, n), 0).args[i] > Value::Int(100));
+            |i: usize| (0..100).any(|n| requests.generate(&mut Rng::part(1, n), 0).args[i] > Value::Int(100));
         assert!(large(0) && !large(1));
     }
 
@@ -642,7 +653,7 @@ mod tests {
             let all = vec![Request::new("issue", vec![], given), Request::new("redeem", wanted, vec![])];
             let requests = Requests::new(all, &Constants::default(), Arc::new(Layout::of(&[1])));
             let together = |number: &u64| {
-                let mut ask = requests.one(1, &mut Dice::part(1, *number), 0);
+                let mut ask = requests.one(1, &mut Rng::part(1, *number), 0);
                 let answers = [(vec![], values.clone())].into_iter();
                 ask.after.is_some_and(|after| {
                     after.fill(&requests.all, &requests.all[ask.request].args, &mut ask.args, answers)
@@ -667,7 +678,7 @@ mod tests {
         let reply = vec![Value::List([pair(10, 1), pair(11, 2)].into())];
         let (mut whole, mut drawn) = (0, 0);
         for number in 0..2000 {
-            let mut ask = requests.draw(&mut Dice::part(1, number), number as u32);
+            let mut ask = requests.generate(&mut Rng::part(1, number), number as u32);
             let Some(after) = &ask.after else { continue };
             if ask.request != 2 {
                 continue;

@@ -1,6 +1,6 @@
 //! Texts that differ only in case or in surrounding spaces. They tell whether rules normalise a text before they use it.
 
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::Schema;
 
 /// Whether values of a schema may contain a text.
@@ -18,7 +18,7 @@ pub(crate) fn has_text(schema: &Schema) -> bool {
 }
 
 /// A text as it is, in the other case, or with a space before or after it.
-pub(crate) fn respelled(text: &str, dice: &mut Dice) -> String {
+pub(crate) fn respelled(text: &str, dice: &mut Rng) -> String {
     match dice.below(5) {
         0 => format!(" {text}"),
         1 => format!("{text} "),

@@ -1,7 +1,7 @@
 //! Client requests, whose arguments may contain parts of earlier responses.
 
 use super::intern::Facts;
-use super::state::Asking;
+use super::state::ClientState;
 use super::{Call, System, World};
 use crate::eval::symbol::symbol;
 use anabranch_core::value::Value;
@@ -154,7 +154,7 @@ fn first_id(values: &[Value]) -> Option<&Value> {
 
 impl World {
     /// The receiving node and the fact of a client's current request, or `None` if the client has finished.
-    pub(crate) fn asked(&mut self, client: usize, asking: &Asking) -> Option<(u32, u32)> {
+    pub(crate) fn asked(&mut self, client: usize, asking: &ClientState) -> Option<(u32, u32)> {
         let ask = self.calls[client].get(asking.op as usize)?;
         if ask.fixed.is_some() {
             return ask.fixed;

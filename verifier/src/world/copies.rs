@@ -1,14 +1,14 @@
 //! Adds derivation counts to the messages of an engine that only reports how many copies it sent.
 
 use crate::engine::{Engine, Facts, Input, Outcome};
-use crate::interp::Onlooker;
+use crate::interp::DerivationCounter;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 
 /// An engine, with an observer that counts the derivations of its messages.
 pub(super) struct Counted {
     pub engine: Box<dyn Engine>,
-    pub onlooker: Onlooker,
+    pub onlooker: DerivationCounter,
     pub incarnation: u64,
     pub tick: u64,
 }

@@ -11,12 +11,14 @@ use std::collections::BTreeMap;
 
 /// A response to a client.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-pub struct Given {
+pub struct Response {
     /// Whether the response is a refusal.
     pub refused: bool,
     /// The columns of the reply, or the error.
     pub values: Vec<Value>,
 }
+#[doc(hidden)]
+pub use self::Response as Given;
 
 /// One operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]
@@ -82,7 +84,7 @@ impl World {
         self.histories.get(number)
     }
     /// The response to an operation, if it has one.
-    pub fn given(&self, operation: &Operation) -> Option<&Given> {
+    pub fn given(&self, operation: &Operation) -> Option<&Response> {
         operation.told.map(|(answer, _)| self.answers.get(answer))
     }
 

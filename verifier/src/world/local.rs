@@ -6,12 +6,12 @@
 
 use super::intern::{Facts, Interner, mix};
 use super::state::Flight;
-use super::{Given, Message, System, World, flow};
+use super::{Message, Response, System, World, flow};
 use crate::draw::DRAWS;
 use crate::engine::{Answer, Engine, Facts as Rows, Input, Outcome, Row};
 use crate::eval::steps;
 use crate::property::Properties;
-use anabranch_core::node::{Seat, TickArgs};
+use anabranch_core::node::{NodePosition, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use rustc_hash::FxHashMap;
@@ -140,7 +140,7 @@ pub(crate) struct Locals {
 }
 
 impl Locals {
-    pub fn new(system: &System, seats: &[Seat]) -> Locals {
+    pub fn new(system: &System, seats: &[NodePosition]) -> Locals {
         let p = &system.protocol;
         let roles = || (0..p.roles.len() as u32).map(RoleId);
         Locals {
@@ -484,8 +484,8 @@ impl World {
             }
             let (client, attempt) = (client as u32, attempt as u32);
             let given = match &answered.answer {
-                Answer::Reply(row) => Given { refused: false, values: row.clone() },
-                Answer::Refuse(error) => Given { refused: true, values: vec![error.clone()] },
+                Answer::Reply(row) => Response { refused: false, values: row.clone() },
+                Answer::Refuse(error) => Response { refused: true, values: vec![error.clone()] },
                 Answer::Redirect(to) => {
                     out.redirected.push((client, attempt, *to));
                     continue;

@@ -59,15 +59,17 @@ mod story;
 pub mod system;
 mod trace;
 
+#[doc(hidden)]
+pub use self::Response as Given;
 pub use ask::told;
-pub use history::{Given, History, Operation};
+pub use history::{History, Operation, Response};
 pub use moves::{Move, Moved};
 pub(crate) use outside::is_effect;
 pub use state::State;
 pub use system::{Call, Scope, System};
 
 use crate::property::{NodeState, Properties, Violation};
-use anabranch_core::node::{NodeIndex, Seat};
+use anabranch_core::node::{NodeIndex, NodePosition};
 use anabranch_lang::ir::RoleId;
 use ask::Ask;
 use history::Histories;
@@ -86,10 +88,10 @@ pub struct World {
     /// The clients, faults and bounds of the search.
     pub scope: Scope,
     /// The nodes, by dense index.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<NodePosition>,
     pub(crate) facts: Facts,
     pub(crate) messages: Interner<Message>,
-    pub(crate) answers: Interner<Given>,
+    pub(crate) answers: Interner<Response>,
     pub(crate) locals: Locals,
     pub(crate) histories: Histories,
     /// The index of each client's first operation in a history.
@@ -133,7 +135,7 @@ impl World {
         }
         sizes::have_timers(&[&system.protocol], &scope.limits)?;
         let layout = system.layout.clone();
-        let seats: Vec<Seat> = (0..layout.nodes()).map_while(|i| layout.seat(NodeIndex(i))).collect();
+        let seats: Vec<NodePosition> = (0..layout.nodes()).map_while(|i| layout.seat(NodeIndex(i))).collect();
         let (facts, locals) = (Facts::new(&system), Locals::new(&system, &seats));
         let fates = system.fates(&seats);
         let mut world = World {

@@ -2,9 +2,9 @@
 
 use super::local::{Given2, Step, TickOut};
 use super::outside::WAYS;
-use super::state::{Asking, Flight, State};
+use super::state::{ClientState, Flight, State};
 use super::{World, system::Scope};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::BEGIN_MS;
 use anabranch_core::node::instance_of;
 use anabranch_core::value::Value;
@@ -84,7 +84,7 @@ impl World {
     pub fn quiet(&mut self, state: &State) -> bool {
         let unhurried = self.scope.unhurried;
         let idle = state.net.iter().all(|f| f.risk || unhurried && self.unheard(state, *f));
-        let settled = |(c, a): (usize, &Asking)| unhurried || !a.doubt || self.finished(c, a.op);
+        let settled = |(c, a): (usize, &ClientState)| unhurried || !a.doubt || self.finished(c, a.op);
         idle && state.clients.iter().enumerate().all(settled)
             && (0..state.locals.len()).all(|n| !self.restless(state.locals[n]))
     }
@@ -179,11 +179,11 @@ impl World {
 
     /// Like [`World::moves`], for a random run, which makes only one move. If a node has many inputs, only a sample is
     /// offered. If a node has a mandatory input, the sample includes one.
-    pub(crate) fn some_moves(&mut self, state: &State, dice: &mut Dice, out: &mut Vec<Move>) {
+    pub(crate) fn some_moves(&mut self, state: &State, dice: &mut Rng, out: &mut Vec<Move>) {
         self.offer(state, Some(dice), out);
     }
 
-    fn offer(&mut self, state: &State, mut dice: Option<&mut Dice>, out: &mut Vec<Move>) {
+    fn offer(&mut self, state: &State, mut dice: Option<&mut Rng>, out: &mut Vec<Move>) {
         out.clear();
         let quiet = self.quiet(state);
         let Scope { together, crashes, .. } = self.scope;
@@ -646,7 +646,7 @@ impl World {
     }
 
     /// Whether the client has made a later attempt at the same operation.
-    fn is_superseded(&self, asking: &Asking, attempt: u32) -> bool {
+    fn is_superseded(&self, asking: &ClientState, attempt: u32) -> bool {
         let Some(Value::Req(req)) = self.facts.get(asking.fact).row.first() else { return false };
         let last = req.number as u32 - 1;
         attempt < last && self.op_of(attempt) == self.op_of(last)
@@ -837,6 +837,6 @@ fn count_subsets(n: usize, most: usize) -> usize {
     sizes.fold(0, usize::saturating_add)
 }
 
-fn sample<T>(mut all: Vec<T>, dice: &mut Dice) -> Vec<T> {
+fn sample<T>(mut all: Vec<T>, dice: &mut Rng) -> Vec<T> {
     (0..all.len().min(SAMPLE)).map(|_| all.swap_remove(dice.below(all.len()))).collect()
 }

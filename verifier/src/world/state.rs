@@ -12,7 +12,7 @@ pub struct Flight {
 
 /// The state of a client.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Asking {
+pub struct ClientState {
     /// The index of the current operation. Equals the number of operations once the client has finished.
     pub(crate) op: u32,
     /// Bit set of the nodes that have received the request in their current incarnation.
@@ -26,6 +26,8 @@ pub struct Asking {
     /// The earlier responses that later requests use, as pairs of operation and interned response.
     pub(crate) told: Vec<(u32, u32)>,
 }
+#[doc(hidden)]
+pub use self::ClientState as Asking;
 
 /// A global state of the model: nodes, network and clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -34,7 +36,7 @@ pub struct State {
     pub(crate) locals: Vec<u32>,
     /// The messages in flight, sorted.
     pub(crate) net: Vec<Flight>,
-    pub(crate) clients: Vec<Asking>,
+    pub(crate) clients: Vec<ClientState>,
     pub(crate) crashes: u32,
     pub(crate) firings: u32,
     /// How often the clock has advanced.
@@ -99,7 +101,7 @@ impl World {
     pub fn first(&mut self) -> State {
         let locals = (0..self.seats.len()).map(|node| self.fresh(node)).collect();
         let spent = vec![0; self.scope.limits.len()];
-        let waiting = Asking { op: 0, taken: 0, doubt: false, repeats: 0, fact: 0, told: Vec::new() };
+        let waiting = ClientState { op: 0, taken: 0, doubt: false, repeats: 0, fact: 0, told: Vec::new() };
         let clients = vec![waiting; self.calls.len()];
         let mut state = State {
             locals,

@@ -55,7 +55,7 @@ impl World {
     }
 
     /// Describes `moves` step by step, starting from the initial state.
-    pub fn story(&mut self, moves: &[Move]) -> String {
+    pub fn describe_moves(&mut self, moves: &[Move]) -> String {
         let mut out = String::new();
         let mut state = self.first();
         for (i, chosen) in moves.iter().enumerate() {
@@ -150,5 +150,9 @@ impl World {
             }
         }
         out
+    }
+    #[doc(hidden)]
+    pub fn story(&mut self, moves: &[Move]) -> String {
+        self.describe_moves(moves)
     }
 }

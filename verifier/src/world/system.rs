@@ -6,18 +6,18 @@ use super::intern::Facts;
 use super::outside::Results;
 use crate::compiled::Compiled;
 use crate::engine::Engine;
-use crate::eval::symbol::PARTING;
+use crate::eval::symbol::IGNORED_ROUTE_BITS;
 use crate::eval::{Closed, Items};
 use crate::exec::{Exec, Fired};
-use crate::interp::{Interp, Onlooker};
+use crate::interp::{DerivationCounter, Interp};
 use crate::property::Properties;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::routing;
 use crate::workload::{Constants, Pool};
 use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
-use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup, instance_of};
+use anabranch_core::node::{self, Env, Ids, Layout, Leaves, NodePosition, Setup, instance_of};
 use anabranch_core::value::Value;
 use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::*;
@@ -54,7 +54,7 @@ pub struct System {
     pub breaks: Arc<std::sync::Mutex<BTreeSet<String>>>,
     /// The messages that may have several derivations in a tick, computed on demand.
     repeated: Arc<OnceLock<BTreeSet<RelId>>>,
-    /// The number of low bits of a route that are ignored when choosing a partition ([`PARTING`]).
+    /// The number of low bits of a route that are ignored when choosing a partition ([`IGNORED_ROUTE_BITS`]).
     pub(crate) parting: u32,
     /// Whether clients use alternative sessions, so that facts routed by a `Req`, or by an id generated for it, go to
     /// another partition.
@@ -267,7 +267,10 @@ impl System {
         let usual = protocol.params.iter().filter(|p| !known.contains_key(&p.name));
         let usual = usual.map(|p| (p.name.clone(), crate::eval::closed::usual(&p.ty, &protocol)));
         let given = usual.chain(given.clone()).collect();
-        System { parting: PARTING, ..System::evaluated(protocol, closed, given, layout, true).on_executor() }
+        System {
+            parting: IGNORED_ROUTE_BITS,
+            ..System::evaluated(protocol, closed, given, layout, true).on_executor()
+        }
     }
 
     /// Switches to the plan executor, which reports the firings of all rules, and lets two protocols generate the same
@@ -370,8 +373,8 @@ impl System {
             .map(|m| (u32::from(m.tag), m.columns.into_iter().map(|(_, schema)| schema).collect()))
             .collect();
         let results: Results = Arc::new(move |(rel, column), call, way| {
-            let mut dice = Dice::part(crate::draw::hash(&[call], 0), column as u64);
-            let mut draw = |way| pool.draw(&shapes[&rel.0][column], &mut dice, way);
+            let mut dice = Rng::part(crate::draw::hash(&[call], 0), column as u64);
+            let mut draw = |way| pool.generate(&shapes[&rel.0][column], &mut dice, way);
             // The second result should differ in kind from the first, such as `None` and `Some`, or another variant.
             let sort = |value: &Value| match value {
                 Value::Option(inner) => Value::Bool(inner.is_some()),
@@ -410,7 +413,7 @@ impl System {
     }
 
     /// Makes an arithmetic error halt its node. Comparisons do not use this, since the language defines that case.
-    pub fn insisting(self) -> System {
+    pub fn halting_on_arithmetic_errors(self) -> System {
         let maker = self.maker.clone();
         let maker: Maker = Arc::new(move |setup| {
             let mut engine = maker(setup);
@@ -419,10 +422,14 @@ impl System {
         });
         System { maker, ..self }
     }
+    #[doc(hidden)]
+    pub fn insisting(self) -> System {
+        self.halting_on_arithmetic_errors()
+    }
 
     /// Fails if a `require` does not hold. For a compiled protocol, the constructor checks this.
     pub(crate) fn meets_requirements(&self) -> Result<(), String> {
-        let seat = Seat { role: 0, instance: 0, partition: 0 };
+        let seat = NodePosition { role: 0, instance: 0, partition: 0 };
         let env = Env { layout: self.layout.clone(), seat, params: self.params.clone() };
         let fails = |e: &&Expr| self.leaves.eval(e.leaf.0, &[], &env) != Some(Value::Bool(true));
         self.protocol.requires.iter().find(fails).map_or(Ok(()), |e| {
@@ -456,7 +463,7 @@ impl System {
     }
 
     /// Creates the engine of a node in its first incarnation.
-    pub(crate) fn engine(&self, seat: Seat) -> Box<dyn Engine> {
+    pub(crate) fn engine(&self, seat: NodePosition) -> Box<dyn Engine> {
         let setup = Setup {
             params: self.params.clone(),
             ids: Ids::Seeded,
@@ -467,7 +474,7 @@ impl System {
             return engine;
         }
         let like = Interp::new(self.protocol.clone(), self.leaves.clone(), &setup, &self.params);
-        match Onlooker::new(&like, self.repeated()) {
+        match DerivationCounter::new(&like, self.repeated()) {
             Some(onlooker) => Box::new(Counted { engine, onlooker, incarnation: 1, tick: 0 }),
             None => engine,
         }
@@ -591,11 +598,11 @@ impl System {
     }
 
     /// For each node, the nodes that crash together with it: the parts of its instance that share fate.
-    pub(super) fn fates(&self, seats: &[Seat]) -> Vec<Vec<usize>> {
-        let role = |s: &Seat| self.protocol.role(RoleId(u32::from(s.role)));
-        let family = |s: &Seat| self.protocol.family(RoleId(u32::from(s.role)));
-        let group = |s: &Seat| {
-            let same = |t: &Seat| {
+    pub(super) fn fates(&self, seats: &[NodePosition]) -> Vec<Vec<usize>> {
+        let role = |s: &NodePosition| self.protocol.role(RoleId(u32::from(s.role)));
+        let family = |s: &NodePosition| self.protocol.family(RoleId(u32::from(s.role)));
+        let group = |s: &NodePosition| {
+            let same = |t: &NodePosition| {
                 t == s
                     || role(s).shares_fate
                         && role(t).shares_fate

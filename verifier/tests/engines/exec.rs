@@ -1,7 +1,7 @@
 //! Compares the plan executor with the interpreter on random inputs, for programs that each target one feature.
 
 use anabranch_core::id::Req;
-use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
+use anabranch_core::node::{Ids, Layout, NodePosition, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Protocol, RelationKind, RoleId};
 use anabranch_test_support::Rng;
@@ -43,7 +43,7 @@ fn compare(text: &str, seeds: u64) {
             ids: Ids::Hashed,
             ..Setup::first(
                 Arc::new(Layout::of(&vec![3; protocol.roles.len()])),
-                Seat { role: 0, instance: 1, partition: 0 },
+                NodePosition { role: 0, instance: 1, partition: 0 },
             )
         };
         let mut interp = Interp::new(protocol.clone(), closed.clone(), &setup, &defaults);

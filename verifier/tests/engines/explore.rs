@@ -93,7 +93,7 @@ fn counterexamples_become_traces() {
         |what: fn(&anabranch_verifier::trace::What) -> bool| trace.steps.iter().any(|s| what(&s.what));
     assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Crash { .. })));
     assert!(tells(|w| matches!(w, anabranch_verifier::trace::What::Return { .. })));
-    assert!(world.story(&found.moves).contains("crashes"));
+    assert!(world.describe_moves(&found.moves).contains("crashes"));
 }
 
 /// Random programs, with two nodes of one role that exchange messages, and two clients. Every reduction must find the
@@ -156,14 +156,14 @@ fn reductions_lose_nothing() {
 /// skipped.
 fn calls(system: &System, seed: u64) -> Vec<Call> {
     use anabranch_lang::ir::RelationKind;
-    let mut dice = anabranch_verifier::random::Dice::part(seed, 7);
+    let mut dice = anabranch_verifier::random::Rng::part(seed, 7);
     let mut calls = Vec::new();
     for _ in 0..2 {
         for relation in &system.protocol.relations {
             if !matches!(relation.kind, RelationKind::Request(_)) || calls.len() >= 3 {
                 continue;
             }
-            let value = |ty: &str, dice: &mut anabranch_verifier::random::Dice| {
+            let value = |ty: &str, dice: &mut anabranch_verifier::random::Rng| {
                 Some(match ty.replace(' ', "").as_str() {
                     "u64" => Value::Int(dice.below(3) as i128),
                     "bool" => Value::Bool(dice.percent(50)),

@@ -1,10 +1,10 @@
-use anabranch_core::node::{Layout, Seat};
+use anabranch_core::node::{Layout, NodePosition};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::RelId;
 use anabranch_verifier::engine::Facts;
 use anabranch_verifier::eval::Closed;
 use anabranch_verifier::property::*;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ fn properties_of(text: &str) -> Properties {
     Properties::new(protocol, leaves, Arc::new(Layout::of(&[2, 1])), BTreeMap::new())
 }
 
-fn seats() -> Vec<Seat> {
-    let seat = |role, instance| Seat { role, instance, partition: 0 };
+fn seats() -> Vec<NodePosition> {
+    let seat = |role, instance| NodePosition { role, instance, partition: 0 };
     vec![seat(0, 0), seat(0, 1), seat(1, 0)]
 }
 
@@ -144,14 +144,14 @@ fn a_monitor_agrees_with_looking_at_everything() {
     let rels = [rel(&p, "t"), rel(&p, "s")];
     let mut begun = 0;
     for seed in 0..40 {
-        let mut dice = Dice::new(seed);
+        let mut dice = Rng::new(seed);
         let mut states = vec![Facts::new(), Facts::new(), Facts::new()];
         let mut monitor = Monitor::new(&p, seats());
         monitor.states_are(states.iter().enumerate());
         let mut last = names(&states, &p);
         for _ in 0..30 {
             let node = dice.below(3);
-            let int = |dice: &mut Dice| Value::Int(dice.below(3) as i128);
+            let int = |dice: &mut Rng| Value::Int(dice.below(3) as i128);
             let (rel, row) = match node {
                 2 => (rels[1], vec![int(&mut dice)]),
                 _ => (rels[0], vec![int(&mut dice), int(&mut dice)]),

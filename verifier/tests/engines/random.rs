@@ -14,7 +14,7 @@ fn programs_are_accepted() {
     for seed in 0..2000 {
         let text = program(seed).to_string();
         if let Err(refused) = Program::new(&text)
-            && refused.foreseen().is_none()
+            && refused.expected_code().is_none()
         {
             let first = || (0, format!("{refused}\n{text}"));
             codes.entry(refused.code.clone()).or_insert_with(first).0 += 1;

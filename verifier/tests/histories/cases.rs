@@ -1,9 +1,9 @@
 //! Checks the histories in `testdata/histories`, each of which has an expected verdict and a written justification.
 
 use anabranch_verifier::check::atomic::{Versions, read_atomic};
-use anabranch_verifier::check::linear::{self, Planted};
+use anabranch_verifier::check::linear::{self, InjectedBug};
 use anabranch_verifier::check::models::Builtin;
-use anabranch_verifier::check::serial::{self, Promise};
+use anabranch_verifier::check::serial::{self, Consistency};
 use anabranch_verifier::check::session::{self, Guarantee};
 use anabranch_verifier::check::{Budget, Verdict, commit};
 use anabranch_verifier::history::{History, edn, json, lanes};
@@ -63,7 +63,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn judge(case: &Case, injected: Option<Planted>) -> Verdict {
+fn judge(case: &Case, injected: Option<InjectedBug>) -> Verdict {
     let (check, by_value) = match case.check.strip_suffix(" by-value") {
         Some(check) => (check, Versions::ByValue),
         None => (case.check.as_str(), Versions::Inferred),
@@ -79,8 +79,8 @@ fn judge(case: &Case, injected: Option<Planted>) -> Verdict {
         return session::check(history, 10, &guarantees, by_value);
     }
     match check {
-        "serializable" => serial::check_with(history, Promise::Serializable, case.budget),
-        "strict" => serial::check_with(history, Promise::Strict, case.budget),
+        "serializable" => serial::check_with(history, Consistency::Serializable, case.budget),
+        "strict" => serial::check_with(history, Consistency::Strict, case.budget),
         "read-atomic" => read_atomic(history, by_value),
         "atomic-commit" => commit::atomic_commit(history),
         other => panic!("{}: no check {other}", case.name),
@@ -115,8 +115,12 @@ fn verdicts_are_as_argued() {
 #[test]
 fn injected_bugs_change_a_verdict() {
     let cases = cases();
-    let injected =
-        [Planted::NoRealTime, Planted::InfoIsFail, Planted::SplitByArguments, Planted::MemoryWithoutState];
+    let injected = [
+        InjectedBug::NoRealTime,
+        InjectedBug::InfoIsFail,
+        InjectedBug::SplitByArguments,
+        InjectedBug::MemoryWithoutState,
+    ];
     for fault in injected {
         let differ = |case: &&Case| judge(case, Some(fault)).word() != case.verdict;
         let noticed: Vec<&str> = cases.iter().filter(differ).map(|c| c.name.as_str()).collect();

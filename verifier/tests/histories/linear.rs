@@ -2,7 +2,7 @@
 
 use anabranch_core::value::Value;
 use anabranch_test_support::Rng;
-use anabranch_verifier::check::linear::{self, Planted};
+use anabranch_verifier::check::linear::{self, InjectedBug};
 use anabranch_verifier::check::models::{Builtin, Whole};
 use anabranch_verifier::check::{Budget, Model, Verdict};
 use anabranch_verifier::history::{History, Kind, Operation, Outcome, Recorder};
@@ -159,8 +159,12 @@ fn agrees_with_brute_force() {
 
 #[test]
 fn injected_bugs_disagree_with_brute_force() {
-    let bugs =
-        [Planted::NoRealTime, Planted::InfoIsFail, Planted::SplitByArguments, Planted::MemoryWithoutState];
+    let bugs = [
+        InjectedBug::NoRealTime,
+        InjectedBug::InfoIsFail,
+        InjectedBug::SplitByArguments,
+        InjectedBug::MemoryWithoutState,
+    ];
     for fault in bugs {
         let differ = |(model, _, history): &(Builtin, bool, History)| {
             let expected = brute_force(*model, history);

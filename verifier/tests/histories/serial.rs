@@ -4,7 +4,7 @@ use anabranch_core::value::Value;
 use anabranch_test_support::Rng;
 use anabranch_verifier::check::Verdict;
 use anabranch_verifier::check::atomic::{Versions, read_atomic};
-use anabranch_verifier::check::serial::{self, Promise};
+use anabranch_verifier::check::serial::{self, Consistency};
 use anabranch_verifier::check::txn::{Facts, Read};
 use anabranch_verifier::history::{History, Kind, Operation, Recorder};
 use std::collections::BTreeMap;
@@ -218,8 +218,8 @@ fn long_histories_are_decided() {
             };
         }
         let history = recorder.finish();
-        assert_eq!(serial::check(&history, Promise::Serializable), Verdict::Ok);
-        assert_eq!(serial::check(&history, Promise::Strict), Verdict::Ok);
+        assert_eq!(serial::check(&history, Consistency::Serializable), Verdict::Ok);
+        assert_eq!(serial::check(&history, Consistency::Strict), Verdict::Ok);
         assert_eq!(read_atomic(&history, Versions::Inferred), Verdict::Ok);
     }
 }
@@ -232,7 +232,7 @@ fn agrees_with_brute_force() {
         let lists = seed % 2 == 0;
         let history = history(&mut rng, lists, seed % 4);
         let ops = history.operations().unwrap();
-        for (promise, strict) in [(Promise::Serializable, false), (Promise::Strict, true)] {
+        for (promise, strict) in [(Consistency::Serializable, false), (Consistency::Strict, true)] {
             let verdict = serial::check(&history, promise);
             let expected = brute_force(lists, strict, &ops, 0, &State::new());
             let word = if expected { "ok" } else { "bad" };
@@ -240,7 +240,7 @@ fn agrees_with_brute_force() {
             counts[usize::from(lists) * 2 + usize::from(strict)][usize::from(expected)] += 1;
         }
         // Serializability implies read atomicity, but not the converse.
-        if serial::check(&history, Promise::Serializable).is_ok() {
+        if serial::check(&history, Consistency::Serializable).is_ok() {
             assert_eq!(read_atomic(&history, Versions::Inferred), Verdict::Ok, "seed {seed}");
         }
     }

@@ -73,7 +73,9 @@ impl Cx<'_> {
                             out.push((inbox_field(rel), quote!(::std::vec::Vec<#row>)));
                             if let InputKind::Timer { .. } = kind {
                                 let kind = match self.attached(rel) {
-                                    Some((table, ..)) if self.goes_for_good(table) && !self.jitters(rel) => {
+                                    Some((table, ..))
+                                        if self.deletions_are_final(table) && !self.jitters(rel) =>
+                                    {
                                         quote!(__core::store::timer::Line<#row>)
                                     }
                                     Some(_) => quote!(__core::store::timer::Queue<#row>),

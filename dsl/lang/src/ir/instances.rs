@@ -92,7 +92,7 @@ impl Protocol {
     /// Whether a role takes requests and its instances are unrelated: no key selects among them, they exchange no
     /// messages, no rule iterates over them, and no property compares them. Several instances would be separate
     /// services.
-    pub fn serves_alone(&self, role: RoleId) -> bool {
+    pub fn has_unrelated_instances(&self, role: RoleId) -> bool {
         let own = |other: RoleId| self.family(other) == self.family(role);
         let requests =
             self.relations.iter().filter(|r| r.role.is_some_and(own)).filter_map(|r| match &r.kind {
@@ -116,6 +116,10 @@ impl Protocol {
             && !listed
             && !self.has_peers(role)
             && !self.invariants.iter().any(compares)
+    }
+    #[doc(hidden)]
+    pub fn serves_alone(&self, role: RoleId) -> bool {
+        self.has_unrelated_instances(role)
     }
 
     /// Whether a message to another role carries an address of this role, so that several instances would interact

@@ -285,7 +285,7 @@ impl<'p> Scope<'p> {
             let address = self.p.roles.iter().any(|r| r.name == *ty);
             match method {
                 "index" => address,
-                "clone" => address || types::is_everybodys(self.p, ty),
+                "clone" => address || types::is_builtin(self.p, ty),
                 _ => false,
             }
         };

@@ -11,14 +11,14 @@ pub struct Item {
     /// Whether an empty line precedes it.
     pub gap: bool,
     /// Its kind and contents.
-    pub what: What,
+    pub what: ItemKind,
     /// The comments that follow it on its last line.
     pub trailing: Vec<Tok>,
 }
 
 /// The kind and contents of an item.
 #[derive(Debug)]
-pub enum What {
+pub enum ItemKind {
     /// A comment on its own line.
     Comment(Tok),
     /// All tokens up to and including `;`.
@@ -26,6 +26,8 @@ pub enum What {
     /// A block: the tokens before `{`, the comments after `{` on the same line, and the items inside.
     Block(Vec<Tok>, Vec<Tok>, Vec<Item>),
 }
+#[doc(hidden)]
+pub use self::ItemKind as What;
 
 /// Splits tokens into items. Their brackets must match.
 pub fn items(toks: &[Tok]) -> Vec<Item> {
@@ -36,20 +38,20 @@ pub fn items(toks: &[Tok]) -> Vec<Item> {
             let trailing = tok.newlines == 0 && !tok.text.contains('\n');
             match out.last_mut().filter(|_| trailing) {
                 Some(last) => last.trailing.push(tok.clone()),
-                None => out.push(item(tok, What::Comment(tok.clone()))),
+                None => out.push(item(tok, ItemKind::Comment(tok.clone()))),
             }
             at += 1;
             continue;
         }
         let (end, block) = statement(&toks[at..]);
         let what = match block {
-            None => What::Statement(toks[at..at + end].to_vec()),
+            None => ItemKind::Statement(toks[at..at + end].to_vec()),
             Some(open) => {
                 let mut inside = &toks[at + open + 1..at + end - 1];
                 let behind = inside.iter().take_while(|t| t.is_comment() && t.newlines == 0).count();
                 let opening = inside[..behind].to_vec();
                 inside = &inside[behind..];
-                What::Block(toks[at..at + open].to_vec(), opening, items(inside))
+                ItemKind::Block(toks[at..at + open].to_vec(), opening, items(inside))
             }
         };
         out.push(item(tok, what));
@@ -58,7 +60,7 @@ pub fn items(toks: &[Tok]) -> Vec<Item> {
     out
 }
 
-fn item(first: &Tok, what: What) -> Item {
+fn item(first: &Tok, what: ItemKind) -> Item {
     Item { gap: first.newlines > 1, what, trailing: Vec::new() }
 }
 

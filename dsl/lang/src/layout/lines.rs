@@ -1,6 +1,6 @@
 //! Lays out items in lines: four spaces per level, one statement per line, and long statements broken after commas.
 
-use super::items::{Item, What};
+use super::items::{Item, ItemKind};
 use super::space::spaces;
 use crate::token::lex::{Kind, Tok};
 
@@ -16,12 +16,12 @@ pub fn lay_out(items: &[Item], indent: usize, out: &mut String) {
             out.push('\n');
         }
         match &item.what {
-            What::Comment(comment) => {
+            ItemKind::Comment(comment) => {
                 pad(out, indent);
                 out.push_str(comment.text.trim_end());
             }
-            What::Statement(toks) => statement(toks, indent, out),
-            What::Block(header, opening, inside) => {
+            ItemKind::Statement(toks) => statement(toks, indent, out),
+            ItemKind::Block(header, opening, inside) => {
                 statement(header, indent, out);
                 out.push_str(if header.is_empty() { "{" } else { " {" });
                 comments(header, opening, indent, out);
@@ -37,7 +37,7 @@ pub fn lay_out(items: &[Item], indent: usize, out: &mut String) {
             }
         }
         let first = match &item.what {
-            What::Statement(toks) => &toks[..],
+            ItemKind::Statement(toks) => &toks[..],
             _ => &[],
         };
         comments(first, &item.trailing, indent, out);

@@ -45,7 +45,7 @@ impl Rules<'_> {
         self.errors.extend(to.iter().flatten().filter_map(like_an_aggregate));
         let (rel, (args, rest)) = (rel?, args?);
         let relation = &self.relations[rel.index()];
-        super::operators::suits(relation, head, self.role_names, role)
+        super::operators::check_operator(relation, head, self.role_names, role)
             .map_err(|e| self.errors.push(e))
             .ok()?;
         let arity = super::operators::arity(relation, head.verb);

@@ -57,7 +57,7 @@ pub fn describe(relation: &Relation) -> &'static str {
 }
 
 /// Checks that a head's keyword, operator and receiver are valid for its relation.
-pub fn suits(
+pub fn check_operator(
     relation: &Relation,
     head: &Head,
     role_names: &[String],

@@ -14,16 +14,18 @@ use std::collections::BTreeMap;
 use syn::parse::Parser;
 
 /// Types by name of variable.
-pub type Vars = BTreeMap<String, Told>;
+pub type Vars = BTreeMap<String, InferredType>;
 
 /// The inferred type of a variable.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct InferredType {
     /// The type as Rust tokens.
     pub ty: Tokens,
     /// How well it is known.
     pub known: Known,
 }
+#[doc(hidden)]
+pub use self::InferredType as Told;
 
 /// How well a type is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +91,9 @@ pub fn typed(protocol: &Protocol) -> Typed {
                 true if types.is_foreign(ty) => Known::Foreign,
                 true => Known::Sure,
             };
-            types.is_complete(ty).then(|| (name.clone(), Told { ty: Tokens(types.tokens(ty)), known }))
+            types
+                .is_complete(ty)
+                .then(|| (name.clone(), InferredType { ty: Tokens(types.tokens(ty)), known }))
         };
         vars.iter().filter_map(told).collect()
     };

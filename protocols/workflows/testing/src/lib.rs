@@ -23,13 +23,17 @@
 
 mod serial;
 
-pub use anabranch_verifier::random::Dice;
-pub use serial::{Did, Transaction, strictly_serializable};
+#[doc(hidden)]
+pub use self::Operation as Did;
+#[doc(hidden)]
+pub use self::Rng as Dice;
+pub use anabranch_verifier::random::Rng;
+pub use serial::{Operation, Transaction, strictly_serializable};
 
 use anabranch::core::node::{Layout, Protocol, RoleLayout};
 use anabranch::core::value::Value;
 use anabranch::{Data, kept};
-use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, found_at_once};
+use anabranch_verifier::sim::campaign::{AtEnd, Options, campaign, print_violation};
 use anabranch_verifier::sim::faults::Point;
 use anabranch_verifier::sim::{
     Call, End, Fault, FaultKind, Faults, Outcome, Plan, RunEnd, Shape, Tester, Vary, Workload,
@@ -141,33 +145,35 @@ const CHECK: &str = "told";
 type Check = fn(&Told<'_>) -> Result<(), String>;
 
 /// A campaign of simulations with two nodes and eight clients. Each simulation has its own faults.
-pub struct Worlds {
+pub struct Simulations {
     protocol: &'static dyn Protocol,
     workload: Workload,
     check: Check,
     requests: u32,
 }
+#[doc(hidden)]
+pub use self::Simulations as Worlds;
 
-impl Worlds {
+impl Simulations {
     /// Creates a campaign. `ask` generates the n-th request of a simulation. `check` returns an error if its history is
     /// wrong.
     pub fn new(
         functions: impl IntoIterator<Item = Definition>,
-        ask: impl Fn(&mut Dice, u32) -> Ask + Send + Sync + 'static,
+        ask: impl Fn(&mut Rng, u32) -> Ask + Send + Sync + 'static,
         check: Check,
-    ) -> Worlds {
+    ) -> Simulations {
         let protocol = protocol(functions);
-        let generator = move |dice: &mut Dice, number: u32| {
+        let generator = move |dice: &mut Rng, number: u32| {
             let Ask { request, args } = ask(dice, number);
             (request.to_string(), args)
         };
         let workload = Workload::of(protocol, Arc::new(layout()), Arc::new(generator));
-        Worlds { protocol, workload, check, requests: 40 }
+        Simulations { protocol, workload, check, requests: 40 }
     }
 
     /// Sets the number of requests per simulation (default 40). They are sent within the same simulated time.
-    pub fn requests(self, requests: u32) -> Worlds {
-        Worlds { requests, ..self }
+    pub fn requests(self, requests: u32) -> Simulations {
+        Simulations { requests, ..self }
     }
 
     /// Runs `worlds` simulations.
@@ -175,7 +181,7 @@ impl Worlds {
     /// # Panics
     /// If a simulation fails. The message lists its requests and responses.
     pub fn pass(self, worlds: u64) {
-        let report = campaign(&|| self.tester(), &self.workload, &self.options(worlds), &found_at_once)
+        let report = campaign(&|| self.tester(), &self.workload, &self.options(worlds), &print_violation)
             .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         if let Some(failure) = &report.failure {
             let help = match &*failure.violation.property {
@@ -208,7 +214,7 @@ impl Worlds {
     ///
     /// # Panics
     /// If a simulation fails.
-    pub fn die_at_every_step(self) -> usize {
+    pub fn crash_at_every_step(self) -> usize {
         let tester = self.tester().unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         let shape =
             Shape { clients: 1, requests: self.requests, faults: Faults::none(), ..self.options(1).shape };
@@ -253,6 +259,10 @@ impl Worlds {
         }
         assert!(worlds > 0, "nothing happened");
         worlds
+    }
+    #[doc(hidden)]
+    pub fn die_at_every_step(self) -> usize {
+        self.crash_at_every_step()
     }
 
     /// Runs up to `worlds` simulations, and asserts that the check finds an injected bug.

@@ -3,13 +3,13 @@
 use crate::Run;
 use anabranch::core::value::Value;
 use anabranch_verifier::check::Verdict;
-use anabranch_verifier::check::serial::{Promise, check};
+use anabranch_verifier::check::serial::{Consistency, check};
 use anabranch_verifier::history::{Event, History, Kind, Process};
 
 /// An operation on a row that holds an append-only list. Each value identifies its writer, and the list gives the write
 /// order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Did {
+pub enum Operation {
     /// Appends a value (second field) to a row (first field). The value must be unique within that row.
     Append(String, String),
     /// Reads a row, and finds these values.
@@ -21,13 +21,13 @@ pub enum Did {
 pub struct Transaction {
     asked_us: u64,
     told_us: Option<u64>,
-    steps: Vec<Did>,
+    steps: Vec<Operation>,
 }
 
 impl<A, R> Run<A, R> {
     /// Describes a transaction of this run. It took effect between the run's first request and its first result. If no
     /// client received a result, it took effect at any later time, or never.
-    pub fn did(&self, steps: Vec<Did>) -> Transaction {
+    pub fn did(&self, steps: Vec<Operation>) -> Transaction {
         Transaction { asked_us: self.asked_us, told_us: self.told_us, steps }
     }
 }
@@ -37,7 +37,7 @@ impl<A, R> Run<A, R> {
 /// # Errors
 /// If there is none. The message names the conflicting transactions.
 pub fn strictly_serializable(transactions: impl IntoIterator<Item = Transaction>) -> Result<(), String> {
-    match check(&history(transactions.into_iter().collect()), Promise::Strict) {
+    match check(&history(transactions.into_iter().collect()), Consistency::Strict) {
         Verdict::Ok => Ok(()),
         verdict => Err(verdict.to_string()),
     }
@@ -64,10 +64,12 @@ fn history(transactions: Vec<Transaction>) -> History {
     History { events: moments.into_iter().enumerate().map(event).collect() }
 }
 
-fn step(did: &Did) -> Value {
+fn step(did: &Operation) -> Value {
     match did {
-        Did::Append(row, value) => Value::tuple([Value::str("append"), Value::str(row), Value::str(value)]),
-        Did::Read(row, values) => {
+        Operation::Append(row, value) => {
+            Value::tuple([Value::str("append"), Value::str(row), Value::str(value)])
+        }
+        Operation::Read(row, values) => {
             let values = values.iter().map(|value| Value::str(value)).collect();
             Value::tuple([Value::str("r"), Value::str(row), Value::List(values)])
         }
@@ -78,16 +80,16 @@ fn step(did: &Did) -> Value {
 mod tests {
     use super::*;
 
-    fn txn(asked_us: u64, told_us: u64, steps: Vec<Did>) -> Transaction {
+    fn txn(asked_us: u64, told_us: u64, steps: Vec<Operation>) -> Transaction {
         Transaction { asked_us, told_us: Some(told_us), steps }
     }
-    fn append(row: &str, value: &str) -> Did {
-        Did::Append(row.into(), value.into())
+    fn append(row: &str, value: &str) -> Operation {
+        Operation::Append(row.into(), value.into())
     }
-    fn read(row: &str, values: &[&str]) -> Did {
-        Did::Read(row.into(), values.iter().map(|value| value.to_string()).collect())
+    fn read(row: &str, values: &[&str]) -> Operation {
+        Operation::Read(row.into(), values.iter().map(|value| value.to_string()).collect())
     }
-    fn both(value: &str) -> Vec<Did> {
+    fn both(value: &str) -> Vec<Operation> {
         vec![append("hotel", value), append("flight", value)]
     }
 

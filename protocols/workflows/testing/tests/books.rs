@@ -5,7 +5,7 @@ mod sold;
 
 // From here
 use anabranch_workflows::{Ctx, Workflow};
-use anabranch_workflows_testing::{Ask, Worlds};
+use anabranch_workflows_testing::{Ask, Simulations};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -29,7 +29,7 @@ fn kept(refunds: bool) -> i64 {
             }
         }
     };
-    Worlds::new([REFUSED.is(order)], |_, n| Ask::run(REFUSED, &format!("order-{n}"), 1200), |_| Ok(()))
+    Simulations::new([REFUSED.is(order)], |_, n| Ask::run(REFUSED, &format!("order-{n}"), 1200), |_| Ok(()))
         .pass(10);
     books.lock().unwrap().values().sum()
 }
@@ -58,16 +58,16 @@ fn the_page_has_this_test() {
 #[test]
 fn requests_lost_in_a_crash_are_retried() {
     use anabranch_workflows::Signal;
-    use anabranch_workflows_testing::Dice;
+    use anabranch_workflows_testing::Rng;
     const WAITS: Workflow<u32, bool> = Workflow::new("waits");
     const GO: Signal<bool> = Signal::new("go");
     let waits = |mut ctx: Ctx, _: u32| async move { ctx.signal(GO).await };
-    let ask = |_: &mut Dice, n: u32| match n {
+    let ask = |_: &mut Rng, n: u32| match n {
         0 => Ask::start(WAITS, "w", 1),
         1 => Ask::signal("w", GO, true),
         _ => Ask::run(WAITS, "w", 1),
     };
-    Worlds::new([WAITS.is(waits)], ask, |_| Ok(())).requests(3).die_at_every_step();
+    Simulations::new([WAITS.is(waits)], ask, |_| Ok(())).requests(3).crash_at_every_step();
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn requests_lost_in_a_crash_are_retried() {
 fn a_run_that_never_gets_its_signal_is_reported() {
     const WAITS: Workflow<(), bool> = Workflow::new("waits");
     let waits = |mut ctx: Ctx, _: ()| async move { ctx.signal(anabranch_workflows::Signal::new("go")).await };
-    Worlds::new([WAITS.is(waits)], |_, _| Ask::run(WAITS, "forgotten", ()), |_| Ok(()))
+    Simulations::new([WAITS.is(waits)], |_, _| Ask::run(WAITS, "forgotten", ()), |_| Ok(()))
         .requests(1)
-        .die_at_every_step();
+        .crash_at_every_step();
 }

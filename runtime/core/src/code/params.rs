@@ -66,7 +66,7 @@ pub fn check_first(
     problems: &mut Vec<String>,
 ) {
     let size = &layout.roles[usize::from(role)];
-    let seat = |(instance, partition)| crate::node::Seat { role, instance, partition };
+    let seat = |(instance, partition)| crate::node::NodePosition { role, instance, partition };
     let mut seats = (0..size.instances).flat_map(|i| (0..size.partitions).map(move |p| (i, p))).map(seat);
     let mut env = crate::node::Env { layout: layout.clone().into(), seat: seat((0, 0)), params };
     let lacks = |seat| {

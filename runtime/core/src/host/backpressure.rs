@@ -5,7 +5,7 @@
 //! requests.
 //!
 //! **Invariant.** Backpressure lasts only while waiting helps. These delay no request:
-//! - a peer or disk that has made no progress for [`PATIENCE`], or has not caught up after [`CATCH_UP`];
+//! - a peer or disk that has made no progress for [`PROGRESS_TIMEOUT`], or has not caught up after [`CATCH_UP`];
 //! - a peer that has not been heard for a while;
 //! - a minority of a voting role, for more than a tenth of the time. By catching up between pauses, it would otherwise
 //!   set the pace of all nodes.
@@ -21,12 +21,12 @@ use super::{Config, Limits};
 use std::time::Duration;
 
 /// A peer or disk that makes no progress for this long no longer delays requests.
-pub const PATIENCE: Duration = Duration::from_millis(500);
+pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Nor does one whose backlog stays large for this long: it is slower than the rest of the system.
 const CATCH_UP: Duration = Duration::from_secs(5);
 /// How long a peer that has lagged is not waited for. Otherwise each of its incarnations would delay all nodes.
 const PENALTY: Duration = Duration::from_secs(60);
-/// A dispensable peer is waited for during one part in this many of the time, and for [`PATIENCE`] at a stretch.
+/// A dispensable peer is waited for during one part in this many of the time, and for [`PROGRESS_TIMEOUT`] at a stretch.
 const WAIT_SHARE: u32 = 10;
 
 /// The progress of a peer or of the disk.
@@ -46,7 +46,7 @@ impl Progress {
 
     #[inline]
     fn waiting_helps(&self, now: Duration) -> bool {
-        now.saturating_sub(self.advanced_at) < PATIENCE
+        now.saturating_sub(self.advanced_at) < PROGRESS_TIMEOUT
             && now.saturating_sub(self.backlog_small_at) < CATCH_UP
     }
 }
@@ -240,10 +240,11 @@ impl Backpressure {
         }
         if dispensable {
             // A pause of this node is not the peer's fault.
-            let waited = since.map_or(Duration::ZERO, |since| now.saturating_sub(since).min(PATIENCE));
+            let waited =
+                since.map_or(Duration::ZERO, |since| now.saturating_sub(since).min(PROGRESS_TIMEOUT));
             receiver.repaid_at = receiver.repaid_at.max(now) + WAIT_SHARE * waited;
             receiver.waited_since = Some(now);
-            if receiver.repaid_at > now + WAIT_SHARE * PATIENCE {
+            if receiver.repaid_at > now + WAIT_SHARE * PROGRESS_TIMEOUT {
                 receiver.lagged_at = Some(now);
                 let (node, peer) = (cluster.config.name(), cluster.config.name_of(peer));
                 tracing::warn!(%node, %peer, "a peer's backpressure has delayed requests, and is ignored for the next minute: the \

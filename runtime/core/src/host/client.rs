@@ -21,7 +21,7 @@ use crate::id::Req;
 use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of, shard_of, shards};
 use crate::session::directory::Directory;
 use crate::session::frame::{Cause, Header, Kind, Tail};
-use crate::session::hello::{self, Refusal, Who};
+use crate::session::hello::{self, Dialler, Refusal};
 use crate::session::stream::Stream;
 use crate::session::version::Version;
 use crate::sessions::REMEMBERED_FOR;
@@ -306,7 +306,7 @@ impl<S: Sock> Client<S> {
             |shard| Window::new(shard_session(session, shard), vec![0; layout.roles.len()], u32::MAX);
         Client {
             deployment,
-            version: Version::new(protocol, Who::Client(session)),
+            version: Version::new(protocol, Dialler::Client(session)),
             layout_hash: hello::layout_hash(&layout),
             windows: (0..shards(protocol, &layout)).map(window).collect(),
             layout,
@@ -363,10 +363,14 @@ impl<S: Sock> Client<S> {
     }
 
     /// Sets the instance of each role to try first, instead of instance 0.
-    pub fn begin_with(&mut self, instances: Vec<u32>) {
+    pub fn set_preferred_instances(&mut self, instances: Vec<u32>) {
         for window in &mut self.windows {
             (window.turn, window.preferred) = (instances.iter().sum(), instances.clone());
         }
+    }
+    #[doc(hidden)]
+    pub fn begin_with(&mut self, instances: Vec<u32>) {
+        self.set_preferred_instances(instances)
     }
 
     /// Uses one session for all shards, so that requests have the `Req`s that they would have without shards. Call it before the
@@ -377,8 +381,12 @@ impl<S: Sock> Client<S> {
     }
 
     /// Accepts nodes with these other fingerprints, provided that they know this client's requests.
-    pub fn get_on_with(&mut self, versions: &[u64]) {
+    pub fn set_compatible(&mut self, versions: &[u64]) {
         self.version.compatible = versions.to_vec();
+    }
+    #[doc(hidden)]
+    pub fn get_on_with(&mut self, versions: &[u64]) {
+        self.set_compatible(versions)
     }
 
     /// Merges `directory`, which lists empty member slots and the addresses of moved nodes. Connected nodes send such
@@ -453,8 +461,12 @@ impl<S: Sock> Client<S> {
     }
 
     /// Whether the client [is far ahead](Client::is_far_ahead), or the queue to some node is full.
-    pub fn clogged(&self) -> bool {
+    pub fn is_backlogged(&self) -> bool {
         self.is_far_ahead() || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
+    }
+    #[doc(hidden)]
+    pub fn clogged(&self) -> bool {
+        self.is_backlogged()
     }
 
     /// Returns whether some request can be made, because each role that accepts or responds to it has a connected node,

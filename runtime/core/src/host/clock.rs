@@ -5,7 +5,7 @@
 //! clock, a slow clock would refuse every client, and a fast one would admit such a number. So nodes exchange their
 //! clocks in the handshake, and use the median.
 
-use super::PATIENCE;
+use super::PROGRESS_TIMEOUT;
 use crate::sessions::REMEMBERED_FOR;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Clock {
     /// Begins a round, and returns how long the node was paused before it. Rounds are normally at most `interval` apart.
     #[inline]
     pub fn advance(&mut self, now: Duration, wall_ms: u64, interval: Duration) -> Duration {
-        let paused = now.saturating_sub(self.now + interval + PATIENCE);
+        let paused = now.saturating_sub(self.now + interval + PROGRESS_TIMEOUT);
         if !paused.is_zero() {
             self.resumed_at = now;
         }

@@ -1,10 +1,10 @@
 //! The settings of a host.
 
-use super::{Speculates, clock};
-use crate::node::{Layout, NodeIndex, Protocol, Seat, fate_of, votes};
+use super::{SpeculationConfig, clock};
+use crate::node::{Layout, NodeIndex, NodePosition, Protocol, fate_of, votes};
 use crate::session::directory::Directory;
-use crate::session::extent::{Extent, Life};
-use crate::session::hello::{self, Who};
+use crate::session::extent::{Extent, PeerIncarnation};
+use crate::session::hello::{self, Dialler};
 use crate::session::version::Version;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ pub struct Config {
     /// The intervals of housekeeping and heartbeats.
     pub pace: Pace,
     /// The settings of speculative durability, if this node uses it.
-    pub speculates: Option<Speculates>,
+    pub speculates: Option<SpeculationConfig>,
     /// The empty member slots and the addresses of moved nodes, as far as they are known.
     pub directory: Directory,
     /// The position of the WAL at the start.
@@ -108,8 +108,8 @@ pub struct Config {
     /// The role has nothing durable. Its WAL holds only notes, so its outputs depend neither on that WAL nor on the
     /// inputs of earlier incarnations.
     pub stateless: bool,
-    /// By peer: the last incarnation that this node met before it restarted ([`Outside::met`](super::Outside::met)).
-    pub met: BTreeMap<u32, Life>,
+    /// By peer: the last incarnation that this node met before it restarted ([`Environment::met`](super::Environment::met)).
+    pub met: BTreeMap<u32, PeerIncarnation>,
 }
 
 impl Config {
@@ -125,7 +125,7 @@ impl Config {
     pub fn new(
         protocol: &dyn Protocol,
         layout: &Layout,
-        seat: Seat,
+        seat: NodePosition,
         names: Arc<[String]>,
         incarnation: u64,
         boot: u64,
@@ -145,7 +145,7 @@ impl Config {
             votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
             me,
             deployment: 0,
-            version: Version::new(protocol, Who::Node(me)),
+            version: Version::new(protocol, Dialler::Node(me)),
             layout: hello::layout_hash(layout),
             durability: 0,
             address: None,

@@ -2,7 +2,7 @@
 
 use crate::data::Bytes;
 use crate::session::frame::{self, Cause, FrameError, Header};
-use crate::session::hello::{Refusal, Who};
+use crate::session::hello::{Dialler, Refusal};
 use crate::session::points::{self, Points};
 use crate::session::stream::Stream;
 use crate::wire::WireError;
@@ -35,7 +35,7 @@ pub trait Sock {
         Ok(true)
     }
     /// Checks that the other side may have this identity in its handshake.
-    fn permits(&self, _who: Who) -> Result<(), Refusal> {
+    fn permits(&self, _who: Dialler) -> Result<(), Refusal> {
         Ok(())
     }
     /// The address of the other side, for log output.

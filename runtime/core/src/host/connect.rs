@@ -8,11 +8,11 @@
 
 use super::conn::Sock as _;
 use super::links::{Link, With};
-use super::{DEPLOYMENT, Exit, Host, Outside, Throttle, WARN_EVERY};
+use super::{DEPLOYMENT, Environment, Exit, Host, Throttle, WARN_EVERY};
 use crate::session::attach;
-use crate::session::extent::{Extent, Life};
+use crate::session::extent::{Extent, PeerIncarnation};
 use crate::session::frame::{FrameError, Header, Kind};
-use crate::session::hello::{Hello, Refusal, Welcome, Who, address_hash};
+use crate::session::hello::{Dialler, Hello, Refusal, Welcome, address_hash};
 use std::io;
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Handshakes {
     }
 }
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// Returns whether another connection may be accepted. At the limit, the oldest connection of neither a node nor a
     /// client is closed, once it has had time for a handshake. Until then new connections wait in the listen queue: if
     /// they were refused, a flood would take every place that becomes free.
@@ -106,9 +106,9 @@ impl<O: Outside> Host<O> {
             layout: self.config.layout,
             durability: self.config.durability,
             at: self.config.address.map_or(0, address_hash),
-            seat: self.directory().greeting(self.config.me),
+            seat: self.directory().handshake_entry(self.config.me),
             extent: self.extent(),
-            from: Who::Node(self.config.me),
+            from: Dialler::Node(self.config.me),
             to: peer,
             incarnation: self.config.incarnation,
             boot: self.config.boot,
@@ -117,7 +117,7 @@ impl<O: Outside> Host<O> {
         };
         let link = self.net.links.get_mut(number).expect("the connection is open");
         link.handshake_sent(peer);
-        link.conn.push(Header::greeting(&mut self.handshakes.sent), &hello.encode());
+        link.conn.push(Header::hello(&mut self.handshakes.sent), &hello.encode());
         self.flush(number, now);
     }
 
@@ -134,7 +134,7 @@ impl<O: Outside> Host<O> {
             return self.on_welcome(link, peer, payload, now).map_err(|why| End::Refused(Some(peer), why));
         }
         let hello = Hello::decode(payload).ok_or(End::Refused(None, Refusal::Malformed))?;
-        let from = if let Who::Node(from) = hello.from { Some(from) } else { None };
+        let from = if let Dialler::Node(from) = hello.from { Some(from) } else { None };
         // A delayed handshake must not replace the connection of a later one.
         if self.last_handshake(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
             return Err(End::Closed);
@@ -147,12 +147,14 @@ impl<O: Outside> Host<O> {
     /// The number of the last accepted handshake from the same incarnation, if there was one.
     fn last_handshake(&mut self, hello: &Hello) -> Option<&mut u64> {
         let (boot, number) = match hello.from {
-            Who::Node(node) => self.net.peers.get_mut(node).map(|peer| (peer.boot, &mut peer.handshake))?,
-            Who::Client(session) => {
+            Dialler::Node(node) => {
+                self.net.peers.get_mut(node).map(|peer| (peer.boot, &mut peer.handshake))?
+            }
+            Dialler::Client(session) => {
                 let client = self.net.clients.get_mut(self.net.clients.find(session)?)?;
                 (client.boot, &mut client.handshake)
             }
-            Who::Tool => return None,
+            Dialler::Tool => return None,
         };
         (boot == Some(hello.boot)).then_some(number)
     }
@@ -172,16 +174,16 @@ impl<O: Outside> Host<O> {
             return Err(Refusal::Deployment);
         }
         // Tools are always admitted, since they are how an operator finds out what is wrong.
-        if self.shutdown.is_some() && hello.from != Who::Tool {
+        if self.shutdown.is_some() && hello.from != Dialler::Tool {
             return Err(Refusal::Stopping);
         }
         let (received, extent) = match hello.from {
-            Who::Tool => {
+            Dialler::Tool => {
                 self.net.links.identify(link, With::Tool);
                 (0, Extent::default())
             }
-            Who::Node(from) => self.admit_node(link, from, hello, now)?,
-            Who::Client(session) => (self.admit_client(link, session, hello, now)?, Extent::default()),
+            Dialler::Node(from) => self.admit_node(link, from, hello, now)?,
+            Dialler::Client(session) => (self.admit_client(link, session, hello, now)?, Extent::default()),
         };
         let (incarnation, boot) = (self.config.incarnation, self.config.boot);
         let welcome = Welcome { incarnation, boot, peer_boot: hello.boot, received, extent };
@@ -199,7 +201,7 @@ impl<O: Outside> Host<O> {
         now: Duration,
     ) -> Result<(u64, Extent), Refusal> {
         // Some releases send all that they know of their member slot.
-        let seat = hello.seat.greeting(from);
+        let seat = hello.seat.handshake_entry(from);
         if !self.members.is_peer(from) {
             return Err(Refusal::Malformed);
         }
@@ -377,7 +379,7 @@ impl<O: Outside> Host<O> {
             return Err(Refusal::GivenUp);
         }
         self.handshakes.must_exit |=
-            state.fate.is_given_up(Some(boot)) && self.cluster().most_are_behind(peer);
+            state.fate.is_evicted(Some(boot)) && self.cluster().most_are_behind(peer);
         if state.boot.is_some_and(|met| met != boot) {
             self.barrier.peer_restarted(peer);
         }
@@ -388,7 +390,8 @@ impl<O: Outside> Host<O> {
         state.fate.admit(state.boot, boot)?;
         let before = last.map(|last| last.stable).filter(|stable| stable.epoch == extent.epoch);
         let stable = before.unwrap_or(Extent { record: 0, ..extent });
-        state.life = Life { incarnation, boot, seat: self.members.directory().version(peer), stable };
+        state.life =
+            PeerIncarnation { incarnation, boot, seat: self.members.directory().version(peer), stable };
         self.net.peers.save_soon(now);
         Ok(())
     }
@@ -406,7 +409,7 @@ impl<O: Outside> Host<O> {
         if attach(&mut state.boot, &mut state.stream, boot, knows_us, received) {
             return Ok(state.stream.received());
         }
-        state.fate.give_up(&mut state.stream, Some(boot), self.clock.now());
+        state.fate.evict(&mut state.stream, Some(boot), self.clock.now());
         self.durability.forget_peer(peer);
         let (node, peer) = (self.config.name(), self.config.name_of(peer));
         tracing::error!(%node, %peer, "the peer disagrees about which messages were exchanged, and must restart");

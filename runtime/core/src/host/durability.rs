@@ -11,7 +11,7 @@ use super::clients::Session;
 use super::conn::Sock;
 use super::network::Network;
 use super::speculation::Speculation;
-use super::{Config, Counters, Outside, Span};
+use super::{Config, Counters, Environment, Span};
 use crate::code::append;
 use crate::log::{Note, push_note, push_tick};
 use crate::node::{Batch, Broken, Outbox};
@@ -127,7 +127,7 @@ impl Durability {
 
     /// Fails if a tick's changes do not fit into the round's record.
     #[inline]
-    pub fn check_room(&self, out: &Outbox, outside: &impl Outside) -> Result<(), Broken> {
+    pub fn check_room(&self, out: &Outbox, outside: &impl Environment) -> Result<(), Broken> {
         #[cold]
         fn too_long() -> Broken {
             let message = "4 GB of durable rows or snapshots changed at once, which is more than one WAL record can hold";
@@ -142,7 +142,7 @@ impl Durability {
 
     /// Moves a tick's changes, durable events and calls into the round.
     #[inline]
-    pub fn collect(&mut self, out: &mut Outbox, outside: &impl Outside) {
+    pub fn collect(&mut self, out: &mut Outbox, outside: &impl Environment) {
         if !out.log.is_empty() {
             if !outside.forgets() {
                 // The ticks of a round share a record, since their outputs wait together anyway.
@@ -163,7 +163,7 @@ impl Durability {
 
     /// Appends the round's record, if it needs one.
     #[inline]
-    pub fn append<O: Outside>(
+    pub fn append<O: Environment>(
         &mut self,
         net: &Network<O::Sock>,
         outside: &mut O,
@@ -193,14 +193,14 @@ impl Durability {
     }
 
     /// Appends a record without changes or dependencies, which says that the state is certain.
-    pub fn append_empty(&mut self, outside: &mut impl Outside) {
+    pub fn append_empty(&mut self, outside: &mut impl Environment) {
         self.appended = outside.append(&mut Vec::new());
     }
 
     /// Starts the calls that need not wait for the WAL, and returns their numbers. A crash that loses what such a call
     /// depends on ends the call, too.
     #[inline]
-    pub fn start_early_calls(&mut self, config: &Config, outside: &mut impl Outside) -> Range<u64> {
+    pub fn start_early_calls(&mut self, config: &Config, outside: &mut impl Environment) -> Range<u64> {
         let first = self.calls_started;
         if self.calls.ends.is_empty() || config.early.is_empty() {
             return first..first;
@@ -220,7 +220,7 @@ impl Durability {
         first..self.calls_started
     }
 
-    fn start_calls(&mut self, calls: &Batch, outside: &mut impl Outside) {
+    fn start_calls(&mut self, calls: &Batch, outside: &mut impl Environment) {
         if !calls.ends.is_empty() {
             self.calls_started += calls.ends.len() as u64;
             outside.call(calls);
@@ -243,7 +243,7 @@ impl Durability {
 
     /// Releases the outputs of the current round, which wait for nothing.
     #[inline]
-    pub fn release_round<O: Outside>(
+    pub fn release_round<O: Environment>(
         &mut self,
         spans: Vec<Span>,
         net: &mut Network<O::Sock>,
@@ -311,7 +311,7 @@ impl Durability {
 
     /// Releases the held rounds whose record is durable and whose dependencies are certain.
     #[inline(never)]
-    pub fn release_held<O: Outside>(
+    pub fn release_held<O: Environment>(
         &mut self,
         is_certain: impl Fn(&Points) -> bool,
         net: &mut Network<O::Sock>,
@@ -376,7 +376,12 @@ impl Durability {
     }
 
     /// Marks the records after `kept` as rolled back, by appending a note. Returns their number.
-    pub fn roll_back(&mut self, kept: u64, speculation: &mut Speculation, outside: &mut impl Outside) -> u64 {
+    pub fn roll_back(
+        &mut self,
+        kept: u64,
+        speculation: &mut Speculation,
+        outside: &mut impl Environment,
+    ) -> u64 {
         let count = self.appended - kept;
         if count > 0 {
             let mut record = Vec::new();

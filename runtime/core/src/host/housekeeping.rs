@@ -2,8 +2,8 @@
 //! shutdown.
 
 use super::links::With;
-use super::{Exit, Host, Outside};
-use crate::session::Fate;
+use super::{Environment, Exit, Host};
+use crate::session::Eviction;
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::Refusal;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) struct Shutdown {
     pub last_output: Duration,
 }
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     #[cold]
     pub(super) fn housekeeping(&mut self, now: Duration) -> Result<(), Exit<O::Error>> {
         self.housekeeping_at = now + self.config.pace.look;
@@ -116,7 +116,7 @@ impl<O: Outside> Host<O> {
             With::Client(slot) if let Some(client) = self.net.clients.get_mut(slot) => &mut client.stream,
             _ => return,
         };
-        if !link.conn.blocked && (idle || stream.untold() > 0) {
+        if !link.conn.blocked && (idle || stream.unacknowledged_bytes() > 0) {
             // With the durable position, peers also detect the loss of records that only clients have observed.
             let beat =
                 Header { stable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
@@ -135,10 +135,10 @@ impl<O: Outside> Host<O> {
         }
         match state.boot {
             // The process may still run, if the node that removed it had not met it. It must not return without these.
-            Some(boot) => state.fate.give_up(&mut state.stream, Some(boot), now),
+            Some(boot) => state.fate.evict(&mut state.stream, Some(boot), now),
             None => {
                 state.stream.drop_outgoing();
-                state.fate = Fate::default();
+                state.fate = Eviction::default();
             }
         }
         self.durability.forget_peer(peer);
@@ -157,7 +157,7 @@ impl<O: Outside> Host<O> {
             tracing::error!(%node, %peer, "a peer fell too far behind and was evicted: messages to it are dropped until the peer \
                  or this node restarts");
         }
-        state.fate.give_up(&mut state.stream, connected, now);
+        state.fate.evict(&mut state.stream, connected, now);
         self.durability.forget_peer(peer);
         if let Some(link) = self.net.links.connection_mut(peer).filter(|_| connected.is_some()) {
             link.conn.push(Header::side(Kind::Reject), &Refusal::GivenUp.encode());

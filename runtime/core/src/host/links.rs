@@ -6,7 +6,7 @@
 
 use super::conn::{Conn, Sock};
 use super::membership::Membership;
-use super::{Config, PATIENCE};
+use super::{Config, PROGRESS_TIMEOUT};
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl<S> Link<S> {
 
     /// Whether something has arrived recently enough for the other end to count as alive.
     pub fn is_lively(&self, now: Duration) -> bool {
-        now.saturating_sub(self.conn.last_heard) < 2 * PATIENCE
+        now.saturating_sub(self.conn.last_heard) < 2 * PROGRESS_TIMEOUT
     }
 
     /// Whether the connection, or its handshake, has timed out. Silence before `resumed_at` does not count.
@@ -81,7 +81,7 @@ impl<S> Link<S> {
     }
 }
 
-/// How a peer is reached.
+/// The connection to a peer, or the schedule for dialling it.
 struct Route {
     /// The connection to the peer, which may still be in its handshake.
     link: Option<usize>,
@@ -157,7 +157,7 @@ impl<S: Sock> Links<S> {
     /// numerous kind, so that a flood does not displace the tool that investigates it.
     pub fn evictable(&self, now: Duration, resumed_at: Duration) -> Option<usize> {
         let crowd = if self.tools.len() > self.strangers.len() { &self.tools } else { &self.strangers };
-        let time = PATIENCE.min(TURN * (self.strangers.len() + self.tools.len()) as u32);
+        let time = PROGRESS_TIMEOUT.min(TURN * (self.strangers.len() + self.tools.len()) as u32);
         crowd.first().filter(|(opened, _)| now >= resumed_at.max(*opened) + time).map(|&(_, number)| number)
     }
 

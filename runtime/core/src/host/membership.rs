@@ -13,7 +13,7 @@
 //! and what that node sends at once may be dropped.
 
 use super::peers::Peers;
-use super::{Config, PATIENCE};
+use super::{Config, PROGRESS_TIMEOUT};
 use crate::node::{Node, NodeIndex, shard_of};
 use crate::session::directory::Directory;
 use crate::session::hello::Refusal;
@@ -117,7 +117,7 @@ impl Membership {
 
     /// Whether messages to the peer may be dropped, because its member slot is certainly empty.
     pub fn may_drop_for(&self, peer: u32, now: Duration) -> bool {
-        self.is_absent(peer) && self.informed_at.is_some_and(|at| now.saturating_sub(at) >= PATIENCE)
+        self.is_absent(peer) && self.informed_at.is_some_and(|at| now.saturating_sub(at) >= PROGRESS_TIMEOUT)
     }
 
     /// Records a completed handshake with a peer.

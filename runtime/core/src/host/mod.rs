@@ -1,6 +1,6 @@
 //! The host: all the logic of a node, and of a client, without I/O.
 //!
-//! Everything that keeps a node safe among others is decided here. [`Outside`] supplies the network, the WAL and the
+//! Everything that keeps a node safe among others is decided here. [`Environment`] supplies the network, the WAL and the
 //! application, and time is an argument. The TCP runtime and the simulator are shells around the same host, so the
 //! simulator tests the code that is deployed.
 //!
@@ -38,7 +38,15 @@ mod speculation;
 mod step;
 mod trace;
 
-pub use backpressure::PATIENCE;
+#[doc(hidden)]
+pub use self::Environment as Outside;
+#[doc(hidden)]
+pub use self::HostObserver as Onlooker;
+#[doc(hidden)]
+pub use self::PROGRESS_TIMEOUT as PATIENCE;
+#[doc(hidden)]
+pub use self::SpeculationConfig as Speculates;
+pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
 pub use conn::{Fill, Sock, append_by};
 pub use counters::Counters;
@@ -46,8 +54,8 @@ pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
 pub use links::STRANGERS;
 pub use membership::DEPLOYMENT;
-pub use outside::{Onlooker, Outside};
-pub use speculation::{Breach, Speculates};
+pub use outside::{Environment, HostObserver};
+pub use speculation::{Breach, SpeculationConfig};
 pub use trace::{Input, Span};
 
 use crate::node::{Node, NodeIndex, Outbox};
@@ -69,7 +77,7 @@ const TIMERS_AT_ONCE: usize = 4096;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// A node, with everything that it needs in order to run among others.
-pub struct Host<O: Outside> {
+pub struct Host<O: Environment> {
     config: Config,
     /// The network, the WAL and the application.
     pub outside: O,
@@ -96,7 +104,7 @@ pub struct Host<O: Outside> {
     housekeeping_at: Duration,
 }
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// A host for a node that is ready for its first tick. `now` is monotonic time from any origin, here and elsewhere.
     pub fn new(
         mut config: Config,
@@ -141,7 +149,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Runs a round: reads input, ticks, appends to the WAL and writes. Rules see `clock_ms` as the time.
-    pub fn round<L: Onlooker>(
+    pub fn round<L: HostObserver>(
         &mut self,
         now: Duration,
         clock_ms: u64,
@@ -233,7 +241,7 @@ impl<O: Outside> Host<O> {
 }
 
 /// The state of a host, for status reports and for the simulator.
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// The node.
     pub fn node(&self) -> &dyn Node {
         &*self.node
@@ -326,8 +334,12 @@ impl<O: Outside> Host<O> {
     }
 
     /// The records of other nodes that the state depends on, and that may still be lost.
-    pub fn rests_on(&self) -> impl Iterator<Item = &Point> {
+    pub fn dependencies(&self) -> impl Iterator<Item = &Point> {
         self.speculation.iter().flat_map(|speculation| speculation.on.iter())
+    }
+    #[doc(hidden)]
+    pub fn rests_on(&self) -> impl Iterator<Item = &Point> {
+        self.dependencies()
     }
 
     /// The nodes whose WALs delay this node's next responses, or have delayed responses for long.
@@ -358,10 +370,10 @@ impl<O: Outside> Host<O> {
     }
 
     /// The status of another node.
-    pub fn peer(&self, NodeIndex(node): NodeIndex, now: Duration) -> Seen<'_> {
+    pub fn peer(&self, NodeIndex(node): NodeIndex, now: Duration) -> PeerStatus<'_> {
         let (peer, connected) = (&self.net.peers[node], self.net.links.connection(node).is_some());
         let arbiter = self.speculation.as_ref().map(|speculation| &speculation.arbiter);
-        Seen {
+        PeerStatus {
             name: self.config.name_of(node),
             connected,
             silent: now.saturating_sub(self.net.heard_at(node)),
@@ -380,7 +392,7 @@ impl<O: Outside> Host<O> {
 
 /// The status of a peer, as one node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seen<'a> {
+pub struct PeerStatus<'a> {
     /// The peer's name.
     pub name: &'a str,
     /// Whether there is a connection to the peer.
@@ -406,3 +418,5 @@ pub struct Seen<'a> {
     /// The reason for the last refused handshake since the last accepted one.
     pub refusal: Option<&'a str>,
 }
+#[doc(hidden)]
+pub use self::PeerStatus as Seen;

@@ -4,14 +4,14 @@ use super::{Sock, Span, TIMERS_AT_ONCE};
 use crate::id::Req;
 use crate::node::{Batch, Broken, Node, Outbox, TickArgs, TimerRow};
 use crate::session::directory::Directory;
-use crate::session::extent::Life;
+use crate::session::extent::PeerIncarnation;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 /// The environment of a host: the network, the WAL and the application.
-pub trait Outside {
+pub trait Environment {
     /// A connection.
     type Sock: Sock;
     /// A failure that stops the node.
@@ -26,7 +26,7 @@ pub trait Outside {
         Ok(())
     }
     /// Saves the peers' last known incarnations for [`Config::met`](super::Config::met). Nothing waits for the write.
-    fn met(&mut self, _incarnations: &BTreeMap<u32, Life>) {}
+    fn met(&mut self, _incarnations: &BTreeMap<u32, PeerIncarnation>) {}
 
     /// Whether the node runs without a WAL.
     fn forgets(&self) -> bool;
@@ -73,7 +73,7 @@ pub trait Outside {
 ///
 /// A speculating node replays its journal without the observer, which must then change neither messages nor the outputs
 /// of ticks.
-pub trait Onlooker {
+pub trait HostObserver {
     /// Whether every message of a tick must be in its receiver's batch. If not, long broadcasts are not copied for each
     /// receiver.
     const READS_BATCHES: bool = true;
@@ -111,6 +111,6 @@ pub trait Onlooker {
     fn stepped(&mut self, _node: &dyn Node) {}
 }
 
-impl Onlooker for () {
+impl HostObserver for () {
     const READS_BATCHES: bool = false;
 }

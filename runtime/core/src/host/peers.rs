@@ -3,10 +3,10 @@
 //! **Invariant.** A session belongs to one incarnation of the peer, and outlives connections. Every peer whose stream
 //! or connection has new output is in the dirty list until the round's write.
 
-use super::PATIENCE;
-use crate::session::Fate;
+use super::PROGRESS_TIMEOUT;
+use crate::session::Eviction;
 use crate::session::directory::Directory;
-use crate::session::extent::Life;
+use crate::session::extent::PeerIncarnation;
 use crate::session::stream::Stream;
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut, Range};
@@ -20,12 +20,12 @@ pub(super) struct Peer {
     pub stream: Stream,
     /// The boot id from the peer's last accepted handshake.
     pub boot: Option<u64>,
-    /// The [number](crate::session::frame::Header::greeting) of that handshake.
+    /// The [number](crate::session::frame::Header::hello) of that handshake.
     pub handshake: u64,
     /// The last known incarnation. This node may have met it before its own restart.
-    pub life: Life,
+    pub life: PeerIncarnation,
     /// Whether the peer was evicted.
-    pub fate: Fate,
+    pub fate: Eviction,
     /// When something last arrived over a connection that has since closed, or when the peer took its member slot.
     pub heard_at: Duration,
     /// The reason for the last refused handshake since the last accepted one.
@@ -37,11 +37,11 @@ impl Peer {
     #[inline]
     pub fn backlog_exceeds(&self, bytes: usize) -> bool {
         let queued = self.stream.queued();
-        queued > bytes && queued - self.stream.under_way() > bytes
+        queued > bytes && queued - self.stream.oldest_payload_bytes() > bytes
     }
 
     pub fn is_evicted(&self) -> bool {
-        self.fate.is_given_up(self.boot)
+        self.fate.is_evicted(self.boot)
     }
 }
 
@@ -50,12 +50,12 @@ pub(super) struct Peers {
     peers: Vec<Peer>,
     dirty: Vec<u32>,
     /// The incarnations that were last saved, and when the next save is due.
-    saved: BTreeMap<u32, Life>,
+    saved: BTreeMap<u32, PeerIncarnation>,
     save_at: Duration,
 }
 
 impl Peers {
-    pub fn new(nodes: u32, saved: BTreeMap<u32, Life>, now: Duration) -> Peers {
+    pub fn new(nodes: u32, saved: BTreeMap<u32, PeerIncarnation>, now: Duration) -> Peers {
         let peer = |peer| Peer { life: saved.get(&peer).copied().unwrap_or_default(), ..Peer::default() };
         Peers { peers: (0..nodes).map(peer).collect(), dirty: Vec::new(), saved, save_at: now }
     }
@@ -75,7 +75,7 @@ impl Peers {
     }
 
     /// The last known incarnation of a peer, unless it may have run at an address that the peer had already left.
-    pub fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<Life> {
+    pub fn last_incarnation(&self, peer: u32, directory: &Directory) -> Option<PeerIncarnation> {
         let life = self[peer].life;
         let counts = life.seat >= directory.version(peer) || life.incarnation < directory.since(peer);
         (life.incarnation > 0 && counts).then_some(life)
@@ -119,9 +119,13 @@ impl Peers {
     }
 
     /// Schedules the next save, and returns the incarnations if they have changed since the last one.
-    pub fn unsaved(&mut self, now: Duration, resumed_at: Duration) -> Option<&BTreeMap<u32, Life>> {
+    pub fn unsaved(
+        &mut self,
+        now: Duration,
+        resumed_at: Duration,
+    ) -> Option<&BTreeMap<u32, PeerIncarnation>> {
         // Saves are frequent at first: only its first records distinguish a young WAL from an empty one.
-        self.save_at = now + now.saturating_sub(resumed_at).clamp(PATIENCE, SAVE_EVERY);
+        self.save_at = now + now.saturating_sub(resumed_at).clamp(PROGRESS_TIMEOUT, SAVE_EVERY);
         let known = (0..).zip(&self.peers).map(|(peer, state)| (peer, state.life));
         let known = known.filter(|(_, life)| life.incarnation > 0).collect();
         (std::mem::replace(&mut self.saved, known) != self.saved).then_some(&self.saved)

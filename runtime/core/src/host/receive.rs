@@ -7,13 +7,13 @@
 use super::conn::{Conn, Fill, Sock as _};
 use super::connect::End;
 use super::links::{Link, With};
-use super::{Exit, HEARD, Host, Input, Onlooker, Outside};
+use super::{Environment, Exit, HEARD, Host, HostObserver, Input};
 use crate::data::Bytes;
 use crate::id::Req;
 use crate::session::directory::Directory;
 use crate::session::frame::{Cause, FrameError, Header, Kind};
 use crate::session::hello::Refusal;
-use crate::session::points::{Barrier, MOST_HEAD, Points, Verdict};
+use crate::session::points::{Barrier, MAX_DEPENDENCY_HEADER, Points, Verdict};
 use crate::session::stream::{Accept, Stream};
 use crate::wire::{Reader, WireError};
 use std::borrow::Cow;
@@ -61,7 +61,7 @@ impl<'a, S> Frame<'a, S> {
     }
 }
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// Reports that a connection's socket is ready: it may hold more input, and may be `writable`.
     pub fn ready(&mut self, number: usize, writable: bool, now: Duration) {
         let Some(link) = self.net.links.get_mut(number) else { return };
@@ -129,7 +129,11 @@ impl<O: Outside> Host<O> {
     }
 
     /// Reads each connection that may have input, once and up to a bound.
-    pub(super) fn receive<L: Onlooker>(&mut self, now: Duration, look: &mut L) -> Result<(), Exit<O::Error>> {
+    pub(super) fn receive<L: HostObserver>(
+        &mut self,
+        now: Duration,
+        look: &mut L,
+    ) -> Result<(), Exit<O::Error>> {
         if !self.net.links.any_readable() {
             return Ok(());
         }
@@ -151,7 +155,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Reads a connection that is checked out, and returns whether it may have more input.
-    fn read<L: Onlooker>(
+    fn read<L: HostObserver>(
         &mut self,
         link: &mut Link<O::Sock>,
         now: Duration,
@@ -179,16 +183,16 @@ impl<O: Outside> Host<O> {
     fn frame_limit(&self, with: With) -> usize {
         match with {
             With::Stranger | With::Dialled(_) | With::Greeted(_) => STRANGER_BYTES,
-            With::Node(_) => self.config.limits.frame_bytes + MOST_HEAD,
+            With::Node(_) => self.config.limits.frame_bytes + MAX_DEPENDENCY_HEADER,
             With::Client(slot) if self.net.clients.get(slot).is_some_and(|client| client.speculates) => {
-                self.config.limits.frame_bytes + MOST_HEAD
+                self.config.limits.frame_bytes + MAX_DEPENDENCY_HEADER
             }
             With::Client(_) | With::Tool => self.config.limits.frame_bytes,
         }
     }
 
     /// Handles the buffered frames of a connection, and returns whether some must wait for the next round.
-    fn frames<L: Onlooker>(
+    fn frames<L: HostObserver>(
         &mut self,
         link: &mut Link<O::Sock>,
         now: Duration,
@@ -252,7 +256,7 @@ impl<O: Outside> Host<O> {
                         }
                     }
                     let stream = &mut self.net.peers[peer].stream;
-                    if stream.untold() > ACK_BYTES {
+                    if stream.unacknowledged_bytes() > ACK_BYTES {
                         link.conn.push(stream.beat(self.backpressure.is_pressed()), &[]);
                         self.net.peers.mark_dirty(peer);
                     }
@@ -263,7 +267,7 @@ impl<O: Outside> Host<O> {
                         self.net.clients.mark_dirty(slot);
                     }
                     let stream = &mut self.net.clients[slot].stream;
-                    if stream.untold() > ACK_BYTES {
+                    if stream.unacknowledged_bytes() > ACK_BYTES {
                         link.conn.push(stream.beat(self.backpressure.is_pressed()), &[]);
                         self.net.clients.mark_dirty(slot);
                     }
@@ -298,7 +302,7 @@ impl<O: Outside> Host<O> {
     }
 
     #[inline(always)]
-    fn on_messages<L: Onlooker>(
+    fn on_messages<L: HostObserver>(
         &mut self,
         peer: u32,
         frame: &Frame<O::Sock>,
@@ -379,7 +383,7 @@ impl<O: Outside> Host<O> {
 
     /// Handles a client's frame. Returns the payload of the `Barrier` frame that responds to it, if one does.
     #[inline(always)]
-    fn on_client_frame<L: Onlooker>(
+    fn on_client_frame<L: HostObserver>(
         &mut self,
         slot: usize,
         frame: &Frame<O::Sock>,
@@ -413,7 +417,7 @@ impl<O: Outside> Host<O> {
     }
 
     #[inline(always)]
-    fn on_requests<L: Onlooker>(
+    fn on_requests<L: HostObserver>(
         &mut self,
         slot: usize,
         frame: &Frame<O::Sock>,
@@ -452,7 +456,7 @@ impl<O: Outside> Host<O> {
 
     /// Delivers a payload of requests: the lowest number that the client still waits for, then the number, tag, length
     /// and arguments of each request.
-    fn requests<L: Onlooker>(
+    fn requests<L: HostObserver>(
         &mut self,
         slot: usize,
         payload: &[u8],

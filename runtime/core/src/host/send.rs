@@ -2,7 +2,7 @@
 
 use super::backpressure::Cluster;
 use super::links::{Link, With};
-use super::{Exit, Host, Outside};
+use super::{Environment, Exit, Host};
 use crate::code::Nodes;
 use crate::data::Bytes;
 use crate::node::{Answer, Batch, Reply};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A frame is closed when it has grown to this length, even if the limit is higher.
 const FRAME_SOFT: usize = 1 << 20;
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// Moves a tick's outputs into the open frames and the round's WAL record.
     pub(super) fn collect(&mut self) {
         let soft =
@@ -133,7 +133,7 @@ impl<O: Outside> Host<O> {
                 continue;
             }
             self.counters.frames_out += stream.put(Kind::Replies, head, soft, pressed);
-            self.counters.frames_out += stream.go_on(Kind::Replies, bytes, soft, pressed);
+            self.counters.frames_out += stream.continue_message(Kind::Replies, bytes, soft, pressed);
         }
         self.counters.replies_out += replies.len() as u64;
         self.net.clients.mark_dirty(slot);
@@ -245,7 +245,7 @@ impl<O: Outside> Host<O> {
         self.net.peers.each_dirty(|peer, stream| {
             if stream.open_len() > 0 {
                 if self.speculation.as_ref().is_some_and(|speculation| speculation.with(peer)) {
-                    stream.rests_on(changed);
+                    stream.depends_on(changed);
                 }
                 stream.stable = position;
                 stream.close(pressed);
@@ -255,7 +255,7 @@ impl<O: Outside> Host<O> {
         self.net.clients.each_dirty(|client| {
             if client.stream.open_len() > 0 {
                 if client.at_once {
-                    client.stream.rests_on(changed);
+                    client.stream.depends_on(changed);
                 }
                 client.stream.close(pressed);
                 self.counters.frames_out += 1;

@@ -1,6 +1,6 @@
 //! The second step of a round: running macro-steps on the node's inbox.
 
-use super::{Exit, Host, Input, Onlooker, Outside, Span, Throttle, WARN_EVERY};
+use super::{Environment, Exit, Host, HostObserver, Input, Span, Throttle, WARN_EVERY};
 use crate::id::Req;
 use crate::node::{Broken, TickArgs};
 use crate::session::frame::Cause;
@@ -46,7 +46,7 @@ impl Steps {
     }
 }
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// Puts messages into the node's inbox that did not come by a connection, and returns their number. They may have
     /// been sent at any earlier time.
     pub fn hand(&mut self, messages: &[u8]) -> Result<u32, WireError> {
@@ -58,7 +58,7 @@ impl<O: Outside> Host<O> {
         self.deliver_request(tag, req, args, &Points::default())
     }
 
-    /// Puts the result of a [call](Outside::call) into the node's inbox, unless the call was rolled back. Returns
+    /// Puts the result of a [call](Environment::call) into the node's inbox, unless the call was rolled back. Returns
     /// whether it did.
     pub fn answered(&mut self, call: u64, answer: &[u8]) -> Result<bool, WireError> {
         match self.speculation.as_mut().map_or(Some(Points::default()), |s| s.call_returned(call)) {
@@ -92,7 +92,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Runs a macro-step on the inputs that have arrived and the timers that are due.
-    pub(super) fn step<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+    pub(super) fn step<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
         if self.speculation.is_some() {
             self.handle_losses(look)?;
         }
@@ -111,7 +111,7 @@ impl<O: Outside> Host<O> {
         self.shutdown.is_some() || self.backpressure.is_behind() && self.is_full()
     }
 
-    fn work<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
+    fn work<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Exit<O::Error>> {
         // Before timers fire, since those inputs may have cancelled them in time.
         if self.speculation.as_ref().is_some_and(|speculation| !speculation.journal.retaken.is_empty()) {
             self.redeliver(now_ms, look)?;
@@ -136,7 +136,7 @@ impl<O: Outside> Host<O> {
     }
 
     /// Runs a macro-step on the inbox, and further ones on the node's messages to itself.
-    pub(super) fn macro_steps<L: Onlooker>(
+    pub(super) fn macro_steps<L: HostObserver>(
         &mut self,
         now_ms: u64,
         look: &mut L,
@@ -177,7 +177,7 @@ impl<O: Outside> Host<O> {
 
     /// Runs the ticks of one macro-step.
     #[inline(always)]
-    fn ticks<L: Onlooker>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Broken> {
+    fn ticks<L: HostObserver>(&mut self, now_ms: u64, look: &mut L) -> Result<(), Broken> {
         let mut ticks = 0;
         loop {
             self.steps.seed = look.seed().unwrap_or(self.steps.seed.wrapping_add(0x9e37_79b9_7f4a_7c15));
@@ -210,7 +210,7 @@ impl<O: Outside> Host<O> {
     }
 
     #[cold]
-    fn traced_step<L: Onlooker>(
+    fn traced_step<L: HostObserver>(
         &mut self,
         (parent, input): (Cause, Input),
         now_ms: u64,
@@ -235,7 +235,7 @@ impl<O: Outside> Host<O> {
 
     /// Puts the events `gone` into the node's inbox. The node has processed all earlier input.
     #[cold]
-    fn deliver_gone<L: Onlooker>(&mut self, look: &mut L) {
+    fn deliver_gone<L: HostObserver>(&mut self, look: &mut L) {
         for (message, on) in self.watched.take_gone() {
             let on = match &self.speculation {
                 Some(speculation) => speculation.dependencies(self.config.me, 0, (0, on)),

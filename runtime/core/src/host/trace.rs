@@ -24,7 +24,7 @@ pub struct Span {
     pub rules: Vec<u32>,
     /// The number of responses.
     pub answers: u64,
-    /// When the macro-step began, by [`Outside::clock`](super::Outside::clock).
+    /// When the macro-step began, by [`Environment::clock`](super::Environment::clock).
     pub began: Duration,
     /// When the macro-step ended. Its outputs may then still wait for the WAL.
     pub worked: Duration,

@@ -1,6 +1,6 @@
 //! The on-disk format of records, segment headers, snapshots and the `node` file.
 
-use super::{OpenError, Stored};
+use super::{OpenError, SnapshotChunks};
 use crate::wire::{Reader, WireError, empty, hand_over, put_varint};
 
 /// The storage format version of all these files.
@@ -243,11 +243,11 @@ pub(super) fn snapshot_header(
 pub(super) struct Snapshot {
     pub tick: u64,
     pub catalog: Vec<u8>,
-    pub image: Stored,
+    pub image: SnapshotChunks,
 }
 
 /// Parses and validates the snapshot after record `last`. The error is the offset of the damage.
-pub(super) fn snapshot(identity: &Identity, mut file: Stored, last: u64) -> Result<Snapshot, u64> {
+pub(super) fn snapshot(identity: &Identity, mut file: SnapshotChunks, last: u64) -> Result<Snapshot, u64> {
     let head = file.take(SNAPSHOT);
     if head.len() < SNAPSHOT {
         return Err(head.len() as u64);
@@ -273,7 +273,7 @@ pub(super) struct Life {
     pub segment: u64,
     /// The node lost its state with an earlier data directory.
     pub replaced: bool,
-    /// Where earlier incarnations ended ([`Known::ends`](crate::session::points::Known::ends)).
+    /// Where earlier incarnations ended ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 

@@ -20,7 +20,7 @@ use super::format::{self, Kind, Life, Sum, number, segment_name, snapshot_name};
 use super::write::write_node_file;
 use super::{Batch, Identity, OpenError, is_new};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::node::Seat;
+use crate::node::NodePosition;
 
 /// The suffix that [`install`] appends to the names of the format 2 files.
 pub const BACKUP_SUFFIX: &str = ".format2";
@@ -46,7 +46,7 @@ pub struct Owner {
     /// The fingerprint of its protocol.
     pub fingerprint: u64,
     /// Its role, instance and partition.
-    pub seat: Seat,
+    pub seat: NodePosition,
 }
 
 /// The durable state of a node.
@@ -260,7 +260,11 @@ fn corrupt(file: &str, offset: usize, what: &'static str) -> OpenError {
 fn parse_node_file(bytes: &[u8]) -> Option<(Owner, u64, u64)> {
     let (fields, checksum) = bytes.split_last_chunk::<4>()?;
     let protocol = String::from_utf8_lossy(fields.get(NODE_HEADER..)?).into_owned();
-    let seat = Seat { role: u16_at(fields, 20), instance: u32_at(fields, 22), partition: u32_at(fields, 26) };
+    let seat = NodePosition {
+        role: u16_at(fields, 20),
+        instance: u32_at(fields, 22),
+        partition: u32_at(fields, 26),
+    };
     let owner = Owner { protocol, fingerprint: u64_at(fields, 12), seat };
     let valid = fields.starts_with(NODE_PREFIX) && crc(0, &[fields]) == u32::from_le_bytes(*checksum);
     valid.then_some((owner, u64_at(fields, 30), u64_at(fields, 38)))
@@ -268,7 +272,7 @@ fn parse_node_file(bytes: &[u8]) -> Option<(Owner, u64, u64)> {
 
 /// The initial value of all checksums in the snapshots and segments of a node.
 fn salt(owner: &Owner) -> u32 {
-    let Seat { role, instance, partition } = owner.seat;
+    let NodePosition { role, instance, partition } = owner.seat;
     let mut fields = owner.fingerprint.to_le_bytes().to_vec();
     fields.extend(role.to_le_bytes());
     fields.extend(instance.to_le_bytes());

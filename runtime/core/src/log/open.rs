@@ -4,9 +4,9 @@
 
 use super::format::{self, Kind, Life, SEGMENT, any_record, number, record, segment_name, snapshot_name};
 use super::write::write_node_file;
-use super::{Identity, Log, LogOptions, OpenError, Stored};
+use super::{Identity, Log, LogOptions, OpenError, SnapshotChunks};
 use crate::disk::{Disk, DiskError};
-use crate::session::points::{WHOLE, push_end};
+use crate::session::points::{ALL_RECORDS, push_end};
 
 /// The state that a restarted node starts from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,7 +16,7 @@ pub struct Recovered {
     /// The node lost its state with an earlier data directory ([`claim`]), and has logged no changes since.
     pub replaced: bool,
     /// The newest snapshot.
-    pub snapshot: Option<Stored>,
+    pub snapshot: Option<SnapshotChunks>,
     /// Records after it, in order: tick and body.
     pub records: Vec<(u64, Vec<u8>)>,
     /// The catalogs that the records were written with, each with the index in `records` from which it applies. The
@@ -25,14 +25,14 @@ pub struct Recovered {
     /// The tick of the last record or of the snapshot; 0 if there is neither.
     pub tick: u64,
     /// The torn tail that was truncated, if any.
-    pub cut: Option<Cut>,
-    /// Where earlier incarnations ended, the last one included ([`Known::ends`](crate::session::points::Known::ends)).
+    pub cut: Option<TornTail>,
+    /// Where earlier incarnations ended, the last one included ([`WalStatus::ends`](crate::session::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
 /// A torn tail: records that were being written at a crash, and that nothing depended on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Cut {
+pub struct TornTail {
     /// The segment.
     pub file: String,
     /// The byte offset of the truncation.
@@ -67,7 +67,7 @@ pub fn claim<D: Disk>(
     incarnation: u64,
     replaced: bool,
 ) -> Result<(), DiskError> {
-    let ends = if replaced || incarnation > 0 { vec![(incarnation, WHOLE)] } else { Vec::new() };
+    let ends = if replaced || incarnation > 0 { vec![(incarnation, ALL_RECORDS)] } else { Vec::new() };
     write_node_file(disk, identity, &Life { incarnation, segment: 0, replaced, ends })
 }
 
@@ -170,7 +170,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
     let (mut tick, mut snapshot, mut catalogs) = (0, None, Vec::new());
     if let Some(last) = base {
         let file = snapshot_name(last);
-        let pieces = Stored::from_iter(disk.read_pieces(&file)?);
+        let pieces = SnapshotChunks::from_iter(disk.read_pieces(&file)?);
         let corrupt = |offset| OpenError::Corrupt { file, offset, what: "the snapshot's checksum is wrong" };
         let found = format::snapshot(identity, pieces, last).map_err(corrupt)?;
         (tick, snapshot) = (found.tick, Some(found.image));
@@ -244,7 +244,7 @@ fn validate<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenErr
             return Err(corrupt(at, "a record is damaged, and a later record shows that it was durable"));
         }
         if torn {
-            cut = Some(Cut { file: file.clone(), offset: at as u64 });
+            cut = Some(TornTail { file: file.clone(), offset: at as u64 });
         }
     }
     // Recomputed at each start, because the records in which the node reacted to the loss may be rolled back later.

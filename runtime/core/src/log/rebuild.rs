@@ -126,7 +126,7 @@ pub(super) fn change_nothing(records: &[(u64, Vec<u8>)]) -> bool {
 }
 
 /// A recovered state, split into a committed part and records that may still be rolled back.
-pub struct Past {
+pub struct RecoveredHistory {
     /// The node in its last committed state, before `begin`.
     pub node: Box<dyn Node>,
     /// All later records: the durable changes of each tick, and the dependencies of the resulting state.
@@ -179,9 +179,13 @@ impl Recovered {
     }
 
     /// Whether any record depends on other nodes, which it identifies by node index.
-    pub fn names_others(&self) -> bool {
+    pub fn has_dependencies(&self) -> bool {
         let has_points = |one| parts(one).is_ok_and(|(all, _)| all.iter().any(|parts| !parts.on.is_empty()));
         self.records.chunks(1).any(has_points)
+    }
+    #[doc(hidden)]
+    pub fn names_others(&self) -> bool {
+        self.has_dependencies()
     }
 
     /// Loads this state into a new node. Returns a message for each stored relation or column that this version of the
@@ -201,7 +205,7 @@ impl Recovered {
         protocol: &dyn Protocol,
         role: u16,
         node: &mut dyn Node,
-    ) -> Result<(Vec<String>, Past), RebuildError> {
+    ) -> Result<(Vec<String>, RecoveredHistory), RebuildError> {
         let (dropped, past) = self.replay(protocol, role, node, true)?;
         Ok((dropped, past.expect("it was asked for")))
     }
@@ -212,7 +216,7 @@ impl Recovered {
         role: u16,
         node: &mut dyn Node,
         speculates: bool,
-    ) -> Result<(Vec<String>, Option<Past>), RebuildError> {
+    ) -> Result<(Vec<String>, Option<RecoveredHistory>), RebuildError> {
         let catalog = Catalog::of(protocol, role);
         let (same, logged) = (catalog.encode(), protocol.logged());
         // A new column gets its declared default, or else the value in a new node, which is a variable's initial value.
@@ -260,7 +264,8 @@ impl Recovered {
         if !speculates && certain < records.len() {
             return Err(RebuildError::Uncertain);
         }
-        let certainly = |node: &dyn Node| Past { node: node.fork(), records: Vec::new(), ends: ends.clone() };
+        let certainly =
+            |node: &dyn Node| RecoveredHistory { node: node.fork(), records: Vec::new(), ends: ends.clone() };
         let mut past = (speculates && certain == 0).then(|| certainly(node));
         // Free each record after its replay, so that later rows can reuse its memory.
         for (at, (parts, (_, record))) in records.into_iter().zip(self.records).enumerate() {

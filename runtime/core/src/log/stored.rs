@@ -8,21 +8,21 @@ use std::collections::VecDeque;
 
 /// A queue of non-empty byte chunks, consumed from the front.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stored(pub(super) VecDeque<Bytes>);
+pub struct SnapshotChunks(pub(super) VecDeque<Bytes>);
 
-impl FromIterator<Vec<u8>> for Stored {
-    fn from_iter<I: IntoIterator<Item = Vec<u8>>>(pieces: I) -> Stored {
-        Stored(pieces.into_iter().filter(|piece| !piece.is_empty()).map(Bytes::from).collect())
+impl FromIterator<Vec<u8>> for SnapshotChunks {
+    fn from_iter<I: IntoIterator<Item = Vec<u8>>>(pieces: I) -> SnapshotChunks {
+        SnapshotChunks(pieces.into_iter().filter(|piece| !piece.is_empty()).map(Bytes::from).collect())
     }
 }
 
-impl From<Vec<u8>> for Stored {
-    fn from(whole: Vec<u8>) -> Stored {
-        Stored::from_iter([whole])
+impl From<Vec<u8>> for SnapshotChunks {
+    fn from(whole: Vec<u8>) -> SnapshotChunks {
+        SnapshotChunks::from_iter([whole])
     }
 }
 
-impl Stored {
+impl SnapshotChunks {
     /// The total length in bytes.
     pub fn length(&self) -> usize {
         self.0.iter().map(|piece| piece.len()).sum()

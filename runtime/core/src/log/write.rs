@@ -3,7 +3,7 @@
 use super::format::{self, Kind, Life, segment_name};
 use super::{Batch, Identity, LogError, Recovered, Snapshot};
 use crate::disk::{Disk, DiskError, DiskErrorKind};
-use crate::session::points::{WHOLE, push_end};
+use crate::session::points::{ALL_RECORDS, push_end};
 
 /// Size limits of WAL segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -277,7 +277,7 @@ impl<D: Disk> Log<D> {
                 log.truncate(stays)?;
             }
             // Update the ends last, because ends that match the peers' mean that nothing is left to discard.
-            let own = log.life.ends.iter_mut().filter(|(_, record)| *record != WHOLE);
+            let own = log.life.ends.iter_mut().filter(|(_, record)| *record != ALL_RECORDS);
             own.for_each(|(_, record)| *record = last.min(*record));
             write_node_file(&mut log.disk, &log.identity, &log.life)
         })

@@ -33,7 +33,7 @@ pub fn attach(
 
 /// The eviction state of a receiver. See the [module documentation](super).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Fate {
+pub struct Eviction {
     /// When frames were last dropped, if no incarnation of the receiver has been told yet.
     dropped: Option<Duration>,
     /// The boot id of the incarnation that missed frames.
@@ -42,18 +42,26 @@ pub struct Fate {
     suspect: Option<(u64, Duration)>,
 }
 
-impl Fate {
+impl Eviction {
     /// Evicts a receiver and drops its queued frames. `connected` is its boot id if it is connected, and so can be told
     /// immediately.
-    pub fn give_up(&mut self, stream: &mut Stream, connected: Option<u64>, now: Duration) {
+    pub fn evict(&mut self, stream: &mut Stream, connected: Option<u64>, now: Duration) {
         stream.drop_outgoing();
         self.dropped = connected.is_none().then_some(now);
         self.refused = connected.or(self.refused);
     }
+    #[doc(hidden)]
+    pub fn give_up(&mut self, stream: &mut Stream, connected: Option<u64>, now: Duration) {
+        self.evict(stream, connected, now)
+    }
 
     /// Whether the receiver is evicted and must restart. `known` is the boot id of the incarnation that was met last.
-    pub fn is_given_up(&self, known: Option<u64>) -> bool {
+    pub fn is_evicted(&self, known: Option<u64>) -> bool {
         self.dropped.is_some() || self.refused.is_some() && self.refused == known
+    }
+    #[doc(hidden)]
+    pub fn is_given_up(&self, known: Option<u64>) -> bool {
+        self.is_evicted(known)
     }
 
     /// Admits or rejects an incarnation that wants to connect.

@@ -26,7 +26,7 @@ pub struct Entry {
     pub since: u64,
     /// The address of the slot's node, or `None` if the slot is empty.
     pub address: Option<SocketAddr>,
-    /// The WAL ends of the node that left, if others may depend on them ([`Known::ends`](super::points::Known::ends)).
+    /// The WAL ends of the node that left, if others may depend on them ([`WalStatus::ends`](super::points::WalStatus::ends)).
     pub ends: Vec<(u64, u64)>,
 }
 
@@ -124,11 +124,15 @@ impl Directory {
 
     /// The entry for a node's own slot in its handshake. A departure must not become known without its ends, so it is
     /// sent only after the handshake.
-    pub fn greeting(&self, seat: u32) -> Directory {
+    pub fn handshake_entry(&self, seat: u32) -> Directory {
         match self.entries.get(&seat) {
             Some(Entry { address: None, ends, .. }) if !ends.is_empty() => Directory::default(),
             _ => self.change_of(seat),
         }
+    }
+    #[doc(hidden)]
+    pub fn greeting(&self, seat: u32) -> Directory {
+        self.handshake_entry(seat)
     }
 
     /// Whether the directory has no entries.
@@ -159,9 +163,11 @@ impl fmt::Display for Directory {
 
 /// The error for a line that is not a valid directory entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NoEntry(pub String);
+pub struct InvalidEntry(pub String);
+#[doc(hidden)]
+pub use self::InvalidEntry as NoEntry;
 
-impl fmt::Display for NoEntry {
+impl fmt::Display for InvalidEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -170,12 +176,12 @@ impl fmt::Display for NoEntry {
         )
     }
 }
-impl std::error::Error for NoEntry {}
+impl std::error::Error for InvalidEntry {}
 
 impl FromStr for Directory {
-    type Err = NoEntry;
+    type Err = InvalidEntry;
 
-    fn from_str(text: &str) -> Result<Directory, NoEntry> {
+    fn from_str(text: &str) -> Result<Directory, InvalidEntry> {
         let entry = |line: &str| {
             let words: Vec<&str> = line.split(' ').collect();
             let [seat, version, since, address, ref ends @ ..] = words[..] else { return None };
@@ -188,7 +194,7 @@ impl FromStr for Directory {
             let ends = ends.iter().map(end).collect::<Option<Vec<_>>>()?;
             Some((seat.parse::<u32>().ok()?, Entry { version, since, address, ends }))
         };
-        let entries = text.lines().map(|line| entry(line).ok_or_else(|| NoEntry(line.to_string())));
+        let entries = text.lines().map(|line| entry(line).ok_or_else(|| InvalidEntry(line.to_string())));
         Ok(Directory { entries: entries.collect::<Result<BTreeMap<_, _>, _>>()? })
     }
 }
@@ -272,7 +278,7 @@ mod tests {
             assert_eq!(Directory::decode(&bytes, 4), Some(directory));
             assert_eq!(Directory::decode(&bytes, 3), None, "there is no seat 3");
         }
-        assert_eq!("1 1 0 here".parse::<Directory>(), Err(NoEntry("1 1 0 here".into())));
+        assert_eq!("1 1 0 here".parse::<Directory>(), Err(InvalidEntry("1 1 0 here".into())));
         assert!(
             "1 1 0 - -".parse::<Directory>().is_err() && "".parse::<Directory>() == Ok(Directory::default())
         );

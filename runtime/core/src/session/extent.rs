@@ -2,13 +2,13 @@
 //!
 //! A node cannot detect this itself: an empty data directory looks like a first start, a copy like the original, and
 //! half a WAL like one that a crash truncated. Its peers can. Every frame carries the sender's durable position, which
-//! the receiver remembers ([`Life`]). Every handshake carries the end of the sender's WAL ([`Extent`]). A node that
+//! the receiver remembers ([`PeerIncarnation`]). Every handshake carries the end of the sender's WAL ([`Extent`]). A node that
 //! returns with less than a peer remembers is rejected, however often it retries.
 //!
 //! A peer that knows too little may still accept a wrong directory, and must not reject the right one afterwards. So a
 //! node with a longer WAL is accepted, whatever its incarnation number.
 
-use super::points::{WHOLE, last_lost};
+use super::points::{ALL_RECORDS, last_lost};
 
 /// A position in a node's WAL. Record numbers continue across the incarnations of a data directory. The default value
 /// stands for a node without durable state.
@@ -21,10 +21,10 @@ pub struct Extent {
 }
 
 impl Extent {
-    /// The end of a WAL whose earlier incarnations have these [ends](super::points::Known::ends), before the next one
+    /// The end of a WAL whose earlier incarnations have these [ends](super::points::WalStatus::ends), before the next one
     /// writes.
     pub fn of(ends: &[(u64, u64)]) -> Extent {
-        let record = ends.last().map(|(_, record)| *record).filter(|record| *record != WHOLE);
+        let record = ends.last().map(|(_, record)| *record).filter(|record| *record != ALL_RECORDS);
         Extent { epoch: last_lost(ends) + 1, record: record.unwrap_or(0) }
     }
 
@@ -36,7 +36,7 @@ impl Extent {
 
 /// What is known of one incarnation of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Life {
+pub struct PeerIncarnation {
     /// The incarnation number, or 0 if the peer was never met.
     pub incarnation: u64,
     /// The boot id, which distinguishes incarnations with the same number from different data directories.
@@ -46,3 +46,5 @@ pub struct Life {
     /// The durable position that the peer has reported, in this incarnation or an earlier one.
     pub stable: Extent,
 }
+#[doc(hidden)]
+pub use self::PeerIncarnation as Life;

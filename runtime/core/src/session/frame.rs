@@ -63,7 +63,7 @@ pub enum Kind {
     Tell = 9,
     /// The sender closes the connection gracefully.
     Bye = 10,
-    /// The durable position of the sender's WAL ([`Known`](super::points::Known)).
+    /// The durable position of the sender's WAL ([`WalStatus`](super::points::WalStatus)).
     Stable = 11,
     /// The sender's membership [directory](super::directory). Sent only if it has ever changed.
     Directory = 12,
@@ -103,7 +103,7 @@ pub struct Header {
     /// Position in the stream, from 1; 0 for frames that are not sequenced.
     pub seq: u64,
     /// The cumulative acknowledgement for the opposite direction. In a `Hello`, the
-    /// [handshake number](Header::greeting).
+    /// [handshake number](Header::hello).
     pub ack: u64,
     /// When the frame leaves, the sender's WAL is durable at least up to this record.
     pub stable: u64,
@@ -118,9 +118,13 @@ impl Header {
     /// The header of the sender's next `Hello`, numbered by incrementing `count`. The network may deliver a `Hello`
     /// long after its connection was abandoned, and after later ones; the number shows that its stream position is
     /// stale. Tools, and versions that do not number handshakes, send 0.
-    pub fn greeting(count: &mut u64) -> Header {
+    pub fn hello(count: &mut u64) -> Header {
         *count += 1;
         Header { ack: *count, ..Header::side(Kind::Hello) }
+    }
+    #[doc(hidden)]
+    pub fn greeting(count: &mut u64) -> Header {
+        Self::hello(count)
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt;
 
 /// The identity of the dialling side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Dialler {
     /// A node, by its index.
     Node(u32),
     /// A client, by its session.
@@ -19,6 +19,8 @@ pub enum Who {
     /// A tool that asks for counters or tables.
     Tool,
 }
+#[doc(hidden)]
+pub use self::Dialler as Who;
 
 /// The dialling side's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +41,7 @@ pub struct Hello {
     /// The end of a node's WAL.
     pub extent: Extent,
     /// The sender.
-    pub from: Who,
+    pub from: Dialler,
     /// The index of the node that the sender wants to reach.
     pub to: u32,
     /// A node's incarnation number, which increases with each start. 0 for clients and tools.
@@ -112,7 +114,7 @@ pub enum Refusal {
     /// The node has reached its connection limit.
     Full,
     /// The certificate does not belong to the identity that the handshake claims.
-    Right(Who),
+    Right(Dialler),
     /// The two nodes have different durability settings, so they would disagree on what is committed.
     Durability,
     /// The node is not a member of the deployment.
@@ -197,9 +199,9 @@ impl fmt::Display for Refusal {
             ),
             Refusal::Right(who) => {
                 let holder = match who {
-                    Who::Node(node) => format!("node {node}"),
-                    Who::Client(_) => "a client".to_string(),
-                    Who::Tool => "an operator".to_string(),
+                    Dialler::Node(node) => format!("node {node}"),
+                    Dialler::Client(_) => "a client".to_string(),
+                    Dialler::Tool => "an operator".to_string(),
                 };
                 write!(
                     f,
@@ -211,20 +213,20 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl Who {
+impl Dialler {
     fn encode(self) -> (u64, u64) {
         match self {
-            Who::Node(index) => (0, u64::from(index)),
-            Who::Client(session) => (1, session),
-            Who::Tool => (2, 0),
+            Dialler::Node(index) => (0, u64::from(index)),
+            Dialler::Client(session) => (1, session),
+            Dialler::Tool => (2, 0),
         }
     }
 
-    fn decode(kind: u64, who: u64) -> Option<Who> {
+    fn decode(kind: u64, who: u64) -> Option<Dialler> {
         match kind {
-            0 => Some(Who::Node(u32::try_from(who).ok()?)),
-            1 => Some(Who::Client(who)),
-            2 => Some(Who::Tool),
+            0 => Some(Dialler::Node(u32::try_from(who).ok()?)),
+            1 => Some(Dialler::Client(who)),
+            2 => Some(Dialler::Tool),
             _ => None,
         }
     }
@@ -269,7 +271,7 @@ impl Hello {
         }
         let mut rest = Reader::new(rest);
         let version = Version::decode(&mut rest)?;
-        let from = Who::decode(kind, who)?;
+        let from = Dialler::decode(kind, who)?;
         let to = u32::try_from(to).ok()?;
         let ([durability, at, epoch, record], seat) = match rest.rest() {
             [] => ([0; 4], Directory::default()),
@@ -376,7 +378,7 @@ impl Refusal {
             Some([17, ..]) => Refusal::Noted,
             Some([18, ..]) => Refusal::ReplacedAlone,
             Some([19, ..]) => Refusal::Outlived,
-            Some([11, kind, who]) => Who::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
+            Some([11, kind, who]) => Dialler::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }
     }

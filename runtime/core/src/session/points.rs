@@ -93,7 +93,9 @@ impl Points {
 }
 
 /// The longest dependency header that a frame may have.
-pub const MOST_HEAD: usize = u16::MAX as usize;
+pub const MAX_DEPENDENCY_HEADER: usize = u16::MAX as usize;
+#[doc(hidden)]
+pub use self::MAX_DEPENDENCY_HEADER as MOST_HEAD;
 /// The tag of the dependency header's part that holds the sender's last record (8 bytes) and its points.
 const KIND: u8 = 2;
 
@@ -129,7 +131,7 @@ pub fn of(frame: &[u8]) -> Result<(u64, Points), WireError> {
 
 /// What is known of a node's WAL: its durable position, and where its earlier incarnations ended.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Known {
+pub struct WalStatus {
     /// The node's latest known incarnation, or 0 if nothing is known.
     pub incarnation: u64,
     /// The last durable record.
@@ -138,15 +140,19 @@ pub struct Known {
     /// `upto`, up to this `upto`, ended at `record`.
     pub ends: Vec<(u64, u64)>,
 }
+#[doc(hidden)]
+pub use self::WalStatus as Known;
 
 /// The end of incarnations whose data directory is lost: all their records count as durable. Clients have seen
 /// responses that depend on some of them, and each peer knows a different prefix to be durable. Under group commit,
 /// peers also keep what they received from such a node.
-pub const WHOLE: u64 = u64::MAX;
+pub const ALL_RECORDS: u64 = u64::MAX;
+#[doc(hidden)]
+pub use self::ALL_RECORDS as WHOLE;
 
-/// The last incarnation in these [ends](Known::ends) whose data directory is lost, or 0 if there is none.
+/// The last incarnation in these [ends](WalStatus::ends) whose data directory is lost, or 0 if there is none.
 pub(super) fn last_lost(ends: &[(u64, u64)]) -> u64 {
-    ends.iter().rfind(|(_, record)| *record == WHOLE).map_or(0, |(upto, _)| *upto)
+    ends.iter().rfind(|(_, record)| *record == ALL_RECORDS).map_or(0, |(upto, _)| *upto)
 }
 
 /// The status of a point. The status of a set of points is their maximum.
@@ -160,7 +166,7 @@ pub enum Verdict {
     Lost,
 }
 
-impl Known {
+impl WalStatus {
     /// The status of `record` of `incarnation`.
     pub fn verdict(&self, incarnation: u64, record: u64) -> Verdict {
         if incarnation > self.incarnation {
@@ -179,11 +185,11 @@ impl Known {
 
     /// Whether an earlier incarnation's data directory is lost, so that its end is unknown.
     pub fn is_replaced(&self, incarnation: u64) -> bool {
-        self.end(incarnation) == WHOLE
+        self.end(incarnation) == ALL_RECORDS
     }
 
     /// Merges a newer statement about the node. Returns whether it reveals that an incarnation has ended.
-    pub fn hear(&mut self, said: Known) -> bool {
+    pub fn hear(&mut self, said: WalStatus) -> bool {
         if said.incarnation < self.incarnation {
             return false; // the statement is from a stale process
         }
@@ -205,7 +211,7 @@ impl Known {
     }
 
     /// The record at which others have ended the node's WAL, if the node's own view `own` has it continue beyond that.
-    pub fn cuts(&self, own: &Known) -> Option<u64> {
+    pub fn cuts(&self, own: &WalStatus) -> Option<u64> {
         let goes_on = |(upto, record): &&(u64, u64)| {
             !own.is_replaced(*upto) && own.verdict(*upto, record.saturating_add(1)) != Verdict::Lost
         };
@@ -216,7 +222,7 @@ impl Known {
     pub fn follow(&mut self, left: &[(u64, u64)]) {
         let (Some(first), Some(last)) = (left.first(), left.last()) else { return };
         // Keep the ends that the previous node had lost with a data directory.
-        let earlier = self.ends.iter().filter(|end| first.1 == WHOLE && end.0 < first.0);
+        let earlier = self.ends.iter().filter(|end| first.1 == ALL_RECORDS && end.0 < first.0);
         let later = self.ends.iter().filter(|end| end.0 > last.0);
         self.ends = earlier.chain(left).chain(later).copied().collect();
     }
@@ -234,9 +240,9 @@ impl Known {
     }
 
     /// Reads the wire form.
-    pub fn decode(bytes: &[u8]) -> Result<Known, WireError> {
+    pub fn decode(bytes: &[u8]) -> Result<WalStatus, WireError> {
         let mut input = Reader::new(bytes);
-        let mut known = Known { incarnation: input.varint()?, stable: input.varint()?, ends: Vec::new() };
+        let mut known = WalStatus { incarnation: input.varint()?, stable: input.varint()?, ends: Vec::new() };
         while !input.is_empty() {
             known.ends.push((input.varint()?, input.varint()?));
         }
@@ -286,7 +292,7 @@ impl Barrier {
     }
 }
 
-/// Appends to [`Known::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a crash
+/// Appends to [`WalStatus::ends`] that the incarnations up to `upto` ended at `record`. Equal ends are merged, so a crash
 /// loop without writes does not grow the list.
 pub fn push_end(ends: &mut Vec<(u64, u64)>, upto: u64, record: u64) {
     match ends.last_mut() {
@@ -341,12 +347,13 @@ mod tests {
 
     #[test]
     fn a_fenced_node_learns_where_its_wal_ends() {
-        let cut = Known { incarnation: 4, stable: 10, ends: vec![(2, 5), (3, 10)] };
-        let own = |incarnation, ends: &[(u64, u64)]| Known { incarnation, stable: 12, ends: ends.to_vec() };
+        let cut = WalStatus { incarnation: 4, stable: 10, ends: vec![(2, 5), (3, 10)] };
+        let own =
+            |incarnation, ends: &[(u64, u64)]| WalStatus { incarnation, stable: 12, ends: ends.to_vec() };
         assert_eq!(cut.cuts(&own(3, &[(2, 5)])), Some(10), "it was only silent");
         assert_eq!(cut.cuts(&own(4, &[(2, 5), (3, 12)])), Some(10), "it has died since");
         assert_eq!(cut.cuts(&own(5, &[(2, 5), (4, 10)])), None, "it knows");
-        assert_eq!(cut.cuts(&own(9, &[(8, WHOLE)])), None, "its folder is another one");
+        assert_eq!(cut.cuts(&own(9, &[(8, ALL_RECORDS)])), None, "its folder is another one");
         let mut heir = own(9, &[(8, 0)]);
         heir.follow(&cut.ends);
         assert_eq!(heir.ends, [(2, 5), (3, 10), (8, 0)]);
@@ -359,25 +366,25 @@ mod tests {
         push_end(&mut ends, 2, 10);
         push_end(&mut ends, 3, 15);
         assert_eq!(ends, [(2, 10), (3, 15)]);
-        let mut known = Known::default();
+        let mut known = WalStatus::default();
         assert_eq!(known.verdict(1, 1), Verdict::Open);
-        assert!(known.hear(Known { incarnation: 1, stable: 5, ends: Vec::new() }));
+        assert!(known.hear(WalStatus { incarnation: 1, stable: 5, ends: Vec::new() }));
         assert_eq!((known.verdict(1, 5), known.verdict(1, 6)), (Verdict::Certain, Verdict::Open));
-        assert!(!known.hear(Known { incarnation: 4, stable: 15, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 4, stable: 15, ends: Vec::new() }));
         assert_eq!(known.verdict(1, 5), Verdict::Certain);
-        let later = Known { incarnation: 4, stable: 15, ends };
-        assert_eq!(Known::decode(&later.encode()), Ok(later.clone()));
+        let later = WalStatus { incarnation: 4, stable: 15, ends };
+        assert_eq!(WalStatus::decode(&later.encode()), Ok(later.clone()));
         assert!(known.hear(later));
-        assert!(!known.hear(Known { incarnation: 4, stable: 16, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 4, stable: 16, ends: Vec::new() }));
         let points = [(1, 10), (1, 11), (2, 11), (3, 15), (3, 16), (4, 16), (4, 17), (5, 1)];
         let (certain, open, lost) = (Verdict::Certain, Verdict::Open, Verdict::Lost);
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, open, open]);
         // A statement from a stale process is ignored.
-        assert!(!known.hear(Known { incarnation: 3, stable: 99, ends: Vec::new() }));
+        assert!(!known.hear(WalStatus { incarnation: 3, stable: 99, ends: Vec::new() }));
         assert_eq!(known.verdict(3, 16), lost);
         // A lost data directory changes no final verdict, and open records become committed.
-        assert!(known.hear(Known { incarnation: 9, stable: 0, ends: vec![(8, WHOLE)] }));
+        assert!(known.hear(WalStatus { incarnation: 9, stable: 0, ends: vec![(8, ALL_RECORDS)] }));
         let verdicts = points.map(|(incarnation, record)| known.verdict(incarnation, record));
         assert_eq!(verdicts, [certain, lost, lost, certain, lost, certain, certain, certain]);
     }

@@ -152,7 +152,7 @@ impl Stream {
     }
 
     /// Makes all unreleased frames depend on `record` of this node's WAL, since a round becomes durable atomically.
-    pub fn rests_on(&mut self, record: u64) {
+    pub fn depends_on(&mut self, record: u64) {
         self.record = record;
         // This loop is usually empty: a round rarely has closed a frame already.
         let first = self.frames.partition_point(|&(_, end)| end <= self.released);
@@ -164,6 +164,10 @@ impl Stream {
             frame::restamp(frame, tail, seq, received);
             start = end;
         }
+    }
+    #[doc(hidden)]
+    pub fn rests_on(&mut self, record: u64) {
+        self.depends_on(record)
     }
 
     /// The payload bytes of the open frame.
@@ -177,7 +181,7 @@ impl Stream {
     /// over several. Returns how many frames were closed.
     #[inline(always)]
     pub fn put(&mut self, kind: Kind, message: &[u8], most: usize, pressed: bool) -> u64 {
-        self.make_room(message.len(), most, pressed) + self.go_on(kind, message, most, pressed)
+        self.make_room(message.len(), most, pressed) + self.continue_message(kind, message, most, pressed)
     }
 
     /// Closes the open frame unless `bytes` more bytes fit. Returns how many frames were closed.
@@ -211,7 +215,7 @@ impl Stream {
 
     /// Continues a message. Bytes that do not fit in the open frame go into continuation frames.
     #[inline(always)]
-    pub fn go_on(&mut self, kind: Kind, mut bytes: &[u8], most: usize, pressed: bool) -> u64 {
+    pub fn continue_message(&mut self, kind: Kind, mut bytes: &[u8], most: usize, pressed: bool) -> u64 {
         let mut closed = 0;
         while self.open_len() + bytes.len() > most {
             let part;
@@ -222,6 +226,10 @@ impl Stream {
         }
         self.payload(kind).extend_from_slice(bytes);
         closed
+    }
+    #[doc(hidden)]
+    pub fn go_on(&mut self, kind: Kind, bytes: &[u8], most: usize, pressed: bool) -> u64 {
+        self.continue_message(kind, bytes, most, pressed)
     }
 
     /// Closes the open frame, if any; it is not released yet.
@@ -331,7 +339,7 @@ impl Stream {
     }
 
     /// The buffered bytes of the oldest payload in flight. Its length alone does not show that the peer is slow.
-    pub fn under_way(&self) -> usize {
+    pub fn oldest_payload_bytes(&self) -> usize {
         let mut end = self.acked;
         for &(_, next) in &self.frames {
             let goes_on = frame::goes_on(&self.buf[self.index(end)..]);
@@ -342,10 +350,14 @@ impl Stream {
         }
         (end - self.acked) as usize
     }
+    #[doc(hidden)]
+    pub fn under_way(&self) -> usize {
+        self.oldest_payload_bytes()
+    }
 
     /// The released bytes that wait behind the oldest payload. A large number means that the peer is not receiving.
     pub fn overdue(&self) -> usize {
-        self.due().saturating_sub(self.under_way())
+        self.due().saturating_sub(self.oldest_payload_bytes())
     }
 
     /// The last frame that the other side has acknowledged.
@@ -429,8 +441,12 @@ impl Stream {
 
     /// The number of bytes received but not yet acknowledged.
     #[inline]
-    pub fn untold(&self) -> usize {
+    pub fn unacknowledged_bytes(&self) -> usize {
         if self.told == self.received { 0 } else { self.untold.max(1) }
+    }
+    #[doc(hidden)]
+    pub fn untold(&self) -> usize {
+        self.unacknowledged_bytes()
     }
 
     /// The header of a heartbeat, which acknowledges all frames received.
@@ -583,7 +599,7 @@ mod tests {
         points::push_head(&points::Points::default(), &mut head);
         stream.headed(&head, false);
         stream.put(Kind::Messages, b"more than a frame may hold", 8, false);
-        stream.rests_on(7);
+        stream.depends_on(7);
         stream.close(false);
         stream.release_all();
         let bytes = bytes(&stream);
@@ -702,7 +718,7 @@ mod tests {
                         } else {
                             stream.put(Kind::Messages, &message, most, false);
                         }
-                        stream.rests_on(step as u64);
+                        stream.depends_on(step as u64);
                         stream.close(false);
                     }
                     5..7 => stream.release(mark),

@@ -3,7 +3,7 @@
 //! Identical programs always may. Two different ones may during an upgrade, if the deployment of one lists the other as
 //! compatible, and they agree on all messages and requests that they exchange.
 
-use super::hello::{Refusal, Who};
+use super::hello::{Dialler, Refusal};
 use crate::data::Schema;
 use crate::node::{MessageInfo, Protocol, RequestInfo};
 use crate::wire::{Reader, put_varint};
@@ -35,7 +35,7 @@ pub struct Exchanged {
 
 impl Version {
     /// The version of `protocol` for a node, a client or a tool. A tool has neither messages nor requests.
-    pub fn new(protocol: &dyn Protocol, who: Who) -> Version {
+    pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
         let say = |word: &str, name: &str, rest: String, types: Vec<&Schema>| {
@@ -43,7 +43,7 @@ impl Version {
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
             Exchanged { name: name.to_string(), hash }
         };
-        if matches!(who, Who::Node(_)) {
+        if matches!(who, Dialler::Node(_)) {
             let message = |m: &MessageInfo| {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
                 say("message", m.name, format!("{} {}", m.tag, m.role), types)
@@ -56,7 +56,7 @@ impl Version {
             let between = all.iter().filter(|m| !outside.contains(&m.tag));
             version.messages = bounded(between.map(message).collect());
         }
-        if who != Who::Tool {
+        if who != Dialler::Tool {
             let request = |r: &RequestInfo| {
                 let types = r.args.iter().chain(&r.reply).map(|(_, schema)| schema).chain(&r.error).collect();
                 let watched = if r.gone.is_some() { " gone" } else { "" };
@@ -70,9 +70,9 @@ impl Version {
     }
 
     /// Checks whether a node of this version may talk to `who`, which has the version `other`.
-    pub fn admits(&self, other: &Version, who: Who) -> Result<(), Refusal> {
+    pub fn admits(&self, other: &Version, who: Dialler) -> Result<(), Refusal> {
         // Responses to tools are self-describing, so `status` can show nodes of any version.
-        if self.fingerprint == other.fingerprint || who == Who::Tool {
+        if self.fingerprint == other.fingerprint || who == Dialler::Tool {
             return Ok(());
         }
         let named =
@@ -83,7 +83,7 @@ impl Version {
         let unknown = |to: &[Exchanged], of: &[Exchanged]| of.iter().find(|one| !to.contains(one)).cloned();
         let differs = match who {
             // Nodes may send each other any message.
-            Who::Node(_) => {
+            Dialler::Node(_) => {
                 let (ours, theirs) = (&self.messages, &other.messages);
                 unknown(ours, theirs).or_else(|| unknown(theirs, ours))
             }
@@ -168,12 +168,12 @@ mod tests {
     #[test]
     fn versions_serve_together_where_one_names_the_other_and_messages_agree() {
         let old = version(1, &[("vote", 10)], &[("commit", 20)]);
-        let (node, client) = (Who::Node(3), Who::Client(7));
+        let (node, client) = (Dialler::Node(3), Dialler::Client(7));
         assert_eq!(old.admits(&old, node), Ok(()));
         // An additional request does not matter between nodes.
         let mut new = version(2, &[("vote", 10)], &[("commit", 20), ("abort", 30)]);
         assert_eq!(old.admits(&new, node), Err(Refusal::Fingerprint { expected: 1, found: 2 }));
-        assert_eq!(old.admits(&new, Who::Tool), Ok(()));
+        assert_eq!(old.admits(&new, Dialler::Tool), Ok(()));
         new.compatible = vec![1];
         // It is enough that the new version lists the old one, whichever side dials.
         assert_eq!((old.admits(&new, node), new.admits(&old, node)), (Ok(()), Ok(())));

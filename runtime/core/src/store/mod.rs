@@ -1,6 +1,6 @@
 //! Containers that compiled roles keep their state in.
 //!
-//! All are deterministic except for the order of rows (see [`keep_secret`]). None pauses to grow for a time that
+//! All are deterministic except for the order of rows (see [`seed_hashes`]). None pauses to grow for a time that
 //! depends on its size, and none allocates per row while groups are small. The public items are meant only for
 //! generated code.
 //!
@@ -43,6 +43,8 @@ pub mod timer;
 mod words;
 
 #[doc(hidden)]
+pub use self::seed_hashes as keep_secret;
+#[doc(hidden)]
 pub use aggregate::Aggregated;
 #[doc(hidden)]
 pub use counted::Counted;
@@ -67,7 +69,7 @@ pub use pending::Pending;
 pub use range::{RangeSet, Ranges};
 #[doc(hidden)]
 pub use ring::Ring;
-pub use words::keep_secret;
+pub use words::seed_hashes;
 
 /// A few rows, without an allocation up to two.
 pub type Few<R> = smallvec::SmallVec<[R; 2]>;

@@ -13,7 +13,7 @@ const KNOWN: u64 = 0xf135_7aea_2e62_a9c5;
 
 /// Seeds the table hashes of this process with a random number. The seed cannot change while tables exist, so only the
 /// first call has an effect, and only before any table has a row.
-pub fn keep_secret(random: u64) {
+pub fn seed_hashes(random: u64) {
     let mut secret = random | 1;
     while !scatters(secret) {
         secret = secret.wrapping_mul(KNOWN).wrapping_add(2);

@@ -10,10 +10,10 @@ use anabranch_core::id::{Id, Req};
 use anabranch_core::log::{Identity, Log, LogOptions, OpenError};
 use anabranch_core::session::extent::Extent;
 use anabranch_core::session::frame::{self, Header, Kind};
-use anabranch_core::session::hello::{Hello, Refusal, Welcome, Who};
+use anabranch_core::session::hello::{Dialler, Hello, Refusal, Welcome};
 use anabranch_core::session::stream::{Accept, Stream};
 use anabranch_core::session::version::{Exchanged, Version};
-use anabranch_core::session::{Fate, attach};
+use anabranch_core::session::{Eviction, attach};
 use anabranch_core::wire::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,7 +129,7 @@ fn frames(rng: &mut Rng) -> Outcome {
 
 fn streams(rng: &mut Rng) -> Outcome {
     let mut stream = Stream::default();
-    let (mut boot, mut fate) = (None, Fate::default());
+    let (mut boot, mut fate) = (None, Eviction::default());
     let mut refused = false;
     for _ in 0..rng.below(40) {
         let before = stream.received();
@@ -161,7 +161,7 @@ fn streams(rng: &mut Rng) -> Outcome {
                 refused |= fate.admit(boot, theirs).is_err()
                     || !attach(&mut boot, &mut stream, theirs, rng.one_in(2), received);
             }
-            7 => fate.give_up(&mut stream, boot.filter(|_| rng.one_in(2)), Default::default()),
+            7 => fate.evict(&mut stream, boot.filter(|_| rng.one_in(2)), Default::default()),
             _ => assert!(stream.beat(false).ack == before),
         }
         assert!(stream.unwritten() <= stream.queued());
@@ -175,9 +175,9 @@ fn exchanged(rng: &mut Rng) -> Vec<Exchanged> {
 
 fn hellos(rng: &mut Rng) -> Outcome {
     let from = match rng.below(3) {
-        0 => Who::Node(rng.word() as u32),
-        1 => Who::Client(rng.number()),
-        _ => Who::Tool,
+        0 => Dialler::Node(rng.word() as u32),
+        1 => Dialler::Client(rng.number()),
+        _ => Dialler::Tool,
     };
     let extent = Extent { epoch: rng.number(), record: rng.number() };
     let hello = Hello {

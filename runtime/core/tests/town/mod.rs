@@ -5,7 +5,7 @@
 pub mod mock;
 
 use anabranch_core::host::client::{Client, Completion};
-use anabranch_core::host::{Breach, Config, Exit, Host, Limits, Outside, Sock, Span, Speculates};
+use anabranch_core::host::{Breach, Config, Environment, Exit, Host, Limits, Sock, Span, SpeculationConfig};
 use anabranch_core::log::{Catalog, Recovered};
 use anabranch_core::node::{Batch, Layout, Node, NodeIndex, Protocol, Setup};
 use anabranch_core::session::directory::Directory;
@@ -106,7 +106,7 @@ pub struct Desk {
     pub called: Vec<u8>,
 }
 
-impl Outside for Desk {
+impl Environment for Desk {
     type Sock = Pipe;
     type Error = Infallible;
     fn dial(&mut self, node: u32, _: usize) -> io::Result<Pipe> {
@@ -276,7 +276,7 @@ impl Town {
             let nodes = (0..self.layout.nodes()).map(|node| !self.committing.contains(&node)).collect();
             let every = Duration::from_millis(10);
             let (cut_off, breach) = (self.cut_off, self.breach);
-            let speculates = Speculates { nodes, ends, past: Some(past), every, cut_off, breach };
+            let speculates = SpeculationConfig { nodes, ends, past: Some(past), every, cut_off, breach };
             config.speculates = Some(speculates).filter(|speculates| speculates.nodes[node as usize]);
             (desk.stable, desk.log) = (log.len() as u64, Some(log));
         }

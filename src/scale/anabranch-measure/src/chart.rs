@@ -32,7 +32,7 @@ pub(crate) fn number(value: f64) -> String {
 }
 
 /// Renders charts side by side, as SVG.
-pub fn drawn(charts: &[Chart]) -> String {
+pub fn to_svg(charts: &[Chart]) -> String {
     let width = charts.len() as f64 * (SIZE.0 + AROUND.0) + 20.0;
     let height = SIZE.1 + 2.0 * AROUND.1;
     let mut svg = format!(
@@ -78,6 +78,8 @@ pub fn drawn(charts: &[Chart]) -> String {
     }
     svg + "</svg>\n"
 }
+#[doc(hidden)]
+pub use self::to_svg as drawn;
 
 #[cfg(test)]
 mod tests {
@@ -96,7 +98,7 @@ mod tests {
     #[test]
     fn a_line_goes_through_its_points() {
         let lines = vec![("one".into(), vec![(0.0, 0.0), (5.0, 10.0)])];
-        let svg = drawn(&[Chart { x: "load".into(), y: "ms".into(), lines }]);
+        let svg = to_svg(&[Chart { x: "load".into(), y: "ms".into(), lines }]);
         assert!(svg.contains("<polyline points=\"60.0,250.0 390.0,50.0\""), "{svg}");
     }
 }

@@ -1,7 +1,7 @@
 //! Open-loop load: operations start at a fixed rate, whether or not earlier ones have completed, as with many
 //! independent users. Latency is measured from an operation's scheduled start, which avoids coordinated omission.
 
-use crate::chart::{Chart, drawn};
+use crate::chart::{Chart, to_svg};
 use crate::recorder::HOUR_NS;
 use crate::report::Latency;
 use hdrhistogram::Histogram;
@@ -165,7 +165,7 @@ where
         }
     }
     if let Some(file) = file {
-        std::fs::write(file, drawn(&charts))?;
+        std::fs::write(file, to_svg(&charts))?;
     }
     Ok(())
 }

@@ -350,9 +350,11 @@ fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut
 }
 
 /// Generates a random value of `schema`.
-pub fn draw(schema: &Schema, layout: &Layout, shape: &Shape, random: &mut Random) -> Value {
+pub fn random_value(schema: &Schema, layout: &Layout, shape: &Shape, random: &mut Random) -> Value {
     generate(schema, layout, &Distribution::of(shape), random)
 }
+#[doc(hidden)]
+pub use self::random_value as draw;
 
 fn generate(schema: &Schema, layout: &Layout, values: &Distribution, random: &mut Random) -> Value {
     let mut all = |schemas: &mut dyn Iterator<Item = &Schema>| -> Arc<[Value]> {
@@ -429,7 +431,7 @@ mod tests {
         for keys in [1, 10, 1 << 40] {
             let shape = Shape { payload: 16, keys, seed: 1 };
             for _ in 0..200 {
-                let value = draw(&schema, &layout, &shape, &mut random);
+                let value = random_value(&schema, &layout, &shape, &mut random);
                 let mut bytes = Vec::new();
                 schema.encode(&value, &mut bytes).unwrap();
                 let Value::Tuple(items) = &value else { panic!("a tuple was asked for") };

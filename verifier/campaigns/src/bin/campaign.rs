@@ -3,7 +3,7 @@
 //! `cargo run --release -p anabranch-campaigns --bin campaign -- --programs 10000 --seed 1`
 
 use anabranch_campaigns::campaign::faults::Fault;
-use anabranch_campaigns::campaign::{Options, campaign, executor, plant};
+use anabranch_campaigns::campaign::{Options, campaign, executor, inject};
 use anabranch_codegen::generate;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -112,16 +112,16 @@ fn claims(options: &Options) -> ExitCode {
 fn faults(options: &Options) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = 0;
-    for result in plant(Fault::ALL, options) {
+    for result in inject(Fault::ALL, options) {
         let name = format!("{:?}", result.fault);
         match result.noticed {
             Some((seed, difference)) => {
                 let difference: String = difference.chars().take(110).collect();
-                println!("{name:26} noticed in plan {:3}, seed {seed}: {difference}", result.planted);
+                println!("{name:26} noticed in plan {:3}, seed {seed}: {difference}", result.injected);
             }
             None => {
                 missed += 1;
-                println!("{name:26} NOT NOTICED in {} plans", result.planted);
+                println!("{name:26} NOT NOTICED in {} plans", result.injected);
             }
         }
     }

@@ -6,12 +6,12 @@
 
 use super::run::Program;
 use super::script::Step;
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::data::Bytes;
 use anabranch_core::data::Schema;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::machine::ErasedMachine;
-use anabranch_core::node::{self, Env, Ids, Layout, Leaves, Seat, Setup};
+use anabranch_core::node::{self, Env, Ids, Layout, Leaves, NodePosition, Setup};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::engine::Outcome;
@@ -46,7 +46,7 @@ pub fn program(
     let defaults = params.filter_map(|p| Some((p.name.to_string(), p.default?))).collect();
     let setup = Setup {
         ids: Ids::Hashed,
-        ..Setup::first(Arc::new(layout), Seat { role, instance: 0, partition: 0 })
+        ..Setup::first(Arc::new(layout), NodePosition { role, instance: 0, partition: 0 })
     };
     Ok(Program {
         protocol: Arc::new(protocol),
@@ -59,7 +59,7 @@ pub fn program(
 
 /// A generator of steps.
 pub struct Echo {
-    dice: Dice,
+    dice: Rng,
     left: usize,
     now_ms: u64,
     number: u64,
@@ -74,7 +74,7 @@ const SEEN: usize = 400;
 
 impl Echo {
     /// Creates a generator of `steps` steps for the program's role.
-    pub fn new(descriptor: &dyn node::Protocol, program: &Program, dice: Dice, steps: usize) -> Echo {
+    pub fn new(descriptor: &dyn node::Protocol, program: &Program, dice: Rng, steps: usize) -> Echo {
         let role = program.setup.seat.role;
         let shapes = |columns: Vec<(&str, Schema)>| columns.into_iter().map(|c| c.1).collect::<Vec<_>>();
         let mut inputs = Vec::new();

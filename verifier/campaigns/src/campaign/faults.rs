@@ -4,7 +4,7 @@
 //! and requires that it is detected. Mutations are applied to finished plans; the code that lowers or runs plans knows
 //! nothing of them.
 
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_lang::ir::AggregateFn;
 use anabranch_lang::plan::*;
 
@@ -102,7 +102,7 @@ faults! {
 
 impl Fault {
     /// Injects the bug at a random site in `plan`. Returns false if the plan has no suitable site.
-    pub fn plant(self, plan: &mut RolePlan, dice: &mut Dice) -> bool {
+    pub fn inject(self, plan: &mut RolePlan, dice: &mut Rng) -> bool {
         let p = plan;
         match self {
             Fault::DroppedDelta => one(deltas(p), dice, |d| drop_one(d, &|_| true)),
@@ -237,7 +237,7 @@ fn drop_one<X>(items: &mut Vec<X>, which: &dyn Fn(&X) -> bool) -> bool {
     with(items.iter().position(which), |i| drop(items.remove(i)))
 }
 
-fn drop_any<X>(items: &mut Vec<X>, dice: &mut Dice, which: &dyn Fn(&X) -> bool) -> bool {
+fn drop_any<X>(items: &mut Vec<X>, dice: &mut Rng, which: &dyn Fn(&X) -> bool) -> bool {
     let places: Vec<usize> = (0..items.len()).filter(|i| which(&items[*i])).collect();
     !places.is_empty() && {
         items.remove(*dice.pick(&places));
@@ -246,7 +246,7 @@ fn drop_any<X>(items: &mut Vec<X>, dice: &mut Dice, which: &dyn Fn(&X) -> bool) 
 }
 
 /// Applies `change` to the first site that accepts it, starting at a random site.
-fn one<X>(mut places: Vec<X>, dice: &mut Dice, mut change: impl FnMut(&mut X) -> bool) -> bool {
+fn one<X>(mut places: Vec<X>, dice: &mut Rng, mut change: impl FnMut(&mut X) -> bool) -> bool {
     if places.is_empty() {
         return false;
     }
@@ -276,18 +276,18 @@ fn all_pipelines(plan: &mut RolePlan) -> Vec<&mut Pipeline> {
     all
 }
 
-fn pipelines(plan: &mut RolePlan, dice: &mut Dice, mut change: impl FnMut(&mut Pipeline) -> bool) -> bool {
+fn pipelines(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Pipeline) -> bool) -> bool {
     one(all_pipelines(plan), dice, |p| change(p))
 }
 
-fn ops(plan: &mut RolePlan, dice: &mut Dice, mut change: impl FnMut(&mut Vec<Op>) -> bool) -> bool {
+fn ops(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Vec<Op>) -> bool) -> bool {
     pipelines(plan, dice, |p| change(&mut p.ops) || p.tails.iter_mut().any(|t| change(&mut t.ops)))
 }
 
 /// Mutates one access. `change` also gets the relation whose changed row starts the pipeline, if any.
 fn accesses(
     plan: &mut RolePlan,
-    dice: &mut Dice,
+    dice: &mut Rng,
     mut change: impl FnMut(Option<RelIx>, &mut Access) -> bool,
 ) -> bool {
     pipelines(plan, dice, |p| {
@@ -302,7 +302,7 @@ fn accesses(
     })
 }
 
-fn columns(plan: &mut RolePlan, dice: &mut Dice, which: impl Fn(&Col) -> bool) -> bool {
+fn columns(plan: &mut RolePlan, dice: &mut Rng, which: impl Fn(&Col) -> bool) -> bool {
     pipelines(plan, dice, |p| {
         let start = match &mut p.start {
             Start::Rows { cols, .. } => cols.as_mut_slice(),
@@ -318,13 +318,13 @@ fn columns(plan: &mut RolePlan, dice: &mut Dice, which: impl Fn(&Col) -> bool) -
     })
 }
 
-fn relations(plan: &mut RolePlan, dice: &mut Dice, mut change: impl FnMut(&mut Relation) -> bool) -> bool {
+fn relations(plan: &mut RolePlan, dice: &mut Rng, mut change: impl FnMut(&mut Relation) -> bool) -> bool {
     one(plan.relations.iter_mut().collect(), dice, |r| change(r))
 }
 
 fn functions(
     plan: &mut RolePlan,
-    dice: &mut Dice,
+    dice: &mut Rng,
     mut change: impl FnMut(&mut AggregateColumn) -> bool,
 ) -> bool {
     relations(plan, dice, |r| {
@@ -337,7 +337,7 @@ fn functions(
     })
 }
 
-fn tails(plan: &mut RolePlan, dice: &mut Dice, which: impl Fn(&Emit) -> bool) -> bool {
+fn tails(plan: &mut RolePlan, dice: &mut Rng, which: impl Fn(&Emit) -> bool) -> bool {
     pipelines(plan, dice, |p| drop_one(&mut p.tails, &|t| which(&t.emit)))
 }
 

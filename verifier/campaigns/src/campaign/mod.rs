@@ -1,15 +1,15 @@
 //! Campaigns: many random programs, each run on the interpreter and on another engine.
 
+pub mod code_mutants;
 pub mod constructs;
 pub mod echo;
 pub mod faults;
-pub mod misprints;
 pub mod run;
 pub mod script;
 pub mod shrink;
 pub mod stats;
 
-use crate::random::{self, Dice};
+use crate::random::{self, Rng};
 use anabranch_lang::ir::RoleId;
 use anabranch_lang::plan::lower;
 use anabranch_verifier::engine::Engine;
@@ -145,7 +145,7 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
     let program = match Program::new(&source.to_string()) {
         Ok(program) => program,
         Err(refused) => {
-            match refused.foreseen() {
+            match refused.expected_code() {
                 Some(code) => *report.foreseen.entry(code).or_default() += 1,
                 None => report.refused.push((seed, refused.text)),
             }
@@ -154,7 +154,7 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
     };
     let protocol = program.protocol.clone();
     let mut watcher = Watcher::new(&protocol);
-    let inputs = Inputs::Drawn(Dice::part(seed, 2), options.steps);
+    let inputs = Inputs::Drawn(Rng::part(seed, 2), options.steps);
     let other = maker.map(|maker| maker as &dyn Fn(&Program) -> Box<dyn Engine>);
     let ran = caught(|| {
         run(&program, inputs, other, &mut |interp, outcome, resting| {
@@ -179,20 +179,20 @@ fn one(options: &Options, seed: u64, maker: Option<&Maker<'_>>, report: &mut Rep
 
 /// The result of injecting one kind of bug.
 #[derive(Clone, Debug)]
-pub struct Planted {
+pub struct InjectionResult {
     /// The kind of bug.
     pub fault: Fault,
     /// Number of plans into which the bug was injected before it was detected.
-    pub planted: usize,
+    pub injected: usize,
     /// The seed of the program that exposed the bug, and the difference.
     pub noticed: Option<(u64, String)>,
 }
 
 /// Injects `faults` into the plans of successive random programs, until each has caused a difference from the
 /// interpreter or `options.programs` programs have been tried.
-pub fn plant(faults: &[Fault], options: &Options) -> Vec<Planted> {
-    let fresh = |fault: &Fault| Planted { fault: *fault, planted: 0, noticed: None };
-    let mut all: Vec<Planted> = faults.iter().map(fresh).collect();
+pub fn inject(faults: &[Fault], options: &Options) -> Vec<InjectionResult> {
+    let fresh = |fault: &Fault| InjectionResult { fault: *fault, injected: 0, noticed: None };
+    let mut all: Vec<InjectionResult> = faults.iter().map(fresh).collect();
     for seed in (0..options.programs as u64).map(|i| options.seed.wrapping_add(i)) {
         if all.iter().all(|result| result.noticed.is_some()) {
             break;
@@ -201,16 +201,16 @@ pub fn plant(faults: &[Fault], options: &Options) -> Vec<Planted> {
         let right = lower(&program.protocol, RoleId(0));
         for result in all.iter_mut().filter(|result| result.noticed.is_none()) {
             let mut plan = right.clone();
-            if !result.fault.plant(&mut plan, &mut Dice::part(seed, 3)) {
+            if !result.fault.inject(&mut plan, &mut Rng::part(seed, 3)) {
                 continue;
             }
-            result.planted += 1;
+            result.injected += 1;
             let plan = Arc::new(plan);
             let faulty = |p: &Program| -> Box<dyn Engine> {
                 let (protocol, leaves) = (p.protocol.clone(), p.leaves.clone());
                 Box::new(Exec::with_plan(protocol, plan.clone(), leaves, &p.setup, &p.defaults))
             };
-            let inputs = Inputs::Drawn(Dice::part(seed, 2), options.steps);
+            let inputs = Inputs::Drawn(Rng::part(seed, 2), options.steps);
             let ran = run(&program, inputs, Some(&faulty), &mut |_, _, _| {});
             result.noticed = ran.difference.map(|difference| (seed, difference));
         }

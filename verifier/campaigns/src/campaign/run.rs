@@ -1,9 +1,9 @@
 //! Runs one program on two engines side by side.
 
 use super::echo::Echo;
-use super::script::{Promised, Script, Step, draw};
-use crate::random::Dice;
-use anabranch_core::node::{Broken, Ids, Layout, Leaves, Seat, Setup, TickArgs};
+use super::script::{KeyedRows, Script, Step, generate};
+use crate::random::Rng;
+use anabranch_core::node::{Broken, Ids, Layout, Leaves, NodePosition, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::diag::Severity;
 use anabranch_lang::ir::Protocol;
@@ -39,7 +39,7 @@ pub struct Refused {
 impl Refused {
     /// Returns the diagnostic's code if the generator is known not to avoid this error. Such a program is skipped, and
     /// indicates no bug in the generator or the checks.
-    pub fn foreseen(&self) -> Option<&'static str> {
+    pub fn expected_code(&self) -> Option<&'static str> {
         match self.code.as_str() {
             // Two random rules with one body, one key and different constants.
             "contradicting-keys" => Some("contradicting-keys"),
@@ -78,7 +78,7 @@ impl Program {
             layout.roles[i].instances = layout.roles[role.part_of.map_or(i, |whole| whole.index())].instances;
             layout.roles[i].partitions = if role.partitioned { 3 } else { 1 };
         }
-        let seat = Seat { role: 0, instance: 0, partition: u32::from(protocol.roles[0].partitioned) };
+        let seat = NodePosition { role: 0, instance: 0, partition: u32::from(protocol.roles[0].partitioned) };
         let setup = Setup { ids: Ids::Hashed, ..Setup::first(Arc::new(layout), seat) };
         let defaults = closed.defaults();
         Ok(Program { protocol, leaves: Arc::new(closed), defaults, setup, bound: Some(ROWS) })
@@ -113,7 +113,7 @@ pub type Watch<'a> = dyn FnMut(&Interp, &Outcome, &Facts) + 'a;
 /// Where the inputs come from.
 pub enum Inputs<'a> {
     /// Random inputs, for the given number of macro-steps.
-    Drawn(Dice, usize),
+    Drawn(Rng, usize),
     /// Random inputs generated from schemas, for compiled protocols.
     Echo(&'a mut Echo),
     /// A replayed script.
@@ -143,13 +143,13 @@ pub fn run(
     let breaks_off = program.bound.is_some_and(|rows| other.as_mut().is_some_and(|o| o.bound(rows)));
     let mut last: Option<Outcome> = None;
     let mut now_ms = 1000;
-    let mut promised = Promised::default();
+    let mut promised = KeyedRows::default();
     for number in 0.. {
         let mut step: Step = match &mut inputs {
             Inputs::Drawn(_, steps) if number >= *steps => break,
             Inputs::Drawn(dice, _) => {
                 now_ms += dice.below(30) as u64;
-                draw(dice, &program.protocol, last.as_ref(), number, now_ms)
+                generate(dice, &program.protocol, last.as_ref(), number, now_ms)
             }
             Inputs::Echo(echo) => match echo.step(&program.protocol, last.as_ref()) {
                 Some(step) => step,

@@ -1,7 +1,7 @@
 //! Scripts of a node's inputs and crashes, by macro-step. They refer to relations by name, so that a script still
 //! applies to a shrunk program.
 
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::id::{Id, Req};
 use anabranch_core::node::TickArgs;
 use anabranch_core::value::Value;
@@ -74,9 +74,9 @@ impl Script {
 
 /// The first row seen for each keyed message, by name and key.
 #[derive(Clone, Default, Debug)]
-pub struct Promised(BTreeMap<(String, Row), Row>);
+pub struct KeyedRows(BTreeMap<(String, Row), Row>);
 
-impl Promised {
+impl KeyedRows {
     /// Makes the keyed messages of `step` obey their declaration: a key always arrives with the same values.
     pub fn keep(&mut self, protocol: &Protocol, step: &mut Step) {
         for (name, row) in &mut step.arrived {
@@ -117,8 +117,8 @@ impl Step {
 }
 
 /// Generates the next step of a script, given the node's `last` outcome.
-pub fn draw(
-    dice: &mut Dice,
+pub fn generate(
+    dice: &mut Rng,
     protocol: &Protocol,
     last: Option<&Outcome>,
     number: usize,
@@ -149,8 +149,8 @@ pub fn draw(
 }
 
 /// A value of a type, from a tiny domain.
-fn value(dice: &mut Dice, ty: &str, req: usize) -> Value {
-    let small = |dice: &mut Dice| Value::Int(dice.below(3) as i128);
+fn value(dice: &mut Rng, ty: &str, req: usize) -> Value {
+    let small = |dice: &mut Rng| Value::Int(dice.below(3) as i128);
     match ty.replace(' ', "").as_str() {
         "u64" => small(dice),
         "bool" => Value::Bool(dice.percent(50)),

@@ -2,7 +2,7 @@
 //! reference interpreter. No two rows may contradict a dependency within its scope: one tick, one incarnation, or the
 //! whole history of two nodes.
 
-use super::Dice;
+use super::Rng;
 use crate::campaign::run::{Inputs, Program, run};
 use crate::campaign::script::Script;
 use anabranch_core::value::Value;
@@ -48,7 +48,7 @@ pub fn campaign(
         report.claims += claims.iter().map(Vec::len).sum::<usize>();
         let mut seen =
             Seen { protocol: &protocol, claims, rows: BTreeMap::new(), life: 0, tick: 0, wrong: None };
-        let drawn = Inputs::Drawn(Dice::part(seed, 2), steps);
+        let drawn = Inputs::Drawn(Rng::part(seed, 2), steps);
         let ran = run(&program, drawn, None, &mut |_, outcome, _| seen.tick(outcome, &mut report));
         program.setup.seat.instance = 1;
         let script = elsewhere(ran.script);

@@ -7,6 +7,8 @@ mod rules;
 pub mod source;
 pub mod types;
 
-pub use anabranch_verifier::random::Dice;
+#[doc(hidden)]
+pub use self::Rng as Dice;
+pub use anabranch_verifier::random::Rng;
 pub use program::program;
 pub use source::Source;

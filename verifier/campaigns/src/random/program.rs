@@ -8,7 +8,7 @@
 //! end most runs at once: values of keyed tables mostly follow from the key or from an aggregate, or are guarded by
 //! `!old t(k, _)`.
 
-use super::Dice;
+use super::Rng;
 use super::source::{Block, Rule, Source};
 use super::types::{Kind, Rel, T};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// A random program.
 pub fn program(seed: u64) -> Source {
     let mut gen_ = Gen {
-        dice: Dice::part(seed, 1),
+        dice: Rng::part(seed, 1),
         rels: Vec::new(),
         edges: Vec::new(),
         source: Source::default(),
@@ -24,12 +24,12 @@ pub fn program(seed: u64) -> Source {
     };
     gen_.declare();
     gen_.rules();
-    scale(&mut gen_.source, &mut Dice::part(seed, 9));
-    keyed(&mut gen_.source, &mut Dice::part(seed, 10));
-    once(&mut gen_.source, &mut Dice::part(seed, 11));
-    calls(&mut gen_.source, &mut Dice::part(seed, 12));
-    gone(&mut gen_.source, &mut Dice::part(seed, 13));
-    modules(&mut gen_.source, &mut Dice::part(seed, 14));
+    scale(&mut gen_.source, &mut Rng::part(seed, 9));
+    keyed(&mut gen_.source, &mut Rng::part(seed, 10));
+    once(&mut gen_.source, &mut Rng::part(seed, 11));
+    calls(&mut gen_.source, &mut Rng::part(seed, 12));
+    gone(&mut gen_.source, &mut Rng::part(seed, 13));
+    modules(&mut gen_.source, &mut Rng::part(seed, 14));
     gen_.source
 }
 
@@ -50,7 +50,7 @@ fn numbered(source: &Source) -> Option<String> {
 }
 
 /// In some programs, keeps requests until their clients have gone.
-fn gone(source: &mut Source, dice: &mut Dice) {
+fn gone(source: &mut Source, dice: &mut Rng) {
     if source.outside.iter().any(|line| line.starts_with("request ask")) && dice.percent(30) {
         source.declarations.push("table askers(req: Req)".into());
         let gone = || "ask.gone(r, ..)".to_string();
@@ -62,7 +62,7 @@ fn gone(source: &mut Source, dice: &mut Dice) {
 }
 
 /// In some programs, uses library modules.
-fn modules(source: &mut Source, dice: &mut Dice) {
+fn modules(source: &mut Source, dice: &mut Rng) {
     let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
     source.declarations.extend([
         "use module turns((key: u64), u64, jobs, turn)".into(),
@@ -78,7 +78,7 @@ fn modules(source: &mut Source, dice: &mut Dice) {
 }
 
 /// In some programs, gives one message a key.
-fn keyed(source: &mut Source, dice: &mut Dice) {
+fn keyed(source: &mut Source, dice: &mut Rng) {
     let several = |line: &&mut String| line.starts_with("message m") && line.contains(", c1:");
     if let (Some(line), true) = (source.outside.iter_mut().find(several), dice.percent(10)) {
         *line = line.replacen(", c1:", " => c1:", 1);
@@ -86,7 +86,7 @@ fn keyed(source: &mut Source, dice: &mut Dice) {
 }
 
 /// In half of the programs, declares some messages `once`.
-fn once(source: &mut Source, dice: &mut Dice) {
+fn once(source: &mut Source, dice: &mut Rng) {
     if dice.percent(50) {
         source.outside.iter_mut().filter(|l| l.starts_with("message")).for_each(|line| {
             if dice.percent(60) {
@@ -97,7 +97,7 @@ fn once(source: &mut Source, dice: &mut Dice) {
 }
 
 /// In some programs, calls an external function and reads its results.
-fn calls(source: &mut Source, dice: &mut Dice) {
+fn calls(source: &mut Source, dice: &mut Rng) {
     let (Some(message), true) = (numbered(source), dice.percent(10)) else { return };
     // Two calls with the same key also agree in the other argument.
     let after_key = dice.pick(&[" =>", ","]);
@@ -114,7 +114,7 @@ fn calls(source: &mut Source, dice: &mut Dice) {
 
 /// In some programs, adds features of scaled protocols: partitioned roles, routed messages, a part. Uses its own RNG
 /// stream, so that the rest of the program does not depend on these choices.
-fn scale(source: &mut Source, dice: &mut Dice) {
+fn scale(source: &mut Source, dice: &mut Rng) {
     let (node, peer, part) = (dice.percent(30), dice.percent(40), dice.percent(30));
     for line in &mut source.outside {
         let request = line.starts_with("request");
@@ -150,7 +150,7 @@ fn scale(source: &mut Source, dice: &mut Dice) {
 }
 
 pub(super) struct Gen {
-    pub dice: Dice,
+    pub dice: Rng,
     pub rels: Vec<Rel>,
     /// Dependency edges: (relation read, head relation, whether the read is strict).
     pub edges: Vec<(usize, usize, bool)>,

@@ -1,14 +1,14 @@
 //! Random programs for testing speculative durability. A request passes from role to role, and reads and writes state
 //! at each hop. Its response is a number that depends on everything it has read.
 
-use super::Dice;
+use super::Rng;
 use std::fmt::Write;
 
 const ROLES: [&str; 3] = ["a", "b", "c"];
 
 /// Generates the program text for `seed`. Each role has one instance.
 pub fn program(seed: u64) -> String {
-    let dice = &mut Dice::part(seed, 30);
+    let dice = &mut Rng::part(seed, 30);
     let mut text = String::from("protocol relay;\n");
     let mut blocks = ROLES.map(|role| {
         let _ = writeln!(text, "role {role};");

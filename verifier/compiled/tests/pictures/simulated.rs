@@ -17,7 +17,7 @@ fn simulated_runs_are_printed_and_drawn() {
         assert_eq!(trace.problems(), [""; 0]);
         crashes += trace.steps.iter().filter(|s| matches!(s.what, What::Crash { .. })).count();
         check(&format!("simulated{seed}"), &trace);
-        let told = trace.tell(Detail::Changes);
+        let told = trace.to_text(Detail::Changes);
         assert!(
             told.contains("two_pc/src/lib.rs:") && told.contains("  new   "),
             "rules have places:\n{told}"

@@ -12,7 +12,7 @@ fn until(account: &str, end: &str) -> String {
 
 #[test]
 fn a_small_run_is_printed() {
-    let told = runs::small().tell(Detail::Changes);
+    let told = runs::small().to_text(Detail::Changes);
     let expected = r##"two_pc
 seed 1
      0.500 ms  client.0       asks commit("pay 1")
@@ -30,7 +30,7 @@ seed 1
 
 #[test]
 fn faults_are_printed() {
-    let told = runs::faulty().tell(Detail::Changes);
+    let told = runs::faulty().to_text(Detail::Changes);
     for line in [
         "participant.1  CRASHES, incarnation 1 ends",
         "participant.1  RESTARTS as incarnation 2, 1 row on disk",
@@ -50,7 +50,7 @@ fn faults_are_printed() {
 #[test]
 fn full_detail_includes_the_short_trace() {
     let trace: Trace = runs::faulty();
-    let (few, all) = (trace.tell(Detail::Changes), trace.tell(Detail::Everything));
+    let (few, all) = (trace.to_text(Detail::Changes), trace.to_text(Detail::Everything));
     assert!(all.contains("still active(") && all.contains("disk  prepared("));
     let fewer: Vec<&str> = all.lines().filter(|l| few.lines().any(|f| f == *l)).collect();
     assert_eq!(fewer, few.lines().collect::<Vec<_>>(), "what the short account says, the long one says, too");
@@ -59,7 +59,7 @@ fn full_detail_includes_the_short_trace() {
 /// A broadcast takes one line, so sixty messages stay below five hundred lines.
 #[test]
 fn a_large_run_is_short() {
-    let told = runs::large().tell(Detail::Changes);
+    let told = runs::large().to_text(Detail::Changes);
     assert!(told.contains("to participant.0 [2], participant.1 [3], participant.2 [4], participant.3 [5]"));
     assert!(told.lines().count() < 500, "{} lines", told.lines().count());
     if let Some(folder) = std::env::var_os("PICTURES") {

@@ -8,7 +8,7 @@ mod relaxed;
 mod shapes;
 mod wires;
 
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 use std::fmt;
 
 /// A program as removable lines, with the requests that clients may make.
@@ -103,7 +103,7 @@ fn without_literal(rule: &str) -> Vec<String> {
 }
 
 /// A name for a column: usually `plain`, otherwise one that could clash with generated rules.
-fn column(d: &mut Dice, plain: &'static str) -> &'static str {
+fn column(d: &mut Rng, plain: &'static str) -> &'static str {
     let dangerous = ["partition", "instance", "me_", "base_", "x0", "c0", "number", "part", "unit"];
     if d.percent(70) { plain } else { d.pick::<&str>(&dangerous) }
 }
@@ -116,7 +116,7 @@ pub const ACROSS_KEYS: u64 = 3_000_000;
 
 /// The program of a seed.
 pub fn program(seed: u64) -> Source {
-    let mut dice = Dice::part(seed, 20);
+    let mut dice = Rng::part(seed, 20);
     if seed >= ACROSS_KEYS {
         return relaxed::program(&mut dice, relaxed::ACROSS_KEYS);
     }

@@ -2,7 +2,7 @@
 //! neighbours that it must not.
 
 use super::Source;
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 
 /// For each line of the role `node`, its alternatives. An empty one leaves the line out.
 type Shape = &'static [&'static [&'static str]];
@@ -213,7 +213,7 @@ pub const EXCEPTIONS: &[Shape] =
 pub const ACROSS_KEYS: &[Shape] = &[CARRY, CARRY, TOTALS, TOTALS, TOTALS, REDIRECT, GUARDS];
 
 /// A program of one of these shapes. Its peer counts what it is sent.
-pub fn program(d: &mut Dice, shapes: &[Shape]) -> Source {
+pub fn program(d: &mut Rng, shapes: &[Shape]) -> Source {
     let shape = *d.pick(shapes);
     let lines: Vec<String> =
         shape.iter().map(|line| d.pick(line).to_string()).filter(|line| !line.is_empty()).collect();

@@ -8,7 +8,7 @@
 //! events (for state machines). In some programs the peer counts the messages that it receives.
 
 use super::{Source, column};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 
 /// The contents of `node`, and the requests that clients may make.
 struct Node {
@@ -22,10 +22,10 @@ struct Node {
 const EVENTS: [&str; 2] = ["got", "next"];
 
 /// Generates a program.
-pub fn program(d: &mut Dice) -> Source {
+pub fn program(d: &mut Rng) -> Source {
     let node = node(d);
     let key = column(d, "k");
-    let resend = |d: &mut Dice| if d.percent(15) { ", resend" } else { "" };
+    let resend = |d: &mut Rng| if d.percent(15) { ", resend" } else { "" };
     let mut frame = vec!["message ping(k: u64) to peer;".into(), "message pong(k: u64) to node;".into()];
     for request in &node.requests {
         let column = if *request == "c" { "n" } else { "k" };
@@ -53,10 +53,10 @@ pub fn program(d: &mut Dice) -> Source {
     source
 }
 
-fn node(d: &mut Dice) -> Node {
+fn node(d: &mut Rng) -> Node {
     let mut source = Node { declarations: Vec::new(), rules: Vec::new(), requests: vec!["a", "b"], keys: 2 };
     // Shared state over keys alone.
-    let durable = |d: &mut Dice| if d.percent(30) { "durable " } else { "" };
+    let durable = |d: &mut Rng| if d.percent(30) { "durable " } else { "" };
     let seen = durable(d);
     source.declarations.push(format!("{seen}table seen(k: u64);"));
     source.declarations.push("table spent(k: u64);".into());
@@ -165,7 +165,7 @@ fn node(d: &mut Dice) -> Node {
 }
 
 /// Adds one optional feature.
-fn flavour(d: &mut Dice, source: &mut Node) {
+fn flavour(d: &mut Rng, source: &mut Node) {
     let q = *d.pick(&["a", "b"]);
     let mut declare = |line: &str| source.declarations.push(line.into());
     match d.below(8) {
@@ -248,14 +248,14 @@ fn flavour(d: &mut Dice, source: &mut Node) {
     }
 }
 
-fn guard(d: &mut Dice) -> &'static str {
+fn guard(d: &mut Rng) -> &'static str {
     let guards =
         ["", "", "", "", "", ", seen(k)", ", !seen(k)", ", if k != 2", ", !spent(k)", ", old seen(k)"];
     d.pick::<&str>(&guards)
 }
 
 /// An event that carries a `Req`.
-fn event(d: &mut Dice, q: &str) -> String {
+fn event(d: &mut Rng, q: &str) -> String {
     match d.below(4) {
         0 => format!("{q}(r, k)"),
         1 => format!("next_{q}(r, k)"),
@@ -264,7 +264,7 @@ fn event(d: &mut Dice, q: &str) -> String {
 }
 
 /// An event of a key.
-fn bare(d: &mut Dice, q: &str) -> String {
+fn bare(d: &mut Rng, q: &str) -> String {
     match d.below(5) {
         0 => format!("{q}(_, k)"),
         1 => format!("next_{q}(_, k)"),

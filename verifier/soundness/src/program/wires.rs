@@ -5,7 +5,7 @@
 //! Rules with one head are often near copies of each other, and then derive the same fact in one tick or in two.
 
 use super::{Source, column};
-use anabranch_verifier::random::Dice;
+use anabranch_verifier::random::Rng;
 
 /// The type of a column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ impl Rule {
 }
 
 struct Maker<'d> {
-    d: &'d mut Dice,
+    d: &'d mut Rng,
     /// Names of variables that hold numbers.
     numbers: [&'static str; 3],
     /// Names of columns that hold numbers.
@@ -55,7 +55,7 @@ struct Maker<'d> {
 }
 
 /// Generates a program.
-pub fn program(d: &mut Dice) -> Source {
+pub fn program(d: &mut Rng) -> Source {
     let first = column(d, "k");
     let second = match column(d, "v") {
         same if same == first => "w",

@@ -1,6 +1,6 @@
 //! The backtracking search for a linearization.
 
-use super::Planted;
+use super::InjectedBug;
 use crate::check::Model;
 use crate::history::{Operation, Outcome};
 use std::collections::HashSet;
@@ -40,12 +40,12 @@ struct Events {
 }
 
 impl Events {
-    fn new(ops: &[Operation], bug: Option<Planted>) -> Events {
+    fn new(ops: &[Operation], bug: Option<InjectedBug>) -> Events {
         let mut events: Vec<(usize, usize, bool)> = Vec::new();
         for (i, op) in ops.iter().enumerate() {
             events.push((op.invoked, i, false));
             if let Some(at) = op.returned() {
-                let at = if bug == Some(Planted::NoRealTime) { at + usize::MAX / 2 } else { at };
+                let at = if bug == Some(InjectedBug::NoRealTime) { at + usize::MAX / 2 } else { at };
                 events.push((at, i, true));
             }
         }
@@ -108,7 +108,7 @@ pub(super) fn search<M: Model>(
     model: &M,
     ops: &[Operation],
     steps: &mut u64,
-    bug: Option<Planted>,
+    bug: Option<InjectedBug>,
 ) -> Found<M::State> {
     let mut events = Events::new(ops, bug);
     let mut missing = ops.iter().filter(|op| op.outcome.is_ok()).count();
@@ -141,7 +141,7 @@ pub(super) fn search<M: Model>(
             });
             if let Some((after, _)) = fits {
                 placed.flip(op);
-                let memory = (bug != Some(Planted::MemoryWithoutState)).then(|| after.clone());
+                let memory = (bug != Some(InjectedBug::MemoryWithoutState)).then(|| after.clone());
                 if seen.insert((placed.clone(), memory)) {
                     if *steps == 0 {
                         return Found::OutOfBudget;

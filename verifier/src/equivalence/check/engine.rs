@@ -16,7 +16,7 @@ use crate::equivalence::timed::{self, Faults, Profile};
 use crate::equivalence::walk::{End, Uniform};
 use crate::equivalence::{Budget, Compared, Pair, Verdict, Worlds, progress, statistical};
 use crate::explore::command::outlast_clients;
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::Requests;
 use crate::world::flow::draws_apart;
 use crate::world::{Call, Scope};
@@ -66,7 +66,7 @@ pub(super) struct Comparison<'a> {
     variant: Variant,
     others: BTreeMap<Variant, Worlds>,
     pub checked: Checked,
-    pub dice: Dice,
+    pub dice: Rng,
     /// The cost at which this stage began, and at which it ends.
     pub began: usize,
     pub until: usize,
@@ -98,7 +98,7 @@ impl<'a> Comparison<'a> {
             ((options.budget / 20).clamp(3000, 30_000), new_worlds(read(0), false, &variant, options)?);
         worlds.base.patience = patience(options);
         let alone = Vec::from_iter((0..requests.all.len().min(4)).map(|kind| {
-            let (mut dice, layout) = (Dice::new(options.seed), &worlds.base.system.layout);
+            let (mut dice, layout) = (Rng::new(options.seed), &worlds.base.system.layout);
             script(requests, Template::alone(kind), layout, &roles, &mut dice).remove(0).remove(0)
         }));
         // A sharded protocol is never searched.
@@ -130,7 +130,7 @@ impl<'a> Comparison<'a> {
             variant,
             others: BTreeMap::new(),
             checked,
-            dice: Dice::new(options.seed),
+            dice: Rng::new(options.seed),
             began: 0,
             until: 0,
             scratch: Scratch::default(),
@@ -255,7 +255,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// A script for the selected worlds.
-    pub fn script(&self, template: Template, dice: &mut Dice) -> Vec<Vec<Call>> {
+    pub fn script(&self, template: Template, dice: &mut Rng) -> Vec<Vec<Call>> {
         script(self.requests, template, &self.worlds.base.system.layout, &self.roles, dice)
     }
 
@@ -388,7 +388,7 @@ impl<'a> Comparison<'a> {
         pause: u64,
         faults: Faults,
         redundant: &[u64],
-        dice: &mut Dice,
+        dice: &mut Rng,
     ) -> Result<bool, String> {
         let (clients, may_crash) = ([calls], matches!(faults, Faults::Any | Faults::Loss));
         timed::prepare(&mut self.worlds.derived, &clients, pause, may_crash)?;
@@ -397,7 +397,7 @@ impl<'a> Comparison<'a> {
         self.sample(&clients, profile, dice).map(|()| true)
     }
 
-    fn sample(&mut self, clients: &[Vec<Call>], profile: Profile<'_>, dice: &mut Dice) -> Result<(), String> {
+    fn sample(&mut self, clients: &[Vec<Call>], profile: Profile<'_>, dice: &mut Rng) -> Result<(), String> {
         self.checked.add_sample(clients, statistical::single(&mut self.worlds, profile, dice)?);
         self.checked.add_worlds(&self.worlds);
         self.checked.long += 1;
@@ -450,7 +450,7 @@ impl<'a> Comparison<'a> {
         if self.checked.different.is_none() && self.scratch.too_large_quiescent {
             conditions.prepare(&mut self.worlds.derived, &clients[0])?;
             let (profile, mut dice) =
-                (conditions.prepare(&mut self.worlds.base, &clients[0])?, Dice::new(self.dice.word()));
+                (conditions.prepare(&mut self.worlds.base, &clients[0])?, Rng::new(self.dice.word()));
             self.sample(&clients, profile, &mut dice)?;
         }
         Ok(true)

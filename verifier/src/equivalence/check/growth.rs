@@ -7,7 +7,7 @@
 
 use crate::equivalence::script::Script;
 use crate::equivalence::timed::{self, Profile};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::{Request, Requests};
 use crate::world::{Call, World};
 use anabranch_core::data::Schema;
@@ -37,7 +37,7 @@ pub(super) fn lists(
     requests: &Requests,
     roles: &[usize],
     pairs: bool,
-    dice: &mut Dice,
+    dice: &mut Rng,
     looked: &mut usize,
     until: usize,
 ) -> Result<Lists, String> {
@@ -130,7 +130,7 @@ struct FinalState {
 fn final_state(
     world: &mut World,
     calls: &[Call],
-    dice: &mut Dice,
+    dice: &mut Rng,
     looked: &mut usize,
 ) -> Result<Option<FinalState>, String> {
     let longest = timed::prepare(world, &[calls.to_vec()], 0, false)?;

@@ -9,7 +9,7 @@
 
 use crate::equivalence::Worlds;
 use crate::equivalence::timed::{self, Profile};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::world::ask::without;
 use crate::world::{Call, World};
 
@@ -36,7 +36,7 @@ pub(super) fn diverging(
     Worlds { base, derived }: &mut Worlds,
     mut calls: Vec<Call>,
     conditions: &Conditions,
-    dice: &mut Dice,
+    dice: &mut Rng,
     looked: &mut usize,
 ) -> Result<Option<Vec<Call>>, String> {
     let mut responses = |world: &mut World, calls: &[Call]| {

@@ -7,7 +7,7 @@
 use super::Options;
 use crate::equivalence::scopes::FaultProfile;
 use crate::equivalence::script::{Template, any, gcd};
-use crate::random::Dice;
+use crate::random::Rng;
 
 /// The order in which templates and fault profiles are tried.
 pub struct Order<'w> {
@@ -29,7 +29,7 @@ pub struct Turn {
     /// The crashes and timer firings.
     pub profile: FaultProfile,
     /// The RNG that generates the requests' arguments.
-    pub dice: Dice,
+    pub dice: Rng,
     /// Selects the instance counts and the interpretation of uninterpreted functions. If timers matter, it advances
     /// only after each profile has been used once, so that these turns share the cached steps of individual nodes.
     pub step: usize,
@@ -56,7 +56,7 @@ impl<'w> Order<'w> {
     /// A turn for an extra template outside the order, under the first profile without a crash.
     pub fn besides(&self, number: usize, template: Template) -> Turn {
         let (profile, dice) =
-            (self.fault_profiles[0][0].clone(), Dice::part(self.options.seed, number as u64));
+            (self.fault_profiles[0][0].clone(), Rng::part(self.options.seed, number as u64));
         Turn { number, template, profile, dice, step: 0 }
     }
 
@@ -75,11 +75,11 @@ impl<'w> Order<'w> {
         let stride = (count..).find(|stride| gcd(*stride, fault_profiles.len()) == 1).unwrap_or(1);
         let (template, profile, dice) = if turn < fault_profiles.len() {
             let profile = &fault_profiles[(like(&templates[..place]) + turn * stride) % fault_profiles.len()];
-            (templates[place], profile, Dice::part(self.options.seed, place as u64))
+            (templates[place], profile, Rng::part(self.options.seed, place as u64))
         } else if still {
             return None;
         } else {
-            let mut dice = Dice::part(self.options.seed, number as u64);
+            let mut dice = Rng::part(self.options.seed, number as u64);
             let template = any(self.options, &mut dice);
             (template, dice.pick(self.fault_profiles(&template)), dice)
         };

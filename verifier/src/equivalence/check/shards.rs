@@ -16,7 +16,7 @@ use super::result::ShardCoverage;
 use super::{Checked, Evidence, Options};
 use crate::equivalence::scopes::{each_role, layout};
 use crate::equivalence::{Difference, progress};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::sim::{Ask, Workload};
 use anabranch_core::node::Protocol;
 use anabranch_core::value::Value;
@@ -72,7 +72,7 @@ pub(super) fn compare(
         }),
         ..Checked::default()
     };
-    let mut test = Test { checked, coverage, dice: Dice::new(options.seed) };
+    let mut test = Test { checked, coverage, dice: Rng::new(options.seed) };
     match test.checked.named {
         true => pairs
             .iter()
@@ -98,7 +98,7 @@ fn has_effect(relation: &ir::Relation) -> bool {
 struct Test {
     checked: Checked,
     coverage: ShardCoverage,
-    dice: Dice,
+    dice: Rng,
 }
 
 impl Test {
@@ -151,7 +151,7 @@ impl Test {
     fn asks(&mut self, pair: &Pair, workload: &Workload, length: usize) -> Vec<Ask> {
         let mut asks = Vec::new();
         for number in 0..8 * length as u32 {
-            let ask = workload.draw(pair.original(), &mut self.dice, number);
+            let ask = workload.generate(pair.original(), &mut self.dice, number);
             match pair.shard(ask.tag, &ask.args) {
                 _ if asks.len() == length => break,
                 _ if pair.is_per_shard(ask.tag) => {}

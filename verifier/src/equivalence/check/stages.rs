@@ -13,7 +13,7 @@ use crate::equivalence::script::{
 };
 use crate::equivalence::timed::{self, Faults};
 use crate::explore::command::{dealt, have_places};
-use crate::random::Dice;
+use crate::random::Rng;
 use crate::workload::text::has_text;
 use crate::world::ask::is_told;
 use crate::world::{Call, Scope};
@@ -197,7 +197,7 @@ fn long_runs(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
     let (instances, reading, pauses, _) = KINDS[kind];
     c.select(&c.uniform(instances).unwrap_or(c.sizes[0].clone()), reading % c.readings, false)?;
     if c.scratch.redundant_roles.as_ref().is_none_or(|(known, _)| *known != kind) {
-        let mut dice = Dice::new(c.options.seed);
+        let mut dice = Rng::new(c.options.seed);
         let calls = c.script(Template::alone(0), &mut dice).remove(0);
         let roles =
             if pauses { timed::redundant_roles(&mut c.worlds.base, calls, &mut dice)? } else { Vec::new() };
@@ -216,7 +216,7 @@ fn pairs_in_time(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
 fn timed_pair(c: &mut Comparison<'_>) -> Result<bool, String> {
     let (number, kinds) = (c.checked.long, c.requests.all.len());
     let (mut dice, first) = (
-        Dice::part(!c.options.seed, number as u64),
+        Rng::part(!c.options.seed, number as u64),
         [Some(number % kinds), Some(number / kinds % kinds), None],
     );
     let template =
@@ -315,7 +315,7 @@ fn growing(c: &mut Comparison<'_>, _: usize) -> Result<bool, String> {
 }
 
 /// Lends the comparison's generator to a function that also needs the comparison.
-fn with_dice<T>(c: &mut Comparison<'_>, work: impl FnOnce(&mut Comparison<'_>, &mut Dice) -> T) -> T {
+fn with_dice<T>(c: &mut Comparison<'_>, work: impl FnOnce(&mut Comparison<'_>, &mut Rng) -> T) -> T {
     let mut dice = c.dice.clone();
     let result = work(c, &mut dice);
     c.dice = dice;
@@ -405,13 +405,13 @@ fn single_requests(c: &mut Comparison<'_>, number: usize) -> Result<bool, String
     let calls =
         with_dice(c, |c, dice| c.script(Template::alone(number % c.requests.all.len()), dice)).remove(0);
     // With a fixed seed all runs have the same prefix, so their first ticks are cached.
-    c.timed(calls, 0, Faults::None, &[], &mut Dice::new(c.options.seed))
+    c.timed(calls, 0, Faults::None, &[], &mut Rng::new(c.options.seed))
 }
 
 /// The effects of single requests, of grown sequences and of pairs.
 fn effects(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
     if number == 0 {
-        let (kinds, mut dice) = (c.requests.all.len(), Dice::part(c.options.seed, 1));
+        let (kinds, mut dice) = (c.requests.all.len(), Rng::part(c.options.seed, 1));
         let mut scope =
             |template: Template| c.plain_scope(&c.script(template, &mut dice), template.crashes, 0);
         // Each request three times, since an argument such as 0 hides a wrong factor.
@@ -508,7 +508,7 @@ fn restarts(c: &mut Comparison<'_>) -> Vec<Scope> {
     let kinds = c.requests.all.len();
     let mut pairs = Vec::from_iter((0..kinds).flat_map(|a| (0..kinds).map(move |b| (a, b))));
     pairs.sort_by_key(|(a, b)| (role(*a) == role(*b), c.roles[*a] != c.roles[*b]));
-    let mut dice = Dice::part(c.options.seed, 6);
+    let mut dice = Rng::part(c.options.seed, 6);
     let template = |(a, b)| Template { first: [a, a, b].map(Some), requests: 3, ..Template::alone(0) };
     pairs.into_iter().map(|pair| c.plain_scope(&c.script(template(pair), &mut dice), 1, 0)).collect()
 }

@@ -14,7 +14,7 @@ use super::Interp;
 use crate::engine::{Answer, Engine, Facts, Input, Outcome};
 use crate::eval::Closed;
 use anabranch_core::id::Req;
-use anabranch_core::node::{Ids, Layout, Seat, Setup, TickArgs};
+use anabranch_core::node::{Ids, Layout, NodePosition, Setup, TickArgs};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{Protocol, RelId, RelationKind};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn node(outside: &str, inside: &str) -> Node {
     let closed = Closed::new(&protocol).unwrap_or_else(|e| panic!("{}", e[0]));
     let setup = Setup {
         ids: Ids::Hashed,
-        ..Setup::first(Arc::new(Layout::of(&[2, 3])), Seat { role: 0, instance: 0, partition: 0 })
+        ..Setup::first(Arc::new(Layout::of(&[2, 3])), NodePosition { role: 0, instance: 0, partition: 0 })
     };
     let defaults = closed.defaults();
     let interp = Interp::new(protocol.clone(), Arc::new(closed), &setup, &defaults);

@@ -71,7 +71,7 @@ impl Builder<'_> {
         let protocol = self.protocol;
         let told = |e: &ir::Expr| {
             let bound = e.vars.iter().all(|v| scope.names.contains_key(v));
-            e.holes.is_empty() && bound && expr::calculates(&e.tokens.0)
+            e.holes.is_empty() && bound && expr::is_call_free(&e.tokens.0)
         };
         let mut all: Vec<(Vec<&ir::Expr>, &ir::Expr, ir::Tokens)> = vec![];
         let rules: Vec<&ir::Rule> = self.indexed.in_block(Some(group)).collect();

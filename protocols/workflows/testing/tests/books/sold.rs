@@ -2,7 +2,7 @@
 
 // From here
 use anabranch_workflows::{Ctx, Table, Workflow};
-use anabranch_workflows_testing::{Ask, Told, Worlds};
+use anabranch_workflows_testing::{Ask, Simulations, Told};
 
 const BUY: Workflow<(), bool> = Workflow::new("buy");
 const SOLD: Table<(), i64> = Table::new("sold");
@@ -23,7 +23,7 @@ fn check(told: &Told<'_>) -> Result<(), String> {
 
 #[test]
 fn no_book_is_sold_twice() {
-    Worlds::new([BUY.is(buy)], |_, n| Ask::run(BUY, &format!("order-{n}"), ()), check).pass(10);
+    Simulations::new([BUY.is(buy)], |_, n| Ask::run(BUY, &format!("order-{n}"), ()), check).pass(10);
 }
 // to here the page has it.
 
@@ -34,5 +34,5 @@ fn without_a_transaction_a_book_is_sold_twice() {
         ctx.put(SOLD, (), sold + 1).await;
         sold < 10
     };
-    Worlds::new([BUY.is(careless)], |_, n| Ask::run(BUY, &format!("order-{n}"), ()), check).fail(100);
+    Simulations::new([BUY.is(careless)], |_, n| Ask::run(BUY, &format!("order-{n}"), ()), check).fail(100);
 }

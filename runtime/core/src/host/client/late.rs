@@ -103,7 +103,10 @@ impl<S: Sock> Client<S> {
                 continue;
             }
             let idle = now.saturating_sub(conn.last_wrote) > self.pace.beat;
-            if remote.phase == Phase::Up && !conn.blocked && (idle || remote.stream.untold() > 0) {
+            if remote.phase == Phase::Up
+                && !conn.blocked
+                && (idle || remote.stream.unacknowledged_bytes() > 0)
+            {
                 let beat = remote.stream.beat(false);
                 conn.push(beat, &[]);
                 remote.dirty = true;

@@ -70,12 +70,16 @@ impl<S: Sock> Client<S> {
     }
 
     /// Adds `on` to the session's dependencies, as if a response had carried them. Returns all its dependencies.
-    pub fn rest_on(&mut self, on: &Points) -> Points {
+    pub fn depend_on(&mut self, on: &Points) -> Points {
         let Some(thread) = &mut self.thread else { return Points::default() };
         thread.on.unite(on);
         let all = thread.on.clone();
         self.lose_orphans();
         all
+    }
+    #[doc(hidden)]
+    pub fn rest_on(&mut self, on: &Points) -> Points {
+        self.depend_on(on)
     }
 
     /// Treats the dependencies as lost if no node can confirm them: one is on a node that no longer speculates, or the

@@ -8,8 +8,8 @@ use crate::node::NodeIndex;
 use crate::session::attach;
 use crate::session::directory::Directory;
 use crate::session::frame::{Header, Kind};
-use crate::session::hello::{Hello, Refusal, Welcome, Who};
-use crate::session::points::MOST_HEAD;
+use crate::session::hello::{Dialler, Hello, Refusal, Welcome};
+use crate::session::points::MAX_DEPENDENCY_HEADER;
 use crate::session::stream::Accept;
 use crate::wire::{Reader, WireError};
 use std::time::Duration;
@@ -31,14 +31,14 @@ impl<S: Sock> Client<S> {
                         at: 0,
                         seat: Default::default(),
                         extent: Default::default(),
-                        from: Who::Client(session),
+                        from: Dialler::Client(session),
                         to: node as u32,
                         incarnation: 0,
                         boot: session,
                         peer_boot: remote.boot.unwrap_or(0),
                         received: remote.stream.received(),
                     };
-                    conn.push(Header::greeting(&mut self.handshakes), &hello.encode());
+                    conn.push(Header::hello(&mut self.handshakes), &hello.encode());
                     remote.phase = Phase::Greeted;
                     if conn.flush(None, now).is_err() {
                         return self.broken(node, now);
@@ -76,7 +76,7 @@ impl<S: Sock> Client<S> {
         loop {
             let Some(remote) = &mut self.remotes[node] else { return Ok(()) };
             let Some(conn) = &mut remote.conn else { return Ok(()) };
-            let limit = self.frame_bytes + MOST_HEAD;
+            let limit = self.frame_bytes + MAX_DEPENDENCY_HEADER;
             let Some((header, payload, used)) = conn.frame(limit).map_err(|e| e.to_string())? else {
                 return Ok(());
             };
@@ -144,7 +144,7 @@ impl<S: Sock> Client<S> {
                 return Ok(());
             };
             conn.consume(used);
-            if stream.untold() > ACK_BYTES {
+            if stream.unacknowledged_bytes() > ACK_BYTES {
                 let beat = stream.beat(false);
                 conn.push(beat, &[]);
                 *dirty = true;

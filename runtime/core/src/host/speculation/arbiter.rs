@@ -24,7 +24,7 @@ use crate::host::network::Network;
 use crate::host::peers::Peers;
 use crate::session::directory::Directory;
 use crate::session::frame::Kind;
-use crate::session::points::{Known, Points, WHOLE, push_end};
+use crate::session::points::{ALL_RECORDS, Points, WalStatus, push_end};
 use crate::wire::WireError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,7 +80,7 @@ pub(in crate::host) struct Arbiter {
     /// Nodes whose current incarnation has reported to this incarnation of the arbiter, and when each was last heard.
     heard: BTreeMap<u32, Duration>,
     /// Fenced nodes that do not know it yet. For those in `pending`, the decision is not yet durable.
-    cuts: BTreeMap<u32, Known>,
+    cuts: BTreeMap<u32, WalStatus>,
     pending: Vec<u32>,
     /// The cuts known only from the arbiter's WAL. Those nodes may have returned and written more.
     recalled: BTreeSet<u32>,
@@ -154,7 +154,7 @@ impl Arbiter {
 
     /// Handles a statement about this node's own WAL, whose actual state is `own`. Returns whether it is the arbiter's
     /// first acknowledgement in this incarnation.
-    pub fn own(&mut self, mut own: Known, said: &Known) -> bool {
+    pub fn own(&mut self, mut own: WalStatus, said: &WalStatus) -> bool {
         if self.other().is_none() {
             return false;
         }
@@ -174,12 +174,12 @@ impl Arbiter {
     }
 
     /// The cut of `node`, if it is decided but not yet durable.
-    pub fn pending(&self, node: u32) -> Option<&Known> {
+    pub fn pending(&self, node: u32) -> Option<&WalStatus> {
         self.cuts.get(&node).filter(|_| self.pending.contains(&node))
     }
 
     /// Restores the incarnation ends of `node` from this node's WAL. The last of them may be a cut.
-    pub fn recall(&mut self, node: u32, ends: Known) {
+    pub fn recall(&mut self, node: u32, ends: WalStatus) {
         if self.decides {
             self.cuts.insert(node, ends);
             self.recalled.insert(node);
@@ -189,21 +189,21 @@ impl Arbiter {
 
 impl Speculation {
     /// Whether `said` would cut this node's WAL before acknowledged records, which clients may have observed.
-    pub fn is_refuted(&self, said: &Known) -> bool {
+    pub fn is_refuted(&self, said: &WalStatus) -> bool {
         said.cuts(&self.known[self.me as usize]).is_some_and(|record| record < self.arbiter.kept)
     }
 
     /// Whether this node's arbiter was ever replaced.
     pub fn had_other_arbiter(&self) -> bool {
         let ends = self.arbiter.other().map_or(&[][..], |arbiter| &self.known[arbiter as usize].ends);
-        ends.iter().any(|(_, record)| *record == WHOLE)
+        ends.iter().any(|(_, record)| *record == ALL_RECORDS)
     }
 
     /// Encodes this node's report to the arbiter.
     pub fn report(&self, ends: bool) -> Vec<u8> {
         let own = &self.known[self.me as usize];
         let ends = if ends { own.ends.clone() } else { Vec::new() };
-        about(self.me, &Known { incarnation: own.incarnation, stable: self.on_disk, ends })
+        about(self.me, &WalStatus { incarnation: own.incarnation, stable: self.on_disk, ends })
     }
 
     /// Handles a report from `peer`. Returns the response, if there is one.
@@ -224,7 +224,7 @@ impl Speculation {
         if self.arbiter.pending.contains(&peer) {
             return Ok(None); // the peer learns of the cut once it is durable
         }
-        let vouches = |said: &Known| about(peer, &Known { ends: Vec::new(), ..said.clone() });
+        let vouches = |said: &WalStatus| about(peer, &WalStatus { ends: Vec::new(), ..said.clone() });
         // A WAL position does not show whether the node knows of the cut, since its WAL may not have reached the cut
         // yet.
         let unaware = said.ends.is_empty() && self.arbiter.cuts.contains_key(&peer);
@@ -241,10 +241,10 @@ impl Speculation {
 
     /// Decides to fence `node`. The decision is pending until it is durable.
     fn cut_off(&mut self, node: u32) {
-        let Known { incarnation, stable, ends } = &self.known[node as usize];
+        let WalStatus { incarnation, stable, ends } = &self.known[node as usize];
         let (mut ends, next, stable) = (ends.clone(), incarnation + 1, *stable);
         push_end(&mut ends, *incarnation, stable);
-        self.arbiter.cuts.insert(node, Known { incarnation: next, stable: 0, ends });
+        self.arbiter.cuts.insert(node, WalStatus { incarnation: next, stable: 0, ends });
         self.arbiter.heard.remove(&node);
         self.arbiter.recalled.remove(&node);
         self.arbiter.pending.push(node);
@@ -258,7 +258,7 @@ impl Speculation {
             // These ends say nothing about later incarnations, although a move may have ended some.
             if let Some(&(last, _)) = ends.last().filter(|_| node != self.me) {
                 self.left[node as usize] = ends.clone();
-                self.learn(node, Known { incarnation: last.saturating_add(1), stable: 0, ends });
+                self.learn(node, WalStatus { incarnation: last.saturating_add(1), stable: 0, ends });
             }
         }
     }
@@ -333,7 +333,7 @@ impl Speculation {
 
     /// Handles a peer that believes in a refuted cut. Only a later incarnation of this node can say where the
     /// incarnation really ended: first to the arbiter, and to all peers once the arbiter has acknowledged it.
-    pub(super) fn refute(&mut self, peer: u32, boot: Option<u64>, said: &Known) {
+    pub(super) fn refute(&mut self, peer: u32, boot: Option<u64>, said: &WalStatus) {
         if said.incarnation <= self.known[self.me as usize].incarnation {
             self.arbiter.corrects |= self.arbiter.other() == Some(peer);
         } else if self.arbiter.misled.insert(peer, boot) != Some(boot) {
@@ -399,7 +399,7 @@ impl Speculation {
         if durability.durable() < durability.appended() {
             return self.wait_for(durability.appended(), &Points::default(), net);
         }
-        let Known { incarnation, mut ends, .. } = self.known[self.me as usize].clone();
+        let WalStatus { incarnation, mut ends, .. } = self.known[self.me as usize].clone();
         push_end(&mut ends, incarnation, durability.appended());
         members.vacate(self.me, ends, clock_ms);
     }

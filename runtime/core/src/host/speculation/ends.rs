@@ -18,7 +18,7 @@ use crate::host::peers::Peers;
 use crate::log::{Note, push_note};
 use crate::session::extent::Extent;
 use crate::session::frame::{Header, Kind};
-use crate::session::points::Known;
+use crate::session::points::WalStatus;
 use crate::wire::WireError;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl Speculation {
         }
         if self.had_other_arbiter() {
             self.ends.kept = self.arbiter.kept;
-            let kept = Known { stable: self.arbiter.kept, ..Known::default() };
+            let kept = WalStatus { stable: self.arbiter.kept, ..WalStatus::default() };
             push_note(record, &Note::Ends(self.name(self.me).into(), about(self.me, &kept)));
         }
         (self.ends.noted, self.wanted) = (number, number);

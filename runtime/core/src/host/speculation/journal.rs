@@ -6,7 +6,7 @@
 
 use crate::host::TIMERS_AT_ONCE;
 use crate::id::Req;
-use crate::log::Past;
+use crate::log::RecoveredHistory;
 use crate::node::{Node, NodeIndex, Outbox, TickArgs, TimerRow};
 use crate::session::points::{Point, Points};
 use crate::wire::Reader;
@@ -141,7 +141,7 @@ impl State {
 impl Journal {
     /// Creates a journal for a node that is ready for its first tick. `last` is its last WAL record, and `past` is what
     /// it was recovered from.
-    pub fn new(me: u32, nodes: usize, node: &dyn Node, past: Option<Past>, last: u64) -> Journal {
+    pub fn new(me: u32, nodes: usize, node: &dyn Node, past: Option<RecoveredHistory>, last: u64) -> Journal {
         let state = |node, record| State {
             node,
             own: Vec::new(),
@@ -153,7 +153,7 @@ impl Journal {
         let (mut entries, bytes) = (Vec::new(), Vec::new());
         let base = match past {
             None => state(node.fork(), last),
-            Some(Past { node, records, .. }) => {
+            Some(RecoveredHistory { node, records, .. }) => {
                 let first = last - records.len() as u64;
                 for (record, (ticks, on)) in (first + 1..).zip(records) {
                     entries.push(Entry::Logged(ticks, on));

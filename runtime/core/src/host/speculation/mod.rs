@@ -24,14 +24,14 @@ pub use arbiter::Breach;
 use super::conn::Sock;
 use super::durability::Durability;
 use super::network::Network;
-use super::{Config, Outside};
+use super::{Config, Environment};
 use crate::id::Req;
-use crate::log::{Note, Past, push_note};
+use crate::log::{Note, RecoveredHistory, push_note};
 use crate::node::{Broken, Node};
 use crate::session::directory::Directory;
 use crate::session::extent::Extent;
 use crate::session::frame::{Header, Kind};
-use crate::session::points::{Barrier, Known, Point, Points, Verdict, push_head};
+use crate::session::points::{Barrier, Point, Points, Verdict, WalStatus, push_head};
 use crate::wire::{Reader, WireError, put_varint};
 use ahead::Ahead;
 use arbiter::Arbiter;
@@ -54,13 +54,13 @@ const NO_HURRY: u8 = 1;
 const BARRIERS: usize = 1024;
 
 /// The settings of speculative durability. All nodes of a deployment must agree on which of them speculate.
-pub struct Speculates {
+pub struct SpeculationConfig {
     /// By node: whether it speculates.
     pub nodes: Vec<bool>,
     /// Where this node's earlier incarnations ended ([`Recovered::ends`](crate::log::Recovered::ends)).
     pub ends: Vec<(u64, u64)>,
     /// The snapshot and records that the node was recovered from.
-    pub past: Option<Past>,
+    pub past: Option<RecoveredHistory>,
     /// The interval at which records are synced that nothing waits for.
     pub every: Duration,
     /// The fencing timeout. The other nodes continue without the unreported records of a node that is silent this long.
@@ -74,7 +74,7 @@ pub(super) struct Speculation {
     names: Arc<[String]>,
     nodes: Vec<bool>,
     /// By node: what is known of its WAL.
-    known: Vec<Known>,
+    known: Vec<WalStatus>,
     /// By node: where the WALs of the earlier holders of its member slot ended.
     left: Vec<Vec<(u64, u64)>>,
     pub ends: Ends,
@@ -117,20 +117,20 @@ pub(super) struct Speculation {
     breach: Option<Breach>,
     /// For injected bugs: the previous dependencies, and positions whose handling is delayed.
     before: Points,
-    mixed: Vec<(u32, Known)>,
+    mixed: Vec<(u32, WalStatus)>,
 }
 
 impl Speculation {
     /// For a node whose WAL ends with the record `last`.
     pub fn new(
-        speculates: Speculates,
+        speculates: SpeculationConfig,
         config: &Config,
         directory: &Directory,
         node: &dyn Node,
         last: u64,
     ) -> Speculation {
         let Config { me, incarnation, .. } = *config;
-        let Speculates { nodes, ends, mut past, every, cut_off, breach } = speculates;
+        let SpeculationConfig { nodes, ends, mut past, every, cut_off, breach } = speculates;
         let recorded_ends = past.iter().flat_map(|past| past.ends.clone()).collect::<Vec<_>>();
         let arbiter = Arbiter::new(me, &nodes, cut_off);
         let mut on = Points::default();
@@ -140,9 +140,9 @@ impl Speculation {
             on = Points::default();
             past.iter_mut().flat_map(|past| &mut past.records).for_each(|(_, on)| *on = Points::default());
         }
-        let mut known = vec![Known::default(); nodes.len()];
+        let mut known = vec![WalStatus::default(); nodes.len()];
         // This node's state includes all records of its current incarnation, so they are no dependencies of it.
-        known[me as usize] = Known { incarnation, stable: u64::MAX, ends };
+        known[me as usize] = WalStatus { incarnation, stable: u64::MAX, ends };
         let journal = Journal::new(me, nodes.len(), node, past, last);
         let mut speculation = Speculation {
             me,
@@ -239,7 +239,7 @@ impl Speculation {
     }
 
     /// At a graceful shutdown in a certain state: records that, so that the WAL can be opened without the other nodes.
-    pub fn seal(&mut self, durability: &mut Durability, outside: &mut impl Outside) {
+    pub fn seal(&mut self, durability: &mut Durability, outside: &mut impl Environment) {
         self.settled = self.arbiter.other().map(|_| durability.appended());
         if std::mem::take(&mut self.unsure) {
             durability.append_empty(outside);
@@ -263,7 +263,7 @@ impl Speculation {
     }
 
     /// Merges a statement about another node's WAL.
-    fn learn(&mut self, node: u32, said: Known) {
+    fn learn(&mut self, node: u32, said: WalStatus) {
         for (node, late) in std::mem::take(&mut self.mixed) {
             self.doubt |= self.known[node as usize].hear(late);
         }
@@ -380,11 +380,11 @@ impl Speculation {
     /// The statement about this node's own WAL, with or without the ends of its earlier incarnations.
     fn position(&self, durable: u64, ends: bool) -> Vec<u8> {
         if self.is_unheard() {
-            return about(self.me, &Known::default());
+            return about(self.me, &WalStatus::default());
         }
-        let Known { incarnation, ends: all, .. } = &self.known[self.me as usize];
+        let WalStatus { incarnation, ends: all, .. } = &self.known[self.me as usize];
         let ends = if ends { all.clone() } else { Vec::new() };
-        about(self.me, &Known { incarnation: *incarnation, stable: durable, ends })
+        about(self.me, &WalStatus { incarnation: *incarnation, stable: durable, ends })
     }
 
     /// Handles a peer's question about records that it depends on, and returns the statements that are known now. The
@@ -536,7 +536,7 @@ impl Speculation {
 
     /// Starts an fsync if something waits for one. Periodically it also syncs the remaining records, and asks a peer
     /// about the open dependencies. The peers take turns, since some may be unreachable, and each knows of many WALs.
-    pub fn settle<O: Outside>(
+    pub fn settle<O: Environment>(
         &mut self,
         appended: u64,
         now: Duration,
@@ -571,7 +571,7 @@ impl Speculation {
 }
 
 /// Encodes a statement about a node's WAL.
-fn about(node: u32, known: &Known) -> Vec<u8> {
+fn about(node: u32, known: &WalStatus) -> Vec<u8> {
     let mut statement = Vec::new();
     put_varint(node.into(), &mut statement);
     statement.extend(known.encode());
@@ -579,8 +579,8 @@ fn about(node: u32, known: &Known) -> Vec<u8> {
 }
 
 /// Decodes a statement about a node's WAL.
-fn read(statement: &[u8]) -> Result<(u32, Known), WireError> {
+fn read(statement: &[u8]) -> Result<(u32, WalStatus), WireError> {
     let mut input = Reader::new(statement);
     let node = u32::try_from(input.varint()?).map_err(|_| WireError::Invalid("a node that there is not"))?;
-    Ok((node, Known::decode(input.rest())?))
+    Ok((node, WalStatus::decode(input.rest())?))
 }

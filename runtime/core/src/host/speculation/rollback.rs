@@ -6,7 +6,7 @@
 
 use super::Speculation;
 use super::journal::{State, Taken};
-use crate::host::{Exit, Host, Limits, Onlooker, Outside};
+use crate::host::{Environment, Exit, Host, HostObserver, Limits};
 use crate::node::{Broken, TickArgs};
 use crate::session::points::{Point, Points, Verdict};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Copying the state is cheap while it takes one part in this many of the node's time.
 const COPY_SHARE: u32 = 200;
 
-impl<O: Outside> Host<O> {
+impl<O: Environment> Host<O> {
     /// Whether the state may be rolled back in this incarnation: by a peer's crash, or because this node is fenced.
     fn may_roll_back(&self) -> bool {
         self.speculation.as_ref().is_some_and(|speculation| {
@@ -68,14 +68,17 @@ impl<O: Outside> Host<O> {
 
     /// Acts on what was learned of WALs, between reading the input and processing it.
     #[inline(never)]
-    pub(in crate::host) fn handle_losses<L: Onlooker>(&mut self, look: &mut L) -> Result<(), Exit<O::Error>> {
+    pub(in crate::host) fn handle_losses<L: HostObserver>(
+        &mut self,
+        look: &mut L,
+    ) -> Result<(), Exit<O::Error>> {
         let Some(mut speculation) = self.speculation.take() else { return Ok(()) };
         let result = self.apply_verdicts(&mut speculation, look);
         self.speculation = Some(speculation);
         result
     }
 
-    fn apply_verdicts<L: Onlooker>(
+    fn apply_verdicts<L: HostObserver>(
         &mut self,
         speculation: &mut Speculation,
         look: &mut L,
@@ -135,7 +138,7 @@ impl<O: Outside> Host<O> {
 
     /// Processes the inputs of the macro-steps that were rolled back, except those that depend on lost records.
     #[cold]
-    pub(in crate::host) fn redeliver<L: Onlooker>(
+    pub(in crate::host) fn redeliver<L: HostObserver>(
         &mut self,
         now_ms: u64,
         look: &mut L,

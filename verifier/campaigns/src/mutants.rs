@@ -4,7 +4,7 @@
 //! A check that finds nothing is useful only if it would have found a bug. Mutants are therefore generated for all
 //! rules of the scaled protocols, and each is compared with its original protocol like any result of a rewrite.
 
-use crate::random::Dice;
+use crate::random::Rng;
 use anabranch_core::value::Value;
 use anabranch_lang::driver::settle;
 use anabranch_lang::ir::*;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// A mutant: a protocol with one injected bug.
 #[derive(Clone, Debug)]
-pub struct Planted {
+pub struct Mutant {
     /// The mutation, and the rule or declaration that it was applied to.
     pub what: String,
     /// The text of the mutated rule or routing. Empty if the rule was dropped.
@@ -28,13 +28,13 @@ pub struct Planted {
 }
 
 /// Mutates one rule and returns the mutation's name, or `None` if the mutation does not apply.
-type Change = fn(&Protocol, &mut Rule, &mut Dice) -> Option<&'static str>;
+type Change = fn(&Protocol, &mut Rule, &mut Rng) -> Option<&'static str>;
 
 const CHANGES: &[Change] = &[swap_head, swap_atom, drop_literal, turn_condition, other_moment, next_number];
 
 /// Injects a random bug into the rule at index `place`. Retries if the checks reject the mutant, and returns `None` if
 /// no mutation applies.
-pub fn plant(protocol: &Protocol, place: usize, dice: &mut Dice) -> Option<Planted> {
+pub fn mutate(protocol: &Protocol, place: usize, dice: &mut Rng) -> Option<Mutant> {
     let rule = rule_text(protocol, &protocol.rules[place]);
     for _ in 0..200 {
         let mut changed = protocol.clone();
@@ -72,20 +72,20 @@ pub fn plant(protocol: &Protocol, place: usize, dice: &mut Dice) -> Option<Plant
                 None => rule_text(&changed, &changed.rules[place]),
             };
             let what = format!("{}: {what} at {role}: {rule}", protocol.name);
-            return Some(Planted { what, now, protocol: Arc::new(settled) });
+            return Some(Mutant { what, now, protocol: Arc::new(settled) });
         }
     }
     None
 }
 
 /// Picks two indices that have the same type and different contents.
-fn two(types: &[&Tokens], differ: &dyn Fn(usize, usize) -> bool, dice: &mut Dice) -> Option<(usize, usize)> {
+fn two(types: &[&Tokens], differ: &dyn Fn(usize, usize) -> bool, dice: &mut Rng) -> Option<(usize, usize)> {
     let all = (0..types.len()).flat_map(|a| (a + 1..types.len()).map(move |b| (a, b)));
     let fit: Vec<(usize, usize)> = all.filter(|(a, b)| types[*a] == types[*b] && differ(*a, *b)).collect();
     (!fit.is_empty()).then(|| *dice.pick(&fit))
 }
 
-fn swap_head(p: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static str> {
+fn swap_head(p: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
     let columns: Vec<&Tokens> = match &rule.head {
         Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. } => {
             p.relation(*rel).columns.iter().map(|c| &c.ty).collect()
@@ -108,7 +108,7 @@ fn swap_head(p: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static 
     Some("columns of the head swapped")
 }
 
-fn swap_atom(p: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static str> {
+fn swap_atom(p: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
     let mut atoms: Vec<&mut Atom> =
         rule.body.iter_mut().filter_map(|l| if let Literal::Atom(a) = l { Some(a) } else { None }).collect();
     let place = dice.below(atoms.len().max(1));
@@ -119,7 +119,7 @@ fn swap_atom(p: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static 
     Some("columns of an atom swapped")
 }
 
-fn drop_literal(_: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static str> {
+fn drop_literal(_: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     if rule.body.len() <= own {
         return None;
@@ -128,7 +128,7 @@ fn drop_literal(_: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'stat
     Some("a part of the body dropped")
 }
 
-fn turn_condition(_: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'static str> {
+fn turn_condition(_: &Protocol, rule: &mut Rule, dice: &mut Rng) -> Option<&'static str> {
     let own = rule.on.map_or(0, |(_, n)| n);
     let mut all: Vec<&mut Literal> = rule.body.iter_mut().skip(own).collect();
     let place = dice.below(all.len().max(1));
@@ -146,7 +146,7 @@ fn turn_condition(_: &Protocol, rule: &mut Rule, dice: &mut Dice) -> Option<&'st
     }
 }
 
-fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static str> {
+fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     rule.head = match rule.head.clone() {
         Head::Now { rel, args } if p.relation(rel).is_table() => Head::Next { rel, args },
         Head::Next { rel, args } => Head::Now { rel, args },
@@ -155,7 +155,7 @@ fn other_moment(p: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static 
     Some("another moment")
 }
 
-fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static str> {
+fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Rng) -> Option<&'static str> {
     fn changed(tokens: TokenStream, done: &mut bool) -> TokenStream {
         // A number after a dot is a tuple index, and must not change.
         let mut part = false;
@@ -194,7 +194,7 @@ fn next_number(_: &Protocol, rule: &mut Rule, _: &mut Dice) -> Option<&'static s
 }
 
 /// Routes a relation that the rule reads or sends by another column.
-fn reroute(p: &mut Protocol, place: usize, dice: &mut Dice) -> Option<&'static str> {
+fn reroute(p: &mut Protocol, place: usize, dice: &mut Rng) -> Option<&'static str> {
     let rule = &p.rules[place];
     let atoms = rule.body.iter().filter_map(|l| if let Literal::Atom(a) = l { Some(a.rel) } else { None });
     let mut near: Vec<RelId> = atoms.collect();
@@ -282,8 +282,8 @@ impl Scaled {
     }
 
     /// Returns the mutant for a rule, if any mutation applies.
-    pub fn planted(&self, rule: usize) -> Option<Planted> {
-        plant(&self.derived, rule, &mut Dice::new(self.drawn(rule)))
+    pub fn mutant(&self, rule: usize) -> Option<Mutant> {
+        mutate(&self.derived, rule, &mut Rng::new(self.drawn(rule)))
     }
 
     /// The RNG seed for a rule, hashed from its text.
@@ -311,8 +311,8 @@ const MUTATION_SEED: u64 = 2024;
 ///
 /// # Panics
 /// If the file is missing or malformed.
-pub fn argued() -> BTreeMap<String, String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/planted.txt");
+pub fn justified() -> BTreeMap<String, String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/mutants.txt");
     let text = std::fs::read_to_string(path).expect("a text");
     let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let mut out = BTreeMap::new();

@@ -1,9 +1,9 @@
 //! Injects bugs into the scaled protocols, and compares each mutant with its original protocol.
 //!
-//! `cargo run --release -p anabranch-campaigns --bin planted -- [--from N] [--faults N] [--budget N] [--seed N]`
+//! `cargo run --release -p anabranch-campaigns --bin mutants -- [--from N] [--faults N] [--budget N] [--seed N]`
 //!
 //! Rules are picked from all scaled protocols under `protocols`, and each gets one bug. Mutants that clients cannot
-//! observe are justified ("argued") in `verifier/campaigns/testdata/planted.txt`. The run fails if a mutant is neither
+//! observe are justified ("argued") in `verifier/campaigns/testdata/mutants.txt`. The run fails if a mutant is neither
 //! detected nor justified, or is both.
 //!
 //! - `--list` only lists the mutants.
@@ -11,14 +11,14 @@
 //! - `--right` compares the unmodified protocols, to check for false positives.
 //! - `--pair BASE SCALED` takes the protocols from two files instead.
 
-use anabranch_campaigns::planted::{Scaled, argued};
+use anabranch_campaigns::mutants::{Scaled, justified};
 use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL};
 use std::process::ExitCode;
 use std::time::Instant;
 
-const USAGE: &str = "planted [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
+const USAGE: &str = "mutants [--from N] [--faults N] [--budget N] [--seed N] [--pair BASE SCALED].. [--tell] [--list | --right]";
 
-/// Exits silently when stdout is closed (`planted | head`), which otherwise makes printing panic.
+/// Exits silently when stdout is closed (`mutants | head`), which otherwise makes printing panic.
 fn end_with_the_reader() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -79,12 +79,12 @@ fn main() -> ExitCode {
     if right {
         return as_they_are(&all, &wanted);
     }
-    let argued = argued();
+    let argued = justified();
     let places = Scaled::order(&all).into_iter().enumerate().skip(from as usize).take(count as usize);
     let (mut found, mut open, mut wrong) = (0, Vec::new(), Vec::new());
     for (number, (scaled, rule)) in places {
         let scaled = &all[scaled];
-        let Some(mutant) = scaled.planted(rule) else { continue };
+        let Some(mutant) = scaled.mutant(rule) else { continue };
         if list {
             println!("{}", mutant.what);
             if !mutant.now.is_empty() {

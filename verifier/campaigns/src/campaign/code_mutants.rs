@@ -1,4 +1,4 @@
-//! Mutants of generated code: bugs ("misprints") of the kind that the code generator might have.
+//! Mutants of generated code: bugs ("code_mutants") of the kind that the code generator might have.
 //!
 //! [`super::faults`] mutates plans; this module mutates the Rust generated from them, to show that comparing compiled
 //! programs with the interpreter would detect such bugs. Compiling is slow, so all mutations of a program are compiled
@@ -7,11 +7,11 @@
 //! A mutation is a token pattern and its replacement. The code generator knows nothing of them. If its output changes
 //! so that a pattern never matches, the test reports that.
 
-use crate::random::Dice;
+use crate::random::Rng;
 
 /// A kind of bug in generated code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Misprint {
+pub struct Mutation {
     /// A description of the bug.
     pub name: &'static str,
     /// The pattern: tokens separated by spaces. `$` matches any token, `$$` any balanced sequence, and `#` at the end
@@ -22,13 +22,13 @@ pub struct Misprint {
 }
 
 /// The path of the switch, a `fn(u32) -> bool`, in the generated code.
-pub const CALL: &str = "crate::planted";
+pub const CALL: &str = "crate::is_bug_active";
 
 /// The replacement that skips a statement.
 const LEFT_OUT: &str = "if ! ENABLED { $0 }";
 
 /// All kinds.
-pub const ALL: &[Misprint] = &[
+pub const ALL: &[Mutation] = &[
     one(
         "a deferred tick is forgotten",
         "self . __deferred |=",
@@ -150,8 +150,8 @@ pub const ALL: &[Misprint] = &[
     one("answers are not given", "^ self . __answers . reply ( $$ ) ;", LEFT_OUT),
 ];
 
-const fn one(name: &'static str, find: &'static str, put: &'static str) -> Misprint {
-    Misprint { name, find, put }
+const fn one(name: &'static str, find: &'static str, put: &'static str) -> Mutation {
+    Mutation { name, find, put }
 }
 
 /// Splits `text` into tokens, as byte ranges. Sufficient for the generated code of random programs, which has no
@@ -261,7 +261,7 @@ fn places(words: &[&str]) -> Vec<Place> {
 ///
 /// Only the first role's node is mutated, since only that node is run. Sites are chosen at random, do not overlap, and
 /// are limited to `most` of each kind.
-pub fn plant(code: &str, most: usize, dice: &mut Dice) -> (String, Vec<&'static str>) {
+pub fn inject(code: &str, most: usize, dice: &mut Rng) -> (String, Vec<&'static str>) {
     let begin = code.find("pub struct __Role0").unwrap_or(code.len());
     let end = code[begin..].find("pub struct __Role1").map_or(code.len(), |n| begin + n);
     let spans = tokens(&code[begin..end]);
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     fn mutated(code: &str) -> (String, Vec<&'static str>) {
-        plant(&format!("pub struct __Role0 ; {code} pub struct __Role1 ; {code}"), 9, &mut Dice::new(1))
+        inject(&format!("pub struct __Role0 ; {code} pub struct __Role1 ; {code}"), 9, &mut Rng::new(1))
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(kinds, ["a row is missing in an index"]);
         assert_eq!(
             out,
-            "pub struct __Role0 ; { if ! crate::planted(0) { self . __t7_0 . insert (f (a) , \"; )\") ; } let x = self . __t7_0 . \
+            "pub struct __Role0 ; { if ! crate::is_bug_active(0) { self . __t7_0 . insert (f (a) , \"; )\") ; } let x = self . __t7_0 . \
              insert (a) ; } pub struct __Role1 ; { self . __t7_0 . insert (f (a) , \"; )\") ; let x = self . __t7_0 . insert (a) ; }"
         );
     }
@@ -317,8 +317,8 @@ mod tests {
         let (out, kinds) = mutated("; self . __deltas5 (& x (1) , - 1) ;");
         assert_eq!(kinds.len(), 1);
         assert!(
-            out.contains("self . __deltas5 ( & x ( 1 ) , if crate::planted(0) { 1 } else { - 1 } )")
-                || out.contains("if ! crate::planted(0) { self . __deltas5 (& x (1) , - 1) ; }"),
+            out.contains("self . __deltas5 ( & x ( 1 ) , if crate::is_bug_active(0) { 1 } else { - 1 } )")
+                || out.contains("if ! crate::is_bug_active(0) { self . __deltas5 (& x (1) , - 1) ; }"),
             "{out}"
         );
     }
@@ -330,6 +330,6 @@ mod tests {
         assert!(kinds.iter().filter(|k| **k == "a step is missing").count() <= 9);
         assert!(kinds.iter().filter(|k| **k == "two steps have changed places").count() <= 9);
         assert!((1..=18).contains(&kinds.len()));
-        assert_eq!(out.matches("crate::planted").count(), kinds.len());
+        assert_eq!(out.matches("crate::is_bug_active").count(), kinds.len());
     }
 }
