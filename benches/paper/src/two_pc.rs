@@ -1,7 +1,7 @@
 //! Two-phase commit. A benchmark, not for deployment: it has no aborts, timeouts or recovery.
 //!
-//! The published program appends records to a file that it never syncs. Here these records are durable events, which
-//! are not written when durability is off.
+//! The program in the paper (Chu et al., SIGMOD 2024) appends records to a file that it never syncs. Here these records
+//! are durable events, which are not written when durability is off.
 
 anabranch::protocol! {
     /// A benchmark, not for deployment. Every transaction commits, and the response follows the last acknowledgement.

@@ -1,4 +1,5 @@
-//! The baseline's load generator: all logical clients over one connection, on the same event loop as the nodes.
+//! The baseline's load generator. All logical clients share one connection. It runs its own instance of the event loop
+//! that the nodes use.
 
 use super::wire::{Message, PAYLOAD};
 use super::{Logic, Out};

@@ -33,7 +33,8 @@
 //! - **Reconfiguration goes through the log,** one acceptor at a time. A new configuration takes over once a majority
 //!   of its replicas has executed all earlier slots, so new acceptors need no state transfer.
 //! - **A node that lost its disk** (`anabranch replace`) waits for a ballot that started after the loss. An acceptor
-//!   does not vote, and a replica does not report progress, until the slots that this ballot inherited are executed.
+//!   does not vote, and a replica does not report progress, until all slots before that ballot's first new command are
+//!   executed.
 //! - **Reads need no slot.** As with Raft's ReadIndex, the leader names its next slot, a majority of acceptors confirms
 //!   its ballot, and the replica responds once it has executed all earlier slots.
 //!
@@ -66,7 +67,7 @@ pub fn toward<A: Copy + PartialEq>(now: &[A], named: &[A], count: bool) -> Vec<A
     now.iter().filter(|a| Some(*a) != next).chain(next.filter(|_| count)).copied().collect()
 }
 
-/// Whether it is safe for availability to change from the members `now` to `next`, given the live nodes `there`.
+/// Whether the service stays available if the members change from `now` to `next`, given the live nodes `there`.
 ///
 /// A majority of `next` must be live, and so must a joining node. A dead one would enlarge the quorum, so that one more
 /// lost disk could stop the service for good.
@@ -95,14 +96,16 @@ anabranch::protocol! {
     param keep_bytes: u64 = 64_000_000;             // limit on the commands in those slots, and on queued commands
     param window: u64 = 100_000;                    // slots by which the leader may be ahead of the floor
     param long_bytes: u64 = 4096;                   // a larger command is in flight only once, despite retries
-    param election_timeout: Duration = 250ms;       // a forwarded command gets six times as long to make progress
+    // The shortest wait for a heartbeat before a pre-vote. Several other timeouts are multiples of it.
+    param election_timeout: Duration = 250ms;
     param at_once: u64 = 1024;                      // most slots that a replica executes in one tick
     param piece_bytes: u64 = 500_000;               // size of a snapshot chunk
-    param pieces_ahead: u64 = 7;                    // chunks in flight; beyond `pressure_bytes` they delay requests
+    // Snapshot chunks in flight. If their total size exceeds the deployment's `pressure_bytes`, they delay requests.
+    param pieces_ahead: u64 = 7;
     param acceptors: u64 = u64::MAX;                // initial voting acceptors: the first n instances (default: all)
     // The same for replicas.
     param replicas: u64 = u64::MAX;
-    param fewest: u64 = 2;                          // minimum members per role; with one, a replaced node cannot rejoin
+    param fewest: u64 = 2;                          // minimum members per role; a sole member cannot be replaced
     // A configuration: (its first slot, voting acceptors, voting replicas).
     type Members = (u64, Vec<acceptor>, Vec<replica>);
     // A ballot: (first slot of its configuration, round, owner, quorum size). Ballots compare in that order, so
@@ -117,7 +120,8 @@ anabranch::protocol! {
     type Value = Result<(Req, Command), Option<Members>>;
 
     // --- Commands ---
-    // Executes a command through the log. `early`: the response need not wait for the replica's disk.
+    // Executes a command through the log. `resend`: the client retries with the same `Req`. `early`: the response need
+    // not wait for the replica's disk.
     request submit(command: Command) -> (outcome: Outcome) at proposer, resend, early;
 
     // --- Phase 1: prepare and promise ---
@@ -176,7 +180,7 @@ anabranch::protocol! {
     message go_on(by: replica, upto: u64, at: u64) to replica;
 
     // --- Forwarding ---
-    // A command that another proposer forwards to the leader.
+    // A command that another proposer forwards to the leader. `once`: a tick sends at most one copy.
     message again(req: Req, command: Command) to proposer, once;
 
     // --- Recovery from a lost disk ---
@@ -228,8 +232,8 @@ anabranch::protocol! {
         old_vote(b, me, slot, vb, v) @ b.2 <~ report(b, slot, vb, v);
         phase1b(b, me, low, reports[b].unwrap_or(0)) @ b.2 <~ raised(b), floor(low);
         remembered(b, n, me) @ b.2 <~ remember(b, n), promised(b);
-        // Respond to a health check if able to vote. The probe carries a floor because that concerns all slots: where
-        // votes are partitioned, the response then shows that all partitions are up.
+        // Respond to a health check if able to vote. The probe carries a floor for the sake of rewrites that partition
+        // the votes by slot. A floor must reach every partition, so the response then shows that all of them are up.
         on probe(b, low) {
             floor(low) <=;
             remembered(b, 0, me) @ b.2 <~ !absent(_);
@@ -286,11 +290,11 @@ anabranch::protocol! {
         // `follows`: the latest heartbeat is from the highest ballot. `doubts`: that ballot has sent none yet.
         view follows(beat) <= heard(beat), top(t), if beat.0 == t;
         view doubts(t) <= heard(beat), top(t), if beat.0 != t;
-        // Lengthen the election timeout if a live leader is replaced before its first `audit`. Load is then delaying
-        // the heartbeats, and each election adds to the load.
+        // Lengthen the election timeout if a live leader is replaced before its first progress check (`audit`). Load is
+        // then delaying the heartbeats, and each election adds to the load.
         deposed(b) @ p <~ new top(t), if t.2 != me, old leading(b), !stood(b, ..), proposer(p);
-        // Also lengthen it if a leader steps down with large commands in flight, although a majority of replicas
-        // reports. The next leader must send those commands again.
+        // Also lengthen it if a leader steps down with large commands in flight, although a majority of replicas still
+        // sends it progress reports. The next leader must send those commands again.
         event pacers(b => count(r)) <= yields(b), paced(r);
         deposed(b) @ p <~ pacers(b, n), members(m), if n >= majority(&m.2), long(_, b, _), proposer(p);
         // The election timer. Each new heartbeat restarts it.
@@ -332,7 +336,8 @@ anabranch::protocol! {
         // `free`: the pre-vote succeeded, and is not outdated. `stand(t)`: start a ballot above `t`.
         event free(t, beat) <= new deserted(since), old top(t), heard(beat), if since == beat.max((t, 0));
         event stand(t) <= free(t, beat), if beat.0 == t;
-        // Another candidate whose messages do not arrive may have retried meanwhile, so skip one round.
+        // The ballot `t` has sent no heartbeat. If another proposer owns `t`, that proposer may already have started
+        // the next round without this one hearing of it. So skip one round number, to outbid that ballot too.
         stand((t.0, t.1 + u64::from(t.2 != me), t.2, t.3)) <= free(t, beat), if beat.0 != t, !nearly(t);
         // `nearly`: this proposer's ballot is receiving earlier votes. Pre-vote responses may have been queued behind
         // those votes, and are no reason to abandon the ballot.
@@ -346,8 +351,8 @@ anabranch::protocol! {
         table unled(=> since: Beat);
         unled(beat) <+ forlorn(beat);
         // A leader also starts a new ballot in four cases:
-        // 1. A replica needs a value again. Some replica must have reported progress (`paced`). Otherwise a replica
-        //    without state could cause one ballot after another, and none would last until its `audit`.
+        // 1. A replica needs a value again. Some replica must have reported progress (`paced`). Otherwise a recovering
+        //    replica, which reports none, could restart phase 1 so often that no ballot would last until its `audit`.
         // 2. A node reports a lost disk that was unknown when the ballot started.
         // 3. The leader stepped down, and no other proposer took over.
         // 4. A new configuration has become active.
@@ -436,8 +441,9 @@ anabranch::protocol! {
         newest(m) <= pace(_, _, m);
         durable var members(now: Max<Members>);
         members(m) <= new (newest(m), settled(low), if low >= m.0);
-        // A ballot of a configuration, or a later configuration, proves that another proposer has seen that condition
-        // hold. Do not wait to see it again: that proposer may be gone, along with one of the replicas.
+        // `m` also becomes active if a later configuration exists, or if the highest ballot belongs to `m` or a later
+        // one. Either proves that another proposer saw a majority of the replicas of `m` catch up. Do not wait to see
+        // that again: that proposer may be gone, along with one of those replicas.
         members(m) <= pace(_, _, m), newest(n), old top(t), if m.0 < n.0 || m.0 <= t.0;
         table discord(by: replica);                  // replicas whose deployment file gives other initial members
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
@@ -460,7 +466,9 @@ anabranch::protocol! {
         // The floor and the next free slot at the previous audit.
         var stood(ballot: Ballot, settled: u64, next: u64) = (Ballot::default(), 0, 0);
         stood(b, low, n) <+ audit(b), settled(low), next(b, n);
-        table paced(by: replica);                    // replicas heard in this audit period; reads leave no other trace
+        // The replicas that reported in this audit period. If clients only read, no slots are outstanding, and missing
+        // reports are the only sign that the leader is partitioned from the replicas.
+        table paced(by: replica);
         paced(r) <= pace(r, ..);
         paced(_) <- audit(_);
         paced(_) <- campaign(_);
@@ -479,7 +487,7 @@ anabranch::protocol! {
         // Run for election again if no other proposer takes over.
         timer retry(b: Ballot) after delay * 2 while gave_way(b), timeout(delay);
         // `stalled` is the floor at which progress stopped. It outlives the ballot, since the next leader may do no
-        // better. A ballot that survives two audits (`lasts`) clears it.
+        // better. It is cleared once a ballot `lasts` for three audit periods, and so has passed at least two audits.
         table stalled(=> settled: u64);
         stalled(low) <+ stalls(_, low);
         timer lasts(b: Ballot) after delay * 24 while top(b), stalled(_), timeout(delay);
@@ -557,7 +565,7 @@ anabranch::protocol! {
         // `wishes` queues the `membership` requests, and `turn` is the one in progress. It advances by one acceptor and
         // one replica at a time. Each step waits until the previous configuration is active.
         table wishes(req: Req => acceptors: Vec<acceptor>, replicas: Vec<replica>, count: bool);
-        // The request names only instances that the deployment has ("seats" are member slots).
+        // The request may name only instances that the deployment has. The refusal calls these instances "seats".
         event possible(req) <= membership(req, a, r, _),
             if a.iter().max() <= Some(&acceptor.at(acceptor.len() - 1)),
             if r.iter().max() <= Some(&replica.at(replica.len() - 1));
@@ -697,8 +705,9 @@ anabranch::protocol! {
             changes(slot, to) <= let Err(Some(to)) = v;
             kv(slot, match v { Ok(taken) => Some(taken), Err(_) => None }) <= if slot - n < at_once.max(1);
         }
-        // A tick keeps all its outputs in memory and takes no input, so it executes at most `at_once` slots. The
-        // replica sends later slots to itself again when they come within that range, also after a snapshot (`jump`).
+        // A tick keeps all its outputs in memory, and the node handles no messages while it runs. So a tick executes at
+        // most `at_once` slots. The replica sends later slots to itself again when they come within that range, also
+        // after a snapshot (`jump`).
         chosen(later, v) @ me <~ kv.done(slot, _), let Some(later) = slot.checked_add(at_once.max(1)),
             log(later, v);
         chosen(slot, v) @ me <~ jump(n), log(slot, v), if slot >= n && slot - n < at_once.max(1);
@@ -792,9 +801,9 @@ anabranch::protocol! {
         timer stuck(here: u64) every 200ms..5s while behind(here), !comes(_);
         event ask(here, choose(r)) <= stuck(here), others(r, n), if n > here;
         fetch(me, here) @ r <~ ask(here, r);
-        // If no peer is ahead and this replica has just started (`fresh`), the `chosen` was lost, and a new phase 1
-        // finds the value. At other times the message is more likely in flight, so leave that case to the leader's
-        // audit.
+        // A replica is `fresh` from its start until its execution advances between two progress reports. If it is stuck
+        // while fresh and no peer is ahead, the `chosen` was lost, and a new phase 1 finds the value. At other times
+        // the message is more likely in flight, so leave that case to the leader's audit.
         var fresh(is: bool) = true;
         fresh(false) <+ gossip(), past(_, before, last), if 0 < before && before < last;
         relearn(here) @ p <~ stuck(here), !ask(here, _), fresh(true), proposer(p);

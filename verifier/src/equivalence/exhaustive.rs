@@ -15,7 +15,8 @@ use crate::world::{History, Move, STEP, Scope, System, World};
 use anabranch_lang::ir::{Head, Rule};
 use std::collections::BTreeSet;
 
-/// The factor by which the original's seeds and budget grow before a difference is reported.
+/// Before a difference is reported, the original is explored again. This factor multiplies its budget, and the number
+/// of seeds for its random choices (`choose` and `index()`).
 pub(super) const WIDER: u32 = 8;
 
 /// Compares all histories within the scope.
@@ -57,8 +58,8 @@ fn confirmed(worlds: &mut Worlds, compare: impl Fn(&mut Worlds) -> Compared) -> 
     Compared { looked: first.looked + again.looked, ..if again.open[0] { first } else { again } }
 }
 
-/// Widens the original's scope with behaviours of ticks and clients that it excluded. Returns whether the scope
-/// changed.
+/// Widens the original's scope: more inputs in one tick, more seeds, earlier retries, and clients that keep waiting
+/// after a crash. Returns whether the scope changed.
 pub(super) fn widen(base: &mut World, derived: &World) -> bool {
     let mut wide = base.scope.clone();
     // Inputs may wait at a partition for a message from its sequencer or another partition. One tick then takes them all.

@@ -1,8 +1,9 @@
 //! Models a state machine without its Rust code, as the list of its commands.
 //!
 //! The output of a deterministic state machine depends only on the sequence of its commands. So the output is modelled
-//! as a symbol of that sequence, and a lost, duplicated or reordered command shows in all later outputs. `Sessions` is
-//! the runtime's real implementation, wrapped around this model: it answers a retried request from its record.
+//! as an uninterpreted function of that sequence (a [symbol](super::symbol)), and a lost, duplicated or reordered
+//! command shows in all later outputs. `Sessions` is the runtime's real implementation, wrapped around this model: it
+//! answers a retried request from its record.
 
 use super::symbol::{Interpretation, symbol};
 use super::ty::Ty;
@@ -49,7 +50,8 @@ impl Machine for Tally {
     }
 }
 
-/// An uninterpreted state machine. Its outputs are converted to concrete values of type `output`.
+/// An uninterpreted state machine. The interpretation `reading` converts its outputs to concrete values of type
+/// `output`.
 pub fn listed(sessions: bool, output: Ty, reading: Arc<Interpretation>) -> Box<dyn ErasedMachine> {
     let machine: Box<dyn ErasedMachine> = match sessions {
         true => Box::new(Erased(Sessions::<Listed>::default())),

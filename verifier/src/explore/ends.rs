@@ -20,7 +20,8 @@ pub(super) fn conclude(search: &mut Search<'_>) {
     let mut sets = bottoms(&search.edges);
     // If a mandatory move makes a rule fail, the node eventually stops, so the run has no end that could be compared.
     sets.retain(|set| !set.iter().any(|state| search.breaks.contains(state)));
-    // Sort first the components that would also be ends if timers could fire freely.
+    // A component may be an end only because the search restricts timers, and `cut_short` then gives the reason. Sort
+    // such components last, so that a failure is reported at a real end if possible.
     let cut_short = |set: &Vec<u32>| {
         if set.iter().any(|state| search.spent.contains(state)) {
             return Some("a pending timer has used up its firings (`--firings`)");

@@ -9,10 +9,11 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
 impl Cx<'_> {
-    /// Generates `__begin`, which makes restored rows visible and treats them as carried over.
+    /// Generates `__begin`, which makes restored rows visible. Rules see them as rows of an earlier tick, not as `new`.
     pub(super) fn begin(&self) -> TokenStream {
         let resume = self.resume_machines();
-        // After an upgrade that turns a table into a variable, replaying the WAL may delete the variable's row.
+        // Give each empty durable variable its initial value. A variable can be empty after an upgrade that turned a
+        // table into that variable, because replaying the WAL may delete its row.
         let firsts = self.durable().into_iter().filter_map(|rel| {
             let (add, look) = (self.add_first(rel)?, self.scan_row(rel, |_| quote!(__empty = false;))?);
             Some(quote!(let mut __empty = true; #look if __empty { #add }))

@@ -12,7 +12,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
-/// Moves a tick's durable changes into the round's record, so that a macro-step is recovered atomically.
+/// Moves a tick's durable changes into `record`. All ticks of a round (one turn of the event loop) share one WAL
+/// record, so recovery never sees only part of a macro-step.
 pub fn push_tick(record: &mut Vec<u8>, changes: &mut Vec<u8>) {
     let len = u32::try_from(changes.len()).expect("a tick's durable changes are less than 4 GB");
     record.extend_from_slice(&len.to_le_bytes());
@@ -26,9 +27,11 @@ pub enum Note {
     On(Points),
     /// This number of records directly before this one were rolled back.
     Void(u64),
-    /// Where another node's incarnations ended: its name (empty in the old encoding), and the encoded state of its WAL.
-    /// The note is valid even in a rolled-back record. With the node's own name, it says how far the arbiter has
-    /// acknowledged this WAL.
+    /// A node's name (empty in the old encoding), and its encoded [`WalStatus`](crate::session::points::WalStatus). The
+    /// note is valid even in a rolled-back record.
+    ///
+    /// - For another node, it gives the last surviving WAL record of each of that node's earlier incarnations.
+    /// - For this node, it gives the last record that the fencing coordinator (the arbiter) has acknowledged.
     Ends(String, Vec<u8>),
 }
 

@@ -48,7 +48,7 @@ pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `scale` notices a missing last line.
+/// Writes one line of JSON to standard output. Errors are ignored, because `scale` fails if it receives no result.
 fn say(said: &impl serde::Serialize) {
     if let Ok(line) = serde_json::to_string(said) {
         let _ = writeln!(std::io::stdout(), "\n{line}");

@@ -25,7 +25,7 @@ pub struct Profiled {
     pub mix: Vec<(String, u32)>,
     /// Every node.
     pub nodes: Vec<NodeProfile>,
-    /// The columns of each event, over all nodes.
+    /// For each event, statistics on the values in each of its columns, over all nodes.
     pub columns: BTreeMap<String, Vec<Column>>,
 }
 

@@ -8,7 +8,7 @@ use crate::world::local::endless;
 use anabranch_core::value::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The fixed cost of a script, in addition to its moves.
+/// The overhead of comparing one script (the requests that each client sends). Costs are measured in moves.
 pub(super) const FIXED: usize = 100;
 
 /// The result of a comparison, with what it covered.
@@ -18,7 +18,7 @@ pub struct Checked {
     pub different: Option<Difference>,
     /// The number of scripts for which all interleavings were compared, and the number of other scripts.
     pub scripts: (usize, usize),
-    /// Whether the options named the requests.
+    /// Whether the user listed the requests to send. Otherwise they are generated.
     pub named: bool,
     /// Stages that options have switched off.
     pub left_out: Option<&'static str>,
@@ -34,9 +34,9 @@ pub struct Checked {
     pub(super) raced: usize,
     /// Whether the options permit concurrent clients.
     pub(super) expects_concurrency: bool,
-    /// Whether the difference is one of calls or durable events.
+    /// Whether the difference is in calls or durable events, rather than in what clients see.
     pub(super) in_effects: bool,
-    /// Constants of the rules that no list of repeated requests has crossed.
+    /// Integer constants in the rules that may be untested thresholds: no script repeated a request that many times.
     pub(super) not_crossed: BTreeSet<i128>,
     /// Functions that took too many steps to interpret. They are among the `symbols`.
     pub(super) expensive: BTreeSet<String>,
@@ -44,11 +44,12 @@ pub struct Checked {
     pub(super) taken: usize,
     /// The requirements of the options that no run met.
     pub missed: Vec<String>,
-    /// Requests that were answered in undecided long runs. They were not compared, but do not count as withheld.
+    /// Requests that the new protocol answered in `undecided` runs. These responses were not compared, but they show
+    /// that the new protocol does answer the request.
     pub(super) uncompared: BTreeSet<String>,
     /// Requests after which a long run was too large to continue.
     pub(super) too_large: BTreeSet<String>,
-    /// Why the first script was not compared exhaustively, if one was not.
+    /// If some scripts were not compared exhaustively, the reason for the first of them.
     pub open: Option<String>,
     /// States of the original and of the new protocol.
     pub states: (usize, usize),
