@@ -59,8 +59,10 @@ mod workflows;
 
 #[doc(hidden)]
 pub use self::GraphFormat as Picture;
+#[cfg(feature = "protocols")]
 #[doc(hidden)]
 pub use self::KvCommand as KvVerb;
+#[cfg(feature = "protocols")]
 #[doc(hidden)]
 pub use self::LogCommand as LogVerb;
 #[doc(hidden)]

@@ -341,7 +341,8 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
 /// Whether all nodes are ready and have no problems. Warnings do not count, because they can persist, and a rolling
 /// upgrade waits for this condition.
 fn is_well(rows: &[Row], troubles: &Troubles) -> bool {
-    let warns = |text| rows.iter().filter_map(Row::stats).any(|stats| stats.warnings.contains(text));
+    let warnings = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.warnings);
+    let warns = |text: &String| warnings.clone().any(|raised| anabranch::metrics::displayed(raised) == *text);
     rows.iter().all(Row::ready) && troubles.iter().all(|(_, text)| warns(text))
 }
 

@@ -1,7 +1,9 @@
 //! The options of `anabranch workflows`. The doc comments are the text of `--help`.
 
+#[cfg(feature = "protocols")]
 use super::address;
 use clap::{Args, Subcommand};
+#[cfg(feature = "protocols")]
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

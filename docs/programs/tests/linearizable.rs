@@ -2,7 +2,7 @@
 
 use anabranch_docs as theatre;
 
-// The page has what follows.
+// The manual shows the rest of this file.
 use anabranch::core::node::Layout;
 use anabranch::core::value::Value;
 use anabranch_verifier::check::Model;

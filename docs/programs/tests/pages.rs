@@ -70,8 +70,9 @@ fn programs_do_what_the_pages_say() {
 
 #[test]
 fn the_page_shows_the_test_that_runs() {
-    let (_, shown) =
-        include_str!("linearizable.rs").split_once("// The page has what follows.\n").expect("the mark");
+    let (_, shown) = include_str!("linearizable.rs")
+        .split_once("// The manual shows the rest of this file.\n")
+        .expect("the mark");
     assert!(
         include_str!("../../histories.md").contains(shown),
         "docs/histories.md has another version of tests/linearizable.rs"

@@ -118,7 +118,7 @@ fn invalid_requests_are_refused() {
         server.refused("DELETE /runs/a", "", 404, "no run").await;
         server.refused("GET /elsewhere", "", 404, "no such request").await;
         server.json("PUT /call/order/a", json!(["book", 1])).await;
-        server.refused("POST /runs/a/signal/approved", "true", 400, ".hears(..)").await;
+        server.refused("POST /runs/a/signal/approved", "true", 400, ".with_signal(..)").await;
 
         let (status, _) = server.ask("DELETE /runs/a", "Origin: http://example.org\r\n", "").await;
         assert_eq!(status, 403);

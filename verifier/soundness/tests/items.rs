@@ -44,7 +44,7 @@ fn scan(dir: &Path, out: &mut BTreeSet<String>) {
         } else if name.ends_with(".rs") && !name.contains("tests") {
             let text = std::fs::read_to_string(&path).expect("a file");
             let whole = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(&text);
-            named(whole, &["Against::new(", ".under(", "refuse("], &["\"partial\",", "\"sealing\","], out);
+            named(whole, &["Violation::new(", ".under(", "refuse("], &["\"partial\",", "\"sealing\","], out);
         }
     }
 }

@@ -262,7 +262,7 @@ pub struct Delivery {
     /// Without it, only a message with a single derivation is guaranteed to arrive once.
     pub once: bool,
     /// `ordered`: all ordered messages from one node to another form a stream of units. A unit is what one
-    /// macro-step sent, it arrives whole, in the sender's order, at most one per macro-step.
+    /// macro-step sent. Units arrive whole, in the sender's order, and at most one per macro-step.
     pub ordered: bool,
     /// `logged`: kept by the sender, across its crashes, until it is durable at the receiver.
     pub logged: bool,

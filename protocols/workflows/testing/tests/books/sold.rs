@@ -2,7 +2,7 @@
 
 // From here
 use anabranch_workflows::{Ctx, Table, Workflow};
-use anabranch_workflows_testing::{Ask, Simulations, Told};
+use anabranch_workflows_testing::{Ask, History, Simulations};
 
 const BUY: Workflow<(), bool> = Workflow::new("buy");
 const SOLD: Table<(), i64> = Table::new("sold");
@@ -16,7 +16,7 @@ async fn buy(mut ctx: Ctx, _: ()) -> bool {
     sold < 10
 }
 
-fn check(told: &Told<'_>) -> Result<(), String> {
+fn check(told: &History<'_>) -> Result<(), String> {
     let sold = told.runs(BUY).iter().filter(|run| run.result == Some(true)).count();
     if sold <= 10 { Ok(()) } else { Err(format!("{sold} of 10 books were sold")) }
 }
