@@ -17,6 +17,8 @@ mod deploy;
 mod explain;
 #[path = "fmt/args.rs"]
 mod fmt;
+#[path = "gateway/args.rs"]
+mod gateway;
 #[path = "graph/args.rs"]
 mod graph;
 #[path = "inspect/args.rs"]
@@ -77,6 +79,7 @@ pub use check::Check;
 pub use deploy::{Deploy, Target};
 pub use explain::Explain;
 pub use fmt::Fmt;
+pub(crate) use gateway::Gateway;
 pub use graph::{Graph, GraphFormat};
 pub use inspect::Inspect;
 #[cfg(feature = "protocols")]
@@ -93,6 +96,7 @@ pub use node::Node;
 pub use read_atomic::ReadAtomic;
 pub use replace::Replace;
 pub use replay::Replay;
+pub(crate) use rescale::MoreRescale;
 pub use rescale::Rescale;
 pub(crate) use rewrite::MoreRewrite;
 pub use rewrite::{Effort, Rewrite};
@@ -147,11 +151,11 @@ pub enum Command {
     /// With `tls = "DIR"` in the deployment file, all connections are encrypted, and each certificate determines what
     /// its holder may do. Run the command again to renew the certificates under the same authority.
     Certify(Certify),
-    /// Change the number of partitions of a role in a stopped deployment
+    /// Change the partitions, the plan or the shards of a deployment, and keep its data
     ///
-    /// Moves each durable row to the partition that its table's `routed by` selects, and updates the deployment file.
-    /// The old data directories are kept in `before-rescaling` under `data_dir`. Those of earlier runs get a numbered
-    /// suffix.
+    /// Run it with the new program. With `--target ssh` or `compose`, it checks, drains, stops, converts and starts the
+    /// nodes. If it is interrupted, run it again. The old data directories are kept in `before-rescaling` under
+    /// `data_dir`.
     Rescale(Rescale),
     /// Allow a node that lost its durable state to restart with empty state
     ///

@@ -43,12 +43,19 @@ pub fn front_token(flags: &ArgMatches) -> Result<Option<Token>> {
 }
 
 /// The access settings that the flags of [`front`] specify.
+#[cfg(feature = "protocols")]
 pub fn access(flags: &ArgMatches) -> Result<Access> {
-    let mut access = Access::default();
-    if let Some(token) = front_token(flags)? {
-        access = access.with_token(token);
-    }
-    match (file(flags, "tls-cert"), file(flags, "tls-key")) {
+    access_or(flags, Default::default())
+}
+
+/// Like `access`, with default files for the token, the certificate and its key.
+pub fn access_or(flags: &ArgMatches, [token, certificate, key]: [Option<PathBuf>; 3]) -> Result<Access> {
+    let token = match token.filter(|_| file(flags, "token-file").is_none()) {
+        Some(path) => Some(Token::from_file(&path).map_err(CommandError::usage)?),
+        None => front_token(flags)?,
+    };
+    let access = token.into_iter().fold(Access::default(), Access::with_token);
+    match (file(flags, "tls-cert").or(certificate.as_deref()), file(flags, "tls-key").or(key.as_deref())) {
         (Some(certificate), Some(key)) => access.with_tls(certificate, key).map_err(CommandError::usage),
         _ => Ok(access),
     }

@@ -18,6 +18,7 @@
 //! | `tools` | `check`, `verify`, `scale`, `rewrite`, `bench` and the other subcommands that a node does not need |
 //! | `protocols` (default) | `tools`, the library's protocols and its services |
 //! | `tls` (default) | encrypted connections and `certify` |
+//! | `gateway` | `gateway`, which serves a protocol's requests over HTTP; part of `protocols` |
 //! | `postgres`, `s3` | storage engines for `read-atomic` |
 //!
 //! [`args`] lists the subcommands, and [`exit`] the exit codes.
@@ -37,9 +38,11 @@ pub mod exit;
 mod explain;
 #[cfg(feature = "tools")]
 mod fmt;
+#[cfg(feature = "gateway")]
+mod gateway;
 #[cfg(feature = "tools")]
 mod graph;
-#[cfg(feature = "protocols")]
+#[cfg(feature = "gateway")]
 mod http_flags;
 mod inspect;
 #[cfg(feature = "protocols")]
@@ -72,7 +75,7 @@ mod verify;
 mod workflows;
 
 use anabranch::core::node::Protocol;
-use args::{Arguments, Command, Migrate, MoreBench, MoreRewrite, Scale, Tool};
+use args::{Arguments, Command, Gateway, Migrate, MoreBench, MoreRescale, MoreRewrite, Scale, Tool};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 use exit::{CommandError, Result};
 use std::ffi::OsString;
@@ -110,6 +113,9 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
         Some(("migrate", given)) => {
             Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols))
         }
+        Some(("gateway", given)) => {
+            Gateway::from_arg_matches(given).map(|args| gateway(&args, given, protocols))
+        }
         Some(("scale", given)) => Scale::from_arg_matches(given).map(|args| scale(&args)),
         _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, flags)),
     };
@@ -130,11 +136,15 @@ fn parser() -> clap::Command {
     };
     let command = with(Arguments::command(), "rewrite", MoreRewrite::command());
     let command = with(command, "bench", MoreBench::command());
+    let command = with(command, "rescale", MoreRescale::command());
+    let gateway = Gateway::command();
+    #[cfg(feature = "gateway")]
+    let gateway = gateway.args(http_flags::front());
     #[cfg(feature = "protocols")]
     let command = with(command, "kv", args::MoreKv::command())
         .mut_subcommand("read-atomic", read_atomic::attach_flags)
         .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
-    command.subcommands([Scale::command(), Migrate::command()]).mut_subcommands(|verb| {
+    command.subcommands([Scale::command(), Migrate::command(), gateway]).mut_subcommands(|verb| {
         if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) && verb.get_name() != "scale" {
             return verb;
         }
@@ -169,7 +179,7 @@ fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Resu
         Command::Certify(_) => Err(CommandError::usage(
             "this program was built without TLS support\n  help: build it with `--features anabranch-cli/tls`, or enable that feature in its Cargo.toml",
         )),
-        Command::Rescale(args) => rescale::run(&args, protocols),
+        Command::Rescale(args) => rescale::run(&args, &more(flags)?, protocols),
         Command::Replace(args) => replace::run(&args, protocols),
         Command::Member(args) => member::run(&args, protocols),
         Command::Call(args) => call::run(&args, protocols),
@@ -188,7 +198,6 @@ fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Resu
 }
 
 /// Parses the additional options that [`parser`] has attached to a subcommand.
-#[cfg(feature = "tools")]
 fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
     T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
 }
@@ -230,4 +239,19 @@ fn without_tools() -> Result {
          help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \
          elsewhere, enable the feature `tools` of `anabranch-cli`",
     ))
+}
+
+#[cfg(feature = "gateway")]
+use gateway::run as gateway;
+
+#[cfg(not(feature = "gateway"))]
+fn gateway(_: &Gateway, _: &ArgMatches, _: &Protocols) -> Result {
+    Err(without_gateway())
+}
+
+fn without_gateway() -> CommandError {
+    CommandError::usage(
+        "this program was built without the gateway\n  \
+         help: build it with `--features anabranch-cli/gateway`, or enable that feature in its Cargo.toml",
+    )
 }

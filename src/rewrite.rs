@@ -125,13 +125,10 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
         "wrote {}\n  to use it in `src/`, add `pub mod {name};`, and add `CRATE::{name}::{name}::protocol()` to `main!`\n  Rust clients must use that module too",
         rules.display()
     );
-    let data = match *name == derivation.base {
-        true => "; to keep your data, keep your own deployment file and `rescale` it",
-        false => "",
-    };
     println!(
-        "wrote {}\n  check its `instances` and addresses\n  its nodes start with empty state{data}",
-        deployment.display()
+        "wrote {}\n  check its `instances` and addresses\n  {}",
+        deployment.display(),
+        deployment::takeover(&derivation.protocol)
     );
     deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
     for (n, step) in derivation.steps.iter().enumerate().filter(|_| args.steps) {

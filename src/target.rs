@@ -5,18 +5,22 @@
 
 mod bundle;
 mod compose;
+mod gateway;
 mod kubernetes;
+mod manual;
 mod ssh;
 mod systemd;
 mod update;
 
 use crate::args::{Deploy, Target};
-use crate::deployment::{file_of, installation};
+use crate::deployment::{file_of, read};
 use crate::exit::{CommandError, Exit, Result};
+use crate::rescale::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Installation};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use toml::Table;
 
@@ -29,15 +33,7 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
         let message = "`--stop` works only with `--target ssh`; for other targets, stop the nodes with their service manager";
         return Err(CommandError::usage(message));
     }
-    let site = Site {
-        args,
-        protocol,
-        deployment,
-        installation: installation(&args.deployment)?,
-        source: bundle::read_table(&file_of(&args.deployment))?,
-        program: std::env::current_exe().map_err(|e| CommandError::failure(e.to_string()))?,
-        instances: instances(protocol, deployment),
-    };
+    let site = Site::new(args, protocol, deployment, &read(&file_of(&args.deployment))?)?;
     if site.installation.name.is_none() && !args.stop {
         let name = if target == Target::Ssh { deployment.name.clone() } else { site.name() };
         eprintln!(
@@ -48,10 +44,35 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
     match target {
         Target::Ssh => ssh::run(&site)?,
         Target::Systemd => systemd::write(&site)?,
-        Target::Compose => compose::write(&site)?,
+        Target::Compose => drop(compose::write(&site)?),
         Target::Kubernetes => kubernetes::write(&site)?,
     }
     Ok(Exit::Ok)
+}
+
+/// Rescales a deployment at a target, or prints the steps for that.
+pub fn rescale(args: &Deploy, target: Target, task: &Task<'_>) -> Result {
+    let change = task.change;
+    let mut site = Site::new(args, change.protocol, &change.deployment, &change.text)?;
+    site.is_rescale = true;
+    let tls = change.deployment.tls.iter().filter(|_| task.flags.volumes.is_none());
+    let holders = change.deployment.certificate_holders();
+    let mut certificates = tls.flat_map(|tls| holders.iter().map(|holder| tls.join(format!("{holder}.pem"))));
+    if let Some(missing) = certificates.find(|file| !file.exists()) {
+        return Err(CommandError::usage(format!(
+            "{} is missing, so nothing was changed\n  help: run `anabranch certify {}`, with the `tls` directory of the old deployment",
+            missing.display(),
+            change.file.display()
+        )));
+    }
+    match target {
+        Target::Ssh | Target::Compose if task.flags.volumes.is_some() => {
+            Err(CommandError::usage("`--volumes` is only for `--target systemd` and `kubernetes`"))
+        }
+        Target::Ssh => ssh::rescale(&site, task),
+        Target::Compose => compose::rescale(&site, task),
+        Target::Systemd | Target::Kubernetes => manual::rescale(&site, target, task),
+    }
 }
 
 /// What the original protocol sees as one node: an instance of a role, with all its parts and partitions.
@@ -82,6 +103,7 @@ struct Host {
     /// The host name as written in `addresses`.
     name: String,
     nodes: Vec<NodeIndex>,
+    has_gateway: bool,
 }
 
 impl Host {
@@ -101,9 +123,32 @@ struct Site<'a> {
     source: Table,
     program: PathBuf,
     instances: Vec<Instance>,
+    /// The files are for a rescale, so `update.sh` must not be run alone.
+    is_rescale: bool,
 }
 
-impl Site<'_> {
+impl<'a> Site<'a> {
+    /// `text` is that of the deployment file.
+    fn new(
+        args: &'a Deploy,
+        protocol: &'a dyn Protocol,
+        deployment: &'a Deployment,
+        text: &str,
+    ) -> Result<Site<'a>> {
+        let file = file_of(&args.deployment);
+        Ok(Site {
+            args,
+            protocol,
+            deployment,
+            installation: Installation::parse(&file, text)
+                .map_err(|errors| CommandError::usage(errors.to_string()))?,
+            source: bundle::parse_table(&file, text)?,
+            program: std::env::current_exe().map_err(|e| CommandError::failure(e.to_string()))?,
+            instances: instances(protocol, deployment),
+            is_rescale: false,
+        })
+    }
+
     fn name(&self) -> String {
         self.installation
             .name
@@ -134,11 +179,42 @@ impl Site<'_> {
         {
             hosts
                 .entry(address.ip())
-                .or_insert_with(|| Host { name: name.into(), nodes: Vec::new() })
+                .or_insert_with(|| Host { name: name.into(), nodes: Vec::new(), has_gateway: false })
                 .nodes
                 .push(node);
         }
-        Ok(hosts.into_values().collect())
+        let mut hosts = Vec::from_iter(hosts.into_values());
+        if let Some(gateway) = &self.installation.gateway {
+            // A gateway that listens on all interfaces, or only on loopback, runs on the first host.
+            let name = gateway.host_and_port().0;
+            let is_local = ip_of(name).is_some_and(|ip| ip.is_unspecified() || ip.is_loopback());
+            let index = find_host(&hosts, name)
+                .or(is_local.then_some(0))
+                .unwrap_or_else(|| add_host(&mut hosts, name));
+            hosts[index].has_gateway = true;
+        }
+        Ok(hosts)
+    }
+
+    /// The hosts, followed by those that only the `old` deployment file names.
+    fn hosts_with_old(&self, old: &Table) -> Result<Vec<Host>> {
+        let mut hosts = self.hosts()?;
+        let roles = old.get("roles").and_then(toml::Value::as_table).into_iter().flat_map(Table::values);
+        let listen = old.get("gateway").and_then(|gateway| gateway.get("listen")?.as_str()?.rsplit_once(':'));
+        let gateway = listen.map(|(host, _)| host.trim_matches(['[', ']']));
+        let gateway =
+            gateway.filter(|name| !ip_of(name).is_some_and(|ip| ip.is_unspecified() || ip.is_loopback()));
+        for name in roles.flat_map(bundle::hosts_of).chain(gateway) {
+            find_host(&hosts, name).unwrap_or_else(|| add_host(&mut hosts, name));
+        }
+        Ok(hosts)
+    }
+
+    /// Prints how to install the files, unless a rescale does that.
+    fn tell(&self, text: &str) {
+        if !self.is_rescale {
+            println!("{text}");
+        }
     }
 
     fn out(&self) -> &Path {
@@ -167,6 +243,7 @@ impl Site<'_> {
         let mut hasher = DefaultHasher::new();
         hasher.write_u64(program);
         bundle.texts.iter().for_each(|(_, text)| hasher.write(text.as_bytes()));
+        bundle.gateway.iter().for_each(|gateway| hasher.write(gateway.text.as_bytes()));
         for (_, path) in bundle.certificates(self, &self.nodes()) {
             // Hash only the certificate, which precedes the private key.
             let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -205,6 +282,21 @@ impl Site<'_> {
         eprintln!("written: {}", path.display());
         Ok(())
     }
+}
+
+fn ip_of(host: &str) -> Option<IpAddr> {
+    Some((host, 0).to_socket_addrs().ok()?.next()?.ip())
+}
+
+fn find_host(hosts: &[Host], name: &str) -> Option<usize> {
+    let ip = ip_of(name);
+    hosts.iter().position(|host| host.name == name || ip.is_some() && ip_of(&host.name) == ip)
+}
+
+/// Adds a host without nodes, and returns its index.
+fn add_host(hosts: &mut Vec<Host>, name: &str) -> usize {
+    hosts.push(Host { name: name.into(), nodes: Vec::new(), has_gateway: false });
+    hosts.len() - 1
 }
 
 /// Quotes `text` as one word of a shell command.

@@ -6,6 +6,7 @@ mod cli;
 mod deploy;
 mod durability;
 mod exported;
+mod gateway;
 mod groups;
 mod inputs;
 mod kubernetes;

@@ -99,7 +99,8 @@ impl Sample {
     /// The files of each node of a format 2 sample.
     fn nodes(&self) -> BTreeMap<String, Files> {
         let directories = fs::read_dir(self.root.join("data")).unwrap().map(|entry| entry.unwrap().path());
-        directories.filter(|path| path.is_dir()).map(|path| (file_name(&path), files(&path))).collect()
+        let nodes = directories.filter(|path| path.is_dir() && !path.ends_with("before-rescaling"));
+        nodes.map(|path| (file_name(&path), files(&path))).collect()
     }
 
     /// Asserts that `migrate` fails with this message, and changes the files of no node.
@@ -179,6 +180,11 @@ mod migration {
     fn check_two_pc(name: &str, owed_at: &str) -> String {
         let sample = Sample::format2(name);
         sample.run(&["migrate", FILE]);
+        settles(&sample, owed_at)
+    }
+
+    /// Checks that the transactions in doubt are decided as they were before.
+    pub fn settles(sample: &Sample, owed_at: &str) -> String {
         let nodes: Vec<String> = sample.nodes().into_keys().collect();
         let _supervisor = sample.deploy(FILE);
         for (role, table) in [("participant", "prepared"), (owed_at, "owed")] {
@@ -223,6 +229,10 @@ mod migration {
     fn check_multi_paxos(name: &str) {
         let sample = Sample::format2(name);
         sample.run(&["migrate", FILE]);
+        has_all_values(&sample);
+    }
+
+    pub fn has_all_values(sample: &Sample) {
         let _supervisor = sample.deploy(FILE);
         sample.call(FILE, &["submit", r#"Put("new", "written")"#]);
         let mut expected: Vec<_> = (0..42).map(|i| (format!("key {i}"), format!("\"value {i}\""))).collect();
@@ -283,6 +293,82 @@ mod migration {
         let Err(error) = started else { panic!("the nodes started on format 2") };
         assert!(error.to_string().contains("run `anabranch migrate DEPLOYMENT.toml`"), "{error}");
         sample.run(&["migrate", FILE]);
+    }
+}
+
+mod rescaling {
+    use super::*;
+
+    /// Rescales a sample to a protocol whose `roles` have this number of partitions, and makes that its deployment.
+    fn rescale(sample: &Sample, file: &str, protocol: &str, roles: &[&str], partitions: i64) {
+        let mut table: toml::Table = fs::read_to_string(sample.root.join(file)).unwrap().parse().unwrap();
+        table.insert("protocol".into(), protocol.into());
+        let all = table["roles"].as_table_mut().unwrap();
+        all.retain(|_, role| role.get("instances").is_some());
+        all.iter_mut().for_each(|(_, role)| role.as_table_mut().unwrap().retain(|key, _| key == "instances"));
+        for role in roles {
+            let role = all.entry(*role).or_insert(toml::Table::new().into());
+            role.as_table_mut().unwrap().insert("partitions".into(), partitions.into());
+        }
+        fs::write(sample.root.join("new.toml"), table.to_string()).unwrap();
+        sample.run(&["rescale", file, "--to", "new.toml"]);
+        fs::rename(sample.root.join("new.toml"), sample.root.join(file)).unwrap();
+    }
+
+    fn migrated(name: &str) -> Sample {
+        let sample = Sample::format2(name);
+        sample.run(&["migrate", FILE]);
+        sample
+    }
+
+    const SHARDED: [&str; 3] = ["proposer", "acceptor", "replica"];
+
+    #[test]
+    fn transactions_in_doubt_follow_the_plan() {
+        for name in ["two_pc", "two_pc_ender", "two_pc_scaled"] {
+            let sample = migrated(name);
+            rescale(&sample, FILE, "two_pc_scaled", &["coordinator", "participant"], 3);
+            migration::settles(&sample, "coordinator");
+        }
+    }
+
+    #[test]
+    fn multi_paxos_is_scaled_and_sharded() {
+        let sample = migrated("multi_paxos");
+        rescale(&sample, FILE, "multi_paxos_scaled", &["acceptor", "proxy"], 2);
+        migration::has_all_values(&sample);
+        let sample = migrated("multi_paxos_scaled");
+        rescale(&sample, FILE, "multi_paxos_sharded", &SHARDED, 2);
+        migration::has_all_values(&sample);
+    }
+
+    #[test]
+    fn scaled_samples_of_format_3() {
+        let file = "multi_paxos_scaled.toml";
+        for (protocol, roles) in [
+            ("multi_paxos_scaled", &["acceptor"][..]),
+            ("multi_paxos", &[]),
+            ("multi_paxos_sharded", &SHARDED),
+        ] {
+            let sample =
+                Sample::format3("e5e9d38b", &[&format!("data/{file}"), "data/multi_paxos_scaled-data"]);
+            rescale(&sample, file, protocol, roles, 3);
+            let _supervisor = sample.deploy(file);
+            for i in 0..20 {
+                let reply = sample.call(file, &["submit", &format!("Get(\"key {i}\")")]);
+                assert!(reply.contains(&format!("value {i}.")), "{protocol}, key {i}: {reply}");
+            }
+        }
+        let file = "two_pc_scaled.toml";
+        let sample = Sample::format3("e5e9d38b", &[&format!("data/{file}"), "data/two_pc_scaled-data"]);
+        rescale(&sample, file, "two_pc", &[], 1);
+        let _supervisor = sample.deploy(file);
+        for payload in (0..8).map(|i| format!("pay-{i}")) {
+            let events = || fs::read_to_string(sample.root.join("events/participant.0.events"));
+            eventually(&format!("{payload} is applied"), || {
+                events().is_ok_and(|text| text.contains(&payload))
+            });
+        }
     }
 }
 

@@ -137,6 +137,11 @@ fn is_checked_in(name: &str) {
 }
 
 #[test]
+fn the_cases_of_rescale_are_checked_in() {
+    ["club", "till"].into_iter().for_each(is_checked_in);
+}
+
+#[test]
 fn the_carried_ledger_matches() {
     is_checked_in("ledger");
     let said =

@@ -142,7 +142,7 @@ pub fn consequences(p: &Protocol) -> Vec<String> {
         named(&|r| p.is_per_shard(r)).map(|names| {
             format!("These requests take the number of a shard as their last argument, and concern only that shard: {names}.")
         }),
-        Some("The number of shards is fixed once a deployment has data.".into()),
+        Some("Once a deployment has data, its number of shards can only be multiplied.".into()),
     ];
     all.into_iter().flatten().collect()
 }

@@ -6,6 +6,8 @@
 //! - If the node is gone, or the response is overdue, a request declared `resend` is retried at another instance with
 //!   the same request number.
 //! - If the node is gone, any other request fails with [`CallError::Unknown`]: it may or may not have been executed.
+//! - After a rescale of the same program, the client learns the new partitions and addresses from any node that it
+//!   still reaches.
 //!
 //! `protocol!` generates a typed wrapper around [`Client`], with a method for each request:
 //!
@@ -62,7 +64,9 @@ use crate::transport::channel::{Channel, Security, TlsError};
 use anabranch_core::host::Sock;
 use anabranch_core::host::client as core;
 use anabranch_core::node::{NodeIndex, Protocol};
+use anabranch_core::session::directory::Directory;
 use anabranch_core::session::hello::{Dialler, Refusal};
+use anabranch_core::session::placement::Placement;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -152,6 +156,7 @@ impl<S: Sock> Core<S> {
             Duration::ZERO,
         );
         client.set_compatible(&deployment.compatible);
+        client.follow_rescales();
         client.trace(deployment.traces.as_ref().map_or(0, |traces| traces.one_in));
         client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         client.learn(&deployment.directory()?, Duration::ZERO);
@@ -184,11 +189,31 @@ impl<S: Sock> Core<S> {
     /// Opens the connections that are due.
     fn dial(&mut self, mut connect: impl FnMut(usize, SocketAddr) -> std::io::Result<S>) {
         let now = self.now();
+        if let Some(placement) = self.client.take_placement() {
+            self.follow(placement, now);
+        }
         for node in self.client.dials(now) {
             let socket = connect(node, self.address(node));
             let channel = socket.and_then(|socket| self.security.dialled(socket, node as u32));
             self.client.dialled(node, channel, now);
         }
+    }
+
+    /// Adopts the partitions and addresses of a rescaled deployment.
+    #[cold]
+    fn follow(&mut self, placement: Placement, now: Duration) {
+        let mut deployment = self.deployment.clone();
+        let sizes = deployment.roles.iter_mut().zip(&placement.layout.roles);
+        sizes.for_each(|(role, size)| role.partitions = size.partitions);
+        deployment.set_addresses(&placement.addresses);
+        // The certificates of the new nodes have other names.
+        match Security::new(&deployment, Dialler::Client(self.client.session())) {
+            Ok(security) => self.security = security,
+            Err(error) => return tracing::warn!("the client cannot follow the rescaled deployment: {error}"),
+        }
+        let spares = (0..placement.layout.nodes()).filter(|&node| deployment.is_spare(NodeIndex(node)));
+        self.client.follow(&placement, &deployment.node_names(), &Directory::without(spares), now);
+        (self.deployment, self.addresses) = (deployment, placement.addresses);
     }
 
     /// Whether enough nodes have accepted the handshake. Returns `None` while that is undecided.

@@ -35,7 +35,7 @@ mod file;
 mod param;
 mod running;
 
-pub use file::{DeployError, DeployErrors, Installation};
+pub use file::{DeployError, DeployErrors, GatewaySettings, Installation};
 pub use param::{duration_text, parse_duration, parse_param};
 pub use running::Running;
 

@@ -12,15 +12,17 @@ use crate::deploy::directory::{DirectoryFile, move_to};
 use crate::linger::Linger;
 use crate::monitor::Board;
 use crate::observe::Telling;
+use crate::rescale::drain::Drain;
 use crate::store::{Store, StoreError};
 use crate::traces::{self, Traces};
 use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
 use anabranch_core::data::Schema;
 use anabranch_core::host::{self, Config, Environment, Host};
-use anabranch_core::node::{Batch, Broken, Node, NodeIndex, NodePosition, Protocol};
+use anabranch_core::node::{Batch, Broken, Layout, Node, NodeIndex, NodePosition, Protocol};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::PeerIncarnation;
+use anabranch_core::session::placement::Placement;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use std::collections::BTreeMap;
@@ -155,6 +157,7 @@ impl Remote {
 /// The host's environment: sockets, files, and the application.
 struct World {
     registry: Registry,
+    layout: Arc<Layout>,
     addresses: Vec<SocketAddr>,
     /// The file that persists the membership, if any.
     directory: Option<DirectoryFile>,
@@ -183,6 +186,9 @@ impl Environment for World {
             Some(file) => Ok(file.keep(directory)?),
             None => Ok(()),
         }
+    }
+    fn placement(&self) -> Option<Placement> {
+        Some(Placement { layout: Layout::clone(&self.layout), addresses: self.addresses.clone() })
     }
     fn met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
         self.store.iter_mut().for_each(|store| store.keep_met(lives));
@@ -241,7 +247,10 @@ impl Environment for World {
 pub(crate) struct Setting {
     pub protocol: Arc<dyn Protocol>,
     pub seat: NodePosition,
+    pub layout: Arc<Layout>,
     pub addresses: Vec<SocketAddr>,
+    /// Present if a rescale must drain the node.
+    pub drain: Option<Drain>,
     /// The file that persists the membership, if any.
     pub directory: Option<DirectoryFile>,
     pub security: Security,
@@ -267,6 +276,7 @@ pub(crate) struct Driver {
     /// When to retry a failed `accept`.
     accept_at: Option<Duration>,
     shared: Arc<Shared>,
+    drain: Option<Drain>,
     board: Option<Arc<Board>>,
     publish_at: Duration,
     started: Instant,
@@ -311,6 +321,7 @@ impl Driver {
         let base = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let world = World {
             registry: poll.registry().try_clone()?,
+            layout: setting.layout,
             addresses: setting.addresses,
             directory: setting.directory,
             security: setting.security,
@@ -331,6 +342,7 @@ impl Driver {
             listener,
             accept_at: None,
             shared: Arc::new(shared),
+            drain: setting.drain,
             board: None,
             publish_at: Duration::ZERO,
             started: Instant::now(),
@@ -444,6 +456,10 @@ impl Driver {
         }
         self.host.round(now, clock_ms, &mut ())?;
         self.host.outside.calling.iter_mut().for_each(|calling| calling.watch(now, &self.name));
+        if let Some(drain) = &mut self.drain {
+            let is_draining = drain.poll(self.host.node(), now);
+            self.host.pause_requests(is_draining);
+        }
         for (link, question) in self.host.questions() {
             let answer = self.answer(&question, now);
             self.host.answer(link, &[answer], now);

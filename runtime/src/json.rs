@@ -108,6 +108,19 @@ fn unnamed(fields: &[(String, Schema)]) -> bool {
 /// # Errors
 /// If the JSON does not match the schema. The message names the field.
 pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, String> {
+    from_json_with_roles(schema, json, &[])
+}
+
+/// Like [`from_json`], and also reads addresses such as `"acceptor.1"`, given the protocol's role names.
+///
+/// # Errors
+/// If the JSON does not match the schema. The message names the field.
+pub fn from_json_with_roles(
+    schema: &Schema,
+    json: &serde_json::Value,
+    roles: &[&str],
+) -> Result<Value, String> {
+    let from_json = |schema: &Schema, json: &serde_json::Value| from_json_with_roles(schema, json, roles);
     type J = serde_json::Value;
     let fields = |fields: &[(String, Schema)], json: &J| -> Result<Vec<Value>, String> {
         let members = match json {
@@ -164,8 +177,8 @@ pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, Str
         (Schema::Int { .. }, J::Number(number)) => {
             schema.parse(&number.to_string(), &[]).map_err(|error| error.to_string())
         }
-        // Large integers, durations, bytes and ids.
-        (_, J::String(text)) => schema.parse(text, &[]).map_err(|error| error.to_string()),
+        // Large integers, durations, bytes, ids and addresses.
+        (_, J::String(text)) => schema.parse(text, roles).map_err(|error| error.to_string()),
         _ => Err(format!("`{schema}` is expected, not {json}")),
     }
 }

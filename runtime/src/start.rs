@@ -254,12 +254,15 @@ pub(crate) fn driver(
         None => None,
     };
     if let Some(store) = &mut opened {
+        store.keep_program(&store::Program::of(protocol.as_ref(), seat.role)).map_err(failed)?;
         store.keep_numbers(own).map_err(failed)?;
     }
     let setting = Setting {
         protocol: protocol.clone(),
         seat,
+        layout: layout.clone(),
         addresses,
+        drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, seat),
         directory: deployment.directory_file(seat),
         security,
         shares_process,

@@ -9,8 +9,8 @@ mod fs;
 #[doc(hidden)]
 pub use self::TornTail as Cut;
 pub use anabranch_core::log::{Identity, LogError, OpenError, Recovered, TornTail};
-pub(crate) use fs::LOCK;
 pub use fs::{FsDisk, sync_directories};
+pub(crate) use fs::{LOCK, fault};
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};

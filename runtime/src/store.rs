@@ -3,6 +3,7 @@
 mod checks;
 mod error;
 mod nodes;
+mod program;
 
 use crate::deploy::Deployment;
 use crate::storage::{End, Recovered, Wal, WalOptions};
@@ -13,14 +14,21 @@ use anabranch_core::node::{Node, NodePosition, Protocol};
 use anabranch_core::session::extent::{Extent, PeerIncarnation};
 pub(crate) use checks::*;
 pub use error::StoreError;
-pub(crate) use nodes::Nodes;
+pub(crate) use nodes::{Nodes, size_line};
+use program::PROGRAM;
+pub(crate) use program::Program;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 /// File in a partition's data directory: the fingerprint of the program that last ran there.
-const VERSION: &str = "version";
+pub(crate) const VERSION: &str = "version";
+
+/// The contents of [`VERSION`].
+pub(crate) fn version(protocol: &dyn Protocol) -> String {
+    format!("{:016x}", protocol.fingerprint())
+}
 
 /// File in a speculating node's data directory: all node names, in the order in which its records number them.
 const NUMBERS: &str = "numbers";
@@ -91,7 +99,7 @@ impl Store {
         }
         follow_arbiter(&mut disk, arbiter)?;
         let mut notes = BTreeMap::new();
-        for name in [MET, ARBITER, VERSION, NUMBERS] {
+        for name in [MET, ARBITER, VERSION, NUMBERS, PROGRAM] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
         }
         let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
@@ -163,7 +171,7 @@ impl Store {
         partitions: u32,
         node: &dyn Node,
     ) -> Result<(), StoreError> {
-        let version = format!("{:016x}", protocol.fingerprint());
+        let version = version(protocol);
         if partitions > 1 && self.notes.get(VERSION) != Some(&version) {
             if let Some(table) = crate::rescale::misplaced(protocol, seat, partitions, node) {
                 return Err(StoreError::Rerouted {
@@ -247,6 +255,18 @@ impl Store {
             self.wal.want_snapshot();
         }
         Ok(past.map(|past| (past, ends)))
+    }
+
+    /// Records what a rescale must know of the program, if that has changed.
+    pub fn keep_program(&mut self, program: &Program) -> Result<(), StoreError> {
+        let text = program.text();
+        if *self.notes.get(PROGRAM).unwrap_or(&Program::default().text()) != text {
+            if !self.contested {
+                program.write(&mut self.folder)?;
+            }
+            self.note(PROGRAM, text);
+        }
+        Ok(())
     }
 
     /// Records the current node numbering. This is the last step of a start, so that the change can be reverted after a

@@ -286,14 +286,10 @@ fn rows_move_when_the_number_of_partitions_changes() {
     let error =
         LocalCluster::start(protocol(), after.clone()).map(drop).expect_err("rows would be elsewhere");
     assert!(error.to_string().contains("ran as 3 instances with 2 partitions"), "{error}");
-    // A data directory on another disk would be left behind.
     let (own, volume) = (folder.join("worker.1.0"), folder.join("volume"));
     std::fs::rename(&own, &volume).expect("it has run");
-    std::os::unix::fs::symlink(&volume, &own).expect("a link");
-    let error = rescale(works::protocol(), &after, "worker", 3).expect_err("a link");
-    assert!(error.to_string().contains("worker.1.0 is a link or a mount point"), "{error}");
     // Rows are not moved from a data directory that peers know to be incomplete.
-    std::fs::remove_file(&own).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
+    std::fs::rename(&copy, &own).expect("restored");
     for role in ["worker", "counter"] {
         let error = rescale(works::protocol(), &after, role, 3).expect_err("an old copy");
         assert!(
@@ -301,8 +297,10 @@ fn rows_move_when_the_number_of_partitions_changes() {
             "{role}: {error}"
         );
     }
-    std::fs::remove_dir_all(&own).and_then(|()| std::fs::rename(&volume, &own)).expect("as before");
+    // A data directory on another disk stays there.
+    std::fs::remove_dir_all(&own).and_then(|()| std::os::unix::fs::symlink(&volume, &own)).expect("a link");
     let done = rescale(works::protocol(), &after, "worker", 3).expect("rescaled");
+    assert!(own.is_symlink() && done.before.join("worker.1.0/node").is_file());
     assert_eq!(done.partitions, (2, 3));
     let rows = &done.rows["kept"];
     assert_eq!(

@@ -1,19 +1,56 @@
 //! The options of `anabranch rescale`. The doc comments are the text of `--help`.
 
-use super::Format;
-use clap::Args;
+use super::{Format, Target};
+use clap::{Args, Parser};
 use std::path::PathBuf;
 
 /// `anabranch rescale`
 #[derive(Debug, Args)]
 pub struct Rescale {
-    /// The deployment file; all its nodes must be stopped
+    /// The deployment file with which the nodes have run
     #[arg(value_name = "DEPLOYMENT.toml")]
     pub deployment: PathBuf,
-    /// A role and its new number of partitions per instance; separate several with commas
-    #[arg(long, value_name = "ROLE=N", value_delimiter = ',', required = true)]
+    /// For a stopped deployment on this machine: a role and its new number of partitions; separate several with commas
+    #[arg(long, value_name = "ROLE=N", value_delimiter = ',')]
     pub partitions: Vec<String>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub format: Format,
+}
+
+// Further options of `rescale`.
+#[derive(Parser, Debug)]
+pub(crate) struct MoreRescale {
+    /// The new deployment file, with other partitions, another plan or more shards
+    #[arg(long, value_name = "NEW.toml", conflicts_with = "partitions", required_unless_present_any = ["partitions", "agent"])]
+    pub to: Option<PathBuf>,
+    /// Where the nodes run; without it, they are stopped and on this machine
+    #[arg(long, value_enum, requires = "to", conflicts_with = "partitions")]
+    pub target: Option<Target>,
+    /// A new directory for the target's generated files
+    #[arg(
+        long,
+        value_name = "DIR",
+        requires = "target",
+        required_if_eq_any = [("target", "systemd"), ("target", "compose"), ("target", "kubernetes")]
+    )]
+    pub out: Option<PathBuf>,
+    /// With `--target ssh`: the SSH command and its options
+    #[arg(long, value_name = "COMMAND", default_value = "ssh")]
+    pub ssh: String,
+    /// Name of the container image; by default the installation's name, tagged with a hash of the program
+    #[arg(long, value_name = "NAME", requires = "target")]
+    pub image: Option<String>,
+    /// With `--target systemd` or `kubernetes`: a directory with a copy of each `data_dir`, as the printed steps say
+    #[arg(long, value_name = "DIR", requires = "target")]
+    pub volumes: Option<PathBuf>,
+    /// Only check that the data can be converted; the nodes keep running
+    #[arg(long, requires = "to", conflicts_with_all = ["undo", "partitions"])]
+    pub check: bool,
+    /// Return to the old deployment, unless a new node has started
+    #[arg(long, requires = "to", conflicts_with = "partitions")]
+    pub undo: bool,
+    /// Carry out the steps on standard input
+    #[arg(long, hide = true, conflicts_with_all = ["to", "partitions"])]
+    pub agent: bool,
 }

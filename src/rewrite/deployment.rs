@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandError, Result};
 use crate::source;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_dsl::ir::{Protocol, Relation, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use std::path::{Component, Path, PathBuf};
 use toml::{Table, Value};
@@ -75,6 +75,12 @@ impl DeploymentFile {
                     key.into(),
                     format!("{scheme}{}", relative(out, &self.directory.join(path)).display()).into(),
                 );
+            }
+        }
+        let gateway = table.get_mut("gateway").and_then(Value::as_table_mut).into_iter().flatten();
+        for (_, file) in gateway.filter(|(key, _)| *key != "listen") {
+            if let Some(path) = file.as_str().filter(|path| Path::new(path).is_relative()) {
+                *file = relative(out, &self.directory.join(path)).display().to_string().into();
             }
         }
         table.insert("roles".into(), self.roles(scaled, planned).into());
@@ -157,6 +163,31 @@ pub fn notes(original: Option<&DeploymentFile>) -> Vec<&'static str> {
         (table.contains_key("tls"), "new nodes need certificates: run `certify` for this file"),
     ];
     notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note).collect()
+}
+
+/// Says whether and how a scaled protocol can take over the data of a running original.
+pub fn takeover(scaled: &Protocol) -> String {
+    let is_output = |relation: &&Relation| relation.call.is_some() || relation.durable && relation.is_event();
+    let has_state = scaled.relations.iter().any(|relation| relation.durable && relation.call.is_none())
+        || scaled.machines.iter().any(|machine| machine.durable);
+    let command = format!("`rescale ORIGINAL.toml --to {}.toml`", scaled.name);
+    match scaled.relations.iter().find(is_output) {
+        _ if !has_state => "Nothing is durable, so there is no data to take over.".into(),
+        Some(output) if scaled.is_sharded() => format!(
+            "It cannot take over the original's data, and its number of shards is fixed: shards start as clones, and each \
+             could repeat `{}`.",
+            output.name
+        ),
+        None if scaled.is_sharded() => format!(
+            "{command} clones the original's data into each shard. The number of shards can later be multiplied, but not \
+             reduced."
+        ),
+        _ if scaled.relations.iter().any(|relation| relation.delivery.logged) => format!(
+            "{command} moves the original's data to the new nodes. A later rescale first waits for the `logged` messages \
+             in flight."
+        ),
+        _ => format!("{command} moves the original's data to the new nodes."),
+    }
 }
 
 /// `path` relative to `directory`.

@@ -75,7 +75,7 @@ impl Out {
         let text = self.deployment(bench, chosen);
         let rules = header::rust(original, &chosen.derivation, &chosen.checked, out);
         let settings: Table = text.parse().unwrap_or_default();
-        let needed = [("tls", "tls"), ("storage", "log-storage")]
+        let needed = [("tls", "tls"), ("storage", "log-storage"), ("gateway", "gateway")]
             .into_iter()
             .filter(|(key, _)| settings.contains_key(*key));
         let features = needed.map(|(_, feature)| feature).collect();
@@ -114,7 +114,10 @@ impl Out {
             "{}: the scaled protocol; its header lists what was checked and assumed",
             out.join(format!("{name}.rs")).display()
         );
-        println!("{}: the deployment; it starts without the original's data", deployment_file.display());
+        println!(
+            "{}: the deployment; the report says how it takes over the original's data",
+            deployment_file.display()
+        );
         deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
         println!("\nTo run it: cd {} && cargo run --release -- deploy {name}.toml", out.display());
         Ok(())

@@ -202,9 +202,9 @@ impl Report<'_> {
         page.list(
             false,
             [
-                "The scaled protocol starts without the original's data.".to_owned(),
-                format!("Clients must be rebuilt with the module in `{}.rs`, since they route requests to the new nodes.", p.name),
-                "Keep the plan. Data that is stored under one plan cannot be used with another.".to_owned(),
+                crate::rewrite::deployment::takeover(p),
+                format!("Rust clients must be rebuilt with the module in `{}.rs`, since they route requests to the new nodes. HTTP clients of the `gateway` do not change.", p.name),
+                "Keep the plan. Data that is stored under one plan needs `rescale` before another can use it.".to_owned(),
             ],
         );
     }

@@ -1,5 +1,6 @@
 //! The deployment file for a target, and the files that it refers to.
 
+use super::gateway::{self, Gateway};
 use super::{PORT, Site};
 use crate::deployment::read;
 use crate::exit::{CommandError, Result};
@@ -24,6 +25,7 @@ pub(super) struct Bundle {
     /// Where the certificates of the deployment and of its log service are on this machine.
     pub tls: Option<PathBuf>,
     pub storage_tls: Option<PathBuf>,
+    pub gateway: Option<Gateway>,
 }
 
 impl Bundle {
@@ -71,7 +73,8 @@ impl Bundle {
         table.insert("name".into(), site.deployment.name.as_str().into());
         change(&mut table, "storage", &format!("log://{STORAGE}"));
         change(&mut table, "tls", "tls");
-        let client = for_clients(table.clone()).to_string();
+        let (client, gateway) = (for_clients(table.clone()).to_string(), Gateway::of(site, &table)?);
+        table.remove("gateway");
         table.insert("data_dir".into(), data.into());
         change(&mut table, "events_dir", &format!("{data}/events"));
         change(&mut table, "tls", tls);
@@ -79,7 +82,8 @@ impl Bundle {
             traces.insert("dir".into(), format!("{data}/traces").into());
         }
         let texts = vec![("deployment.toml", table.to_string())];
-        let mut bundle = Bundle { texts, client, tls: site.deployment.tls.clone(), storage_tls: None };
+        let mut bundle =
+            Bundle { texts, client, tls: site.deployment.tls.clone(), storage_tls: None, gateway };
         if let Some(file) = &site.deployment.storage {
             bundle.add_storage(file, reaches_loopback)?;
         }
@@ -89,7 +93,7 @@ impl Bundle {
     /// Adds the log service's deployment file, since nodes are its clients. The file is read as plain TOML, because its
     /// host names may resolve only at the target.
     fn add_storage(&mut self, file: &Path, reaches_loopback: bool) -> Result<()> {
-        let mut table = for_clients(read_table(file)?);
+        let mut table = for_clients(parse_table(file, &read(file)?)?);
         let is_loopback =
             |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         for (name, role) in table.get("roles").and_then(Value::as_table).into_iter().flatten() {
@@ -138,9 +142,11 @@ impl Bundle {
     pub fn write(&self, site: &Site<'_>) -> Result<()> {
         self.texts.iter().try_for_each(|(name, text)| site.put(name, text))?;
         site.put("client.toml", &self.client)?;
+        self.gateway.iter().try_for_each(|gateway| site.put(gateway::FILE, &gateway.text))?;
         let (found, missing): (Vec<_>, Vec<_>) = self
             .certificates_of(site.deployment.certificate_holders())
             .into_iter()
+            .chain(self.gateway.iter().flat_map(|gateway| gateway.secrets.clone()))
             .partition(|(_, from)| from.exists());
         for (name, from) in found {
             copy(&from, &site.out().join(&name), if is_private(&name) { 0o600 } else { 0o644 })?;
@@ -160,7 +166,7 @@ pub(super) fn is_private(name: &str) -> bool {
 
 /// Removes the settings that concern only nodes from a deployment file.
 pub(super) fn for_clients(mut table: Table) -> Table {
-    table.retain(|key, _| !["environment", "data_dir", "events_dir", "compose"].contains(&key));
+    table.retain(|key, _| !["environment", "data_dir", "events_dir", "compose", "gateway"].contains(&key));
     table
 }
 
@@ -170,8 +176,8 @@ pub(super) fn hosts_of(role: &Value) -> impl Iterator<Item = &str> {
     addresses.filter_map(|address| Some(address.as_str()?.rsplit_once(':')?.0.trim_matches(['[', ']'])))
 }
 
-pub(super) fn read_table(path: &Path) -> Result<Table> {
-    let table = anabranch::core::saved::normalize(&read(path)?).parse();
+pub(super) fn parse_table(path: &Path, text: &str) -> Result<Table> {
+    let table = anabranch::core::saved::normalize(text).parse();
     table.map_err(|error| CommandError::usage(format!("{}: {error}", path.display())))
 }
 

@@ -1,5 +1,9 @@
 //! `anabranch deploy --target compose`: a container, an address and a volume for each node.
 
+mod rescale;
+
+pub(super) use rescale::rescale;
+
 use super::bundle::{Bundle, is_private};
 use super::{Instance, Site, shell_word, update, yaml_string};
 use crate::exit::{CommandError, Result};
@@ -10,13 +14,14 @@ use std::net::Ipv4Addr;
 const PER_BLOCK: u32 = 200;
 const FIRST: u32 = 10;
 
-pub(super) fn write(site: &Site<'_>) -> Result<()> {
+/// Writes the files, and returns the name of the image.
+pub(super) fn write(site: &Site<'_>) -> Result<String> {
     // Use IP addresses, because a container's name does not resolve while it is down.
     let (subnet, hosts) = network(site)?;
     let bundle = Bundle::for_containers(site, &hosts)?;
     bundle.write(site)?;
-    let (image, revision) = site.put_image(&bundle)?;
-    let (image, stamp, names) = (yaml_string(&image), update::stamp(site), site.node_names(&site.nodes()));
+    let (tag, revision) = site.put_image(&bundle)?;
+    let (image, stamp, names) = (yaml_string(&tag), update::stamp(site), site.node_names(&site.nodes()));
     let mut text = site.fill(include_str!("compose.head.yaml"), &[("subnet", &subnet)]);
     for ((node, name), host) in site.nodes().into_iter().zip(&names).zip(&hosts) {
         // Parallel builds of one tag fail.
@@ -36,6 +41,21 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
             text += &format!("      - ./{file}:{directory}/{file}:ro\n");
         }
     }
+    if let Some(gateway) = &bundle.gateway {
+        let ip = super::ip_of(&gateway.host).ok_or_else(|| {
+            CommandError::usage(format!("`{}` in `listen` of `[gateway]` does not resolve", gateway.host))
+        })?;
+        let (published, port) =
+            (std::net::SocketAddr::new(ip, gateway.port).to_string(), gateway.port.to_string());
+        let values = [
+            ("image", &*image),
+            ("revision", &revision),
+            ("stamp", &stamp),
+            ("published", &published),
+            ("port", &port),
+        ];
+        text += &site.fill(include_str!("compose.gateway.yaml"), &values);
+    }
     text += "volumes:\n";
     text.extend(names.iter().map(|node| format!("  {node}:\n")));
     site.put("compose.yaml", &text)?;
@@ -43,6 +63,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let keys = bundle
         .certificates(site, &site.nodes())
         .into_iter()
+        .chain(bundle.gateway.iter().flat_map(|gateway| gateway.secrets.clone()))
         .map(|(file, _)| file)
         .filter(|file| is_private(file));
     let keys = keys.collect::<Vec<_>>().join(" ");
@@ -52,8 +73,11 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         let commands = ["stop", "up -d --no-build"].map(|verb| format!("docker compose {verb} {nodes}"));
         (instance.name.clone(), commands.into())
     };
-    let steps: Vec<_> = site.instances.iter().map(step).collect();
-    update::put_script(site, &bundle, &site.fill(include_str!("compose.sh.in"), &values), &steps)
+    let mut steps: Vec<_> = site.instances.iter().map(step).collect();
+    let gateway = || ("the gateway".to_string(), vec!["docker compose up -d --no-build gateway".to_string()]);
+    steps.extend(bundle.gateway.is_some().then(gateway));
+    update::put_script(site, &bundle, &site.fill(include_str!("compose.sh.in"), &values), &steps)?;
+    Ok(tag)
 }
 
 /// The subnet, and the address of each node in it.

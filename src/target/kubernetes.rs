@@ -51,6 +51,11 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         ];
         text.extend(family.iter().map(|set| stateful_set(site, &bundle, set, &common)));
     }
+    if let Some(gateway) = &bundle.gateway {
+        let values =
+            [("image", &*yaml_string(&image)), ("revision", &revision), ("port", &gateway.port.to_string())];
+        text += &site.fill(include_str!("kubernetes.gateway.yaml"), &values);
+    }
     site.put("kubernetes.yaml", &text)?;
     let out = shell_word(&site.out().to_string_lossy());
     println!("docker build -t {} {out}    # then push it to the cluster's registry", shell_word(&image));
@@ -146,6 +151,10 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
         if !flags.is_empty() {
             secrets += &format!("\n    put_secret {}-{directory}{flags}", site.name());
         }
+    }
+    if let Some(gateway) = &bundle.gateway {
+        let flags: String = gateway.files().map(|file| format!(" --from-file={file}")).collect();
+        secrets += &format!("\n    put_secret {}-gateway{flags}", site.name());
     }
     let (spare, present): (Vec<_>, Vec<_>) =
         site.nodes().into_iter().partition(|node| site.deployment.is_spare(*node));

@@ -5,6 +5,9 @@
 //! that fails to become ready.
 
 mod remote;
+mod rescale;
+
+pub(super) use rescale::rescale;
 
 use super::bundle::{self, Bundle};
 use super::{Instance, Site, update};
@@ -27,7 +30,7 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     let bundle = Bundle::for_hosts(site, "data")?;
     write_for_clients(site, &bundle)?;
     // Nothing is stopped before every host has the new files.
-    hosts.iter_mut().try_for_each(|host| host.upload(&bundle))?;
+    hosts.iter_mut().try_for_each(|host| host.upload(&bundle, "rm -rf previous"))?;
     if !hosts.iter().all(|host| runs_compatible_version(site, host)) {
         println!("the running version is not compatible with this one: stopping all nodes first");
         stop_all(site, &hosts)?;
@@ -52,6 +55,17 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
                 println!("{}: {} ready", remote.host.name, site.node_names(&nodes).join(", "));
             }
         }
+    }
+    hosts.iter().try_for_each(restart_gateway)
+}
+
+/// Stops a host's gateway, and starts the new one if it belongs there.
+fn restart_gateway(remote: &Remote<'_>) -> Result<()> {
+    if remote.had_gateway || remote.host.has_gateway {
+        remote.restart_gateway()?;
+    }
+    if let Some(gateway) = remote.site.installation.gateway.as_ref().filter(|_| remote.host.has_gateway) {
+        eprintln!("{}: the gateway listens at {}", remote.host.name, gateway.listen);
     }
     Ok(())
 }

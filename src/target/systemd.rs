@@ -1,9 +1,12 @@
 //! `anabranch deploy --target systemd`: a template unit, and a script that installs it on the hosts over SSH.
 
 use super::bundle::Bundle;
+use super::gateway::Gateway;
 use super::{Host, Instance, Site, shell_word, update};
 use crate::exit::Result;
 use anabranch::core::node::NodeIndex;
+
+const GATEWAY: &str = "{path} gateway /etc/anabranch/{name}/gateway/deployment.toml";
 
 pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let (hosts, name, program) = (site.hosts()?, site.name(), site.program_name());
@@ -18,6 +21,14 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let (path, program, unit) = (shell_word(&path), shell_word(&program), format!("{name}@.service"));
     let node = site.deployment.node_name(NodeIndex(0));
     site.put(&unit, &site.fill(include_str!("systemd.service"), &[("node", &node), ("path", &path)]))?;
+    if bundle.gateway.is_some() {
+        // A unit file with an instance in its name replaces the template for that instance.
+        let template = include_str!("systemd.service")
+            .replace("{path} node /etc/anabranch/{name}/deployment.toml %i", GATEWAY);
+        let text = site
+            .fill(&template.replace("A node of", "The gateway of"), &[("node", "gateway"), ("path", &path)]);
+        site.put(&format!("{name}@gateway.service"), &text)?;
+    }
     site.put("stamp", &update::stamp(site))?;
 
     let units = |nodes: &[NodeIndex]| {
@@ -25,20 +36,27 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     };
     let files = |host: &Host| {
         let certificates = bundle.certificates(site, &host.nodes).into_iter().map(|(name, _)| name);
-        Vec::from_iter(bundle.texts.iter().map(|(name, _)| name.to_string()).chain(certificates)).join(" ")
+        let gateway = bundle.gateway.iter().filter(|_| host.has_gateway).flat_map(Gateway::files);
+        let texts = bundle.texts.iter().map(|(name, _)| *name).chain(gateway);
+        Vec::from_iter(texts.map(String::from).chain(certificates)).join(" ")
+    };
+    let all_units = |host: &Host| {
+        let gateway = if host.has_gateway { format!(" {name}@gateway") } else { String::new() };
+        format!("{}{gateway}", units(&host.nodes)).trim_start().to_string()
     };
     let install = site.fill(include_str!("systemd.install.sh.in"), &[("program", &program), ("path", &path)]);
     site.put("install.sh", &install)?;
-    println!("by hand: as root, from a copy of {},", site.out().display());
-    for host in &hosts {
+    let by_hand = hosts.iter().filter(|_| !site.is_rescale);
+    site.tell(&format!("by hand: as root, from a copy of {},", site.out().display()));
+    for host in by_hand {
         println!(
             "on {}:\n  sh install.sh {}\n  systemctl enable --now {}",
             host.name,
             files(host),
-            units(&host.nodes)
+            all_units(host)
         );
     }
-    println!("or from here, over SSH as root (set SSH to change the command):");
+    site.tell("or from here, over SSH as root (set SSH to change the command):");
 
     let each = |line: &dyn Fn(&Host, String) -> String, between: &str| {
         Vec::from_iter(hosts.iter().map(|host| line(host, shell_word(&host.name)))).join(between)
@@ -49,7 +67,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         ("install", &each(&|host, name| format!("install_on {name} {}", files(host)), "\n    ")),
         (
             "enable",
-            &each(&|host, name| format!("on {name} systemctl enable --now {}", units(&host.nodes)), "\n    "),
+            &each(&|host, name| format!("on {name} systemctl enable --now {}", all_units(host)), "\n    "),
         ),
     ];
     let step = |instance: &Instance| {
@@ -65,6 +83,10 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         }
         (instance.name.clone(), commands)
     };
-    let steps: Vec<_> = site.instances.iter().map(step).collect();
+    let mut steps: Vec<_> = site.instances.iter().map(step).collect();
+    for host in hosts.iter().filter(|host| host.has_gateway) {
+        let command = |verb| format!("on {} systemctl {verb} {name}@gateway", shell_word(&host.name));
+        steps.push(("the gateway".into(), ["enable", "restart"].map(command).into()));
+    }
     update::put_script(site, &bundle, &site.fill(include_str!("systemd.sh.in"), &values), &steps)
 }

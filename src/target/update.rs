@@ -60,6 +60,9 @@ pub(super) fn put_script(
         ("steps", commands.trim_end()),
     ];
     site.put("update.sh", &site.fill(include_str!("update.sh.in"), &values))?;
+    if site.is_rescale {
+        return Ok(());
+    }
     println!("sh {}", shell_word(&site.out().join("update.sh").to_string_lossy()));
     println!(
         "# That installs the nodes. If nodes of an incompatible version run, it stops all of them first."

@@ -32,6 +32,18 @@ fn copies(protocol: &Protocol) -> Option<TokenStream> {
         .then(|| quote!(fn copies(&self) -> &'static [__core::node::CopyInfo] { &[#(#infos),*] }))
 }
 
+/// The method `totals`, unless its default applies.
+fn totals(protocol: &Protocol) -> Option<TokenStream> {
+    let totals = anabranch_lang::expand::totals::durable_totals(protocol);
+    let infos = totals.iter().map(|total| {
+        let (role, name, function) =
+            (total.role.0 as u16, &total.name, format!("{:?}", total.function).to_lowercase());
+        quote!(__core::node::TotalInfo { role: #role, name: #name, function: #function })
+    });
+    (!totals.is_empty())
+        .then(|| quote!(fn totals(&self) -> &'static [__core::node::TotalInfo] { &[#(#infos),*] }))
+}
+
 /// The methods of a sharded protocol, and its check of the layout.
 fn sharded(protocol: &Protocol) -> Option<(TokenStream, TokenStream)> {
     let per_shard =
@@ -286,7 +298,8 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
     });
-    let (copies, (sharded, check_shards)) = (copies(protocol), sharded(protocol).unzip());
+    let (copies, totals) = (copies(protocol), totals(protocol));
+    let (sharded, check_shards) = sharded(protocol).unzip();
     quote! {
         struct __Descriptor;
         impl __core::node::Protocol for __Descriptor {
@@ -306,6 +319,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             fn calls(&self) -> ::std::vec::Vec<__core::node::CallInfo> { ::std::vec![#(#calls),*] }
             fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
             #copies
+            #totals
             #sharded
             fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
             fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }

@@ -17,7 +17,7 @@
 //! - Guarantees hold for each key. Nothing is atomic across keys, and stale reads of two keys may be of
 //!   different times.
 //! - A command without a key (`Machine::key` gives `None`) fails with `NotSent`. That applies to `submit`.
-//! - The number of shards is fixed once a deployment has data.
+//! - Once a deployment has data, its number of shards can only be multiplied.
 
 anabranch::protocol! {
     /// Raft: a leader's log is copied to the others, and what a majority has is carried out everywhere.

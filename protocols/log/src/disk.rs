@@ -296,7 +296,7 @@ async fn serve(
 
 impl Disk for LogDisk {
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        self.cache.list()
+        Ok(self.cache.list()?.into_iter().filter(|name| name != SEEN).collect())
     }
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         self.cache.read(name)

@@ -16,7 +16,7 @@
 //!
 //! - Guarantees hold for each key. Nothing is atomic across keys, and stale reads of two keys may be of
 //!   different times.
-//! - The number of shards is fixed once a deployment has data.
+//! - Once a deployment has data, its number of shards can only be multiplied.
 
 anabranch::protocol! {
     /// Replicated logs by name.

@@ -20,7 +20,7 @@
 //!   `read`.
 //! - These requests take the number of a shard as their last argument, and concern only that shard:
 //!   `membership`.
-//! - The number of shards is fixed once a deployment has data.
+//! - Once a deployment has data, its number of shards can only be multiplied.
 
 anabranch::protocol! {
     /// MultiPaxos with leader election, executing replicas, truncation and catch-up.

@@ -51,6 +51,7 @@
 //! format version is refused; [`format2`] migrates format 2.
 
 mod catalog;
+mod contents;
 mod error;
 mod format;
 pub mod format2;
@@ -67,9 +68,13 @@ pub use self::SnapshotChunks as Stored;
 #[doc(hidden)]
 pub use self::TornTail as Cut;
 pub use catalog::Catalog;
+#[doc(hidden)]
+pub use catalog::{Defaults, RowConversion};
+#[doc(hidden)]
+pub use contents::{Contents, Rows};
 pub use error::{LogError, OpenError};
 pub use format::{Batch, Identity};
-pub use open::{Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled};
+pub use open::{Recovered, TornTail, check_owner, claim, incarnation, is_new, is_settled, owner, read};
 pub use rebuild::{Note, RebuildError, RecoveredHistory, push_note, push_tick};
 pub use snapshot::Snapshot;
 pub use stored::SnapshotChunks;

@@ -396,6 +396,10 @@ pub trait Protocol: Send + Sync {
     fn copies(&self) -> &'static [CopyInfo] {
         &[]
     }
+    /// Durable variables of which each partition holds a partial result.
+    fn totals(&self) -> &'static [TotalInfo] {
+        &[]
+    }
     /// Requests.
     fn requests(&self) -> Vec<RequestInfo>;
     /// Messages.
@@ -724,6 +728,17 @@ pub struct CopyInfo {
     pub rules: &'static [&'static str],
 }
 
+/// A durable variable of which each partition holds a partial result.
+#[derive(Clone, Copy, Debug)]
+pub struct TotalInfo {
+    /// Its role.
+    pub role: u16,
+    /// Its name.
+    pub name: &'static str,
+    /// What combines the partial results: `sum`, `max` or `min`. A sum counts the initial value once.
+    pub function: &'static str,
+}
+
 /// A relation whose changes are written to the WAL.
 #[derive(Clone, Debug)]
 pub struct LoggedInfo {
@@ -841,6 +856,9 @@ macro_rules! delegate_to {
         }
         fn calls(&$this) -> Vec<CallInfo> {
             $to.calls()
+        }
+        fn totals(&$this) -> &'static [TotalInfo] {
+            $to.totals()
         }
         fn logged(&$this) -> Vec<LoggedInfo> {
             $to.logged()

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use tokio::net::TcpStream;
 
-const OFF: &str = "this program was built without HTTPS: enable the feature `tls` of `anabranch-workflows` or `anabranch-http`";
+const OFF: &str = "this program was built without HTTPS: enable the feature `tls` of `anabranch-cli`, `anabranch-workflows` or `anabranch-http`";
 
 #[derive(Clone)]
 pub(crate) enum Acceptor {}

@@ -51,6 +51,8 @@ enum Ask {
     Call(Call),
     /// A caller has dropped a call whose node must be notified of that.
     Dropped,
+    /// Ends all open calls now.
+    Expire,
     /// Reports, once it is known, whether all responses so far are committed.
     Barrier(oneshot::Sender<bool>),
     /// Adds these dependencies, and reports all of the session's dependencies.
@@ -190,6 +192,13 @@ impl Client {
         self
     }
 
+    /// Ends the open calls of this client and its clones as if they had timed out, so that each caller learns whether
+    /// its request was sent.
+    pub async fn expire_calls(&self) {
+        // Without the task, no call is open.
+        let _ = self.calls.send(Ask::Expire).await;
+    }
+
     /// Pins calls to `instance`; they wait for it if it is down. A request `by` a key still goes to the key's instance,
     /// and redirects are still followed.
     pub fn at(mut self, instance: u32) -> Client {
@@ -323,6 +332,9 @@ impl Task {
         loop {
             self.core.dial(|_, address| begin_connect(address).map(Tokio));
             let now = self.core.now();
+            if self.held.len() != self.core.client.windows() {
+                self.regroup();
+            }
             self.core.client.flush(now);
             if let Some(ready) = self.ready.take() {
                 match self.core.connected(self.core.patience) {
@@ -360,6 +372,14 @@ impl Task {
                 self.expire_at = now + self.core.client.pace.look;
                 self.expire(now);
             }
+        }
+    }
+
+    /// Assigns the held calls to the windows of a new number of shards.
+    fn regroup(&mut self) {
+        let windows = (0..self.core.client.windows()).map(|_| VecDeque::new()).collect();
+        for (until, call) in std::mem::replace(&mut self.held, windows).into_iter().flatten() {
+            self.held[self.core.client.window_for(call.tag, &call.args)].push_back((until, call));
         }
     }
 
@@ -430,6 +450,11 @@ impl Task {
                     let window = self.core.client.window_for(call.tag, &call.args);
                     self.held[window].push_back((now.saturating_add(call.timeout), call));
                     busy |= self.submit(window, now);
+                }
+                Poll::Ready(Some(Ask::Expire)) => {
+                    self.expire(Duration::MAX);
+                    self.core.client.expire_all();
+                    busy = true;
                 }
                 Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {

@@ -44,7 +44,7 @@
 
 mod installation;
 
-pub use installation::Installation;
+pub use installation::{GatewaySettings, Installation};
 
 use super::param::{self, kind};
 use super::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
@@ -172,6 +172,7 @@ const KEYS: &[&str] = &[
     "installation",
     "environment",
     "compose",
+    "gateway",
 ];
 
 type Table<'a, 't> = &'a DeTable<'t>;

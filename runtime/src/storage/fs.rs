@@ -187,7 +187,7 @@ impl FsDisk {
 }
 
 /// Converts an I/O error to a [`DiskError`].
-pub(super) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskError {
+pub(crate) fn fault(op: &'static str, name: &str, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => DiskErrorKind::Full,
         ErrorKind::NotFound => DiskErrorKind::NotFound,

@@ -9,7 +9,7 @@ use super::StoreError;
 use super::nodes::{Nodes, size};
 use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, Identity};
-use crate::storage::{read_note, summed, unsummed, write_note};
+use crate::storage::{read_note, unsummed, write_note};
 use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::log::{Catalog, check_owner, claim, is_new, is_settled};
 use anabranch_core::node::{NodePosition, Protocol};
@@ -55,24 +55,38 @@ pub(super) fn lives(file: &str, names: &[String]) -> Option<BTreeMap<u32, PeerIn
     Some(unsummed(file)?.lines().filter_map(life).collect())
 }
 
-/// Removes the incarnations of `role`'s nodes from a node's [`MET`] file.
-pub(crate) fn forget_lives(mut disk: Box<dyn Disk>, role: &str) -> Result<(), DiskError> {
-    let file = read_note(&mut disk, MET)?;
-    let Some(text) = file.as_deref().and_then(unsummed) else { return Ok(()) };
-    let others = text.split_inclusive('\n').filter(|line| line.split('.').next() != Some(role));
-    write_note(&mut disk, MET, &summed(&others.collect::<String>()))
+/// The durable position that a data directory knows of each peer, as its epoch and record.
+pub(crate) fn known_positions(disk: &mut Box<dyn Disk>) -> Result<BTreeMap<String, (u64, u64)>, DiskError> {
+    let file = read_note(disk, MET)?.unwrap_or_default();
+    let names = Vec::from_iter(file.lines().filter_map(|line| Some(line.split_once(' ')?.0.to_string())));
+    let known = lives(&file, &names).unwrap_or_default().into_iter();
+    Ok(known
+        .map(|(node, life)| (names[node as usize].clone(), (life.stable.epoch, life.stable.record)))
+        .collect())
 }
 
-/// Checks a node's durable position against the [`MET`] files in the same `data_dir`, as its peers would in a
-/// handshake. For tools that move the node's rows offline.
-pub(crate) fn judge(deployment: &Deployment, seat: NodePosition, extent: Extent) -> Result<(), StoreError> {
-    let (names, me) = (deployment.node_names(), deployment.layout().index(seat).0);
-    let knows_more = |name: &&String| {
-        let met = fs::read_to_string(deployment.data_dir.join(name).join(MET)).unwrap_or_default();
-        lives(&met, &names).is_some_and(|lives| lives.get(&me).is_some_and(|life| extent.lacks(life.stable)))
-    };
-    let Some(by) = names.iter().find(knows_more).cloned() else { return Ok(()) };
-    Err(StoreError::Superseded { node: deployment.seat_name(seat), by, folder: deployment.node_dir(seat) })
+/// Checks that the data directory of a stopped node is its own, and that nothing can still be rolled back or fenced.
+pub(crate) fn check_final(
+    disk: &mut Box<dyn Disk>,
+    list: Option<&Nodes>,
+    node: &str,
+    folder: &Path,
+    is_durable: bool,
+) -> Result<(), StoreError> {
+    if let Some(arbiter) = read_note(disk, ARBITER)?.filter(|_| !is_settled(disk)) {
+        return Err(StoreError::Unsettled(arbiter));
+    }
+    list.map_or(Ok(()), |list| check_origin(disk, list, node, folder))?;
+    match read_note(disk, SUPERSEDED)?.filter(|_| is_durable) {
+        Some(by) => Err(superseded(node, by, folder)),
+        None => Ok(()),
+    }
+}
+
+fn superseded(node: &str, by: String, folder: &Path) -> StoreError {
+    // On a full disk, the file may exist without its text.
+    let by = if by.is_empty() { "another node".into() } else { by };
+    StoreError::Superseded { node: node.into(), by, folder: folder.into() }
 }
 
 /// Records the node's arbiter, or fails if the arbiter changes before the last incarnation is settled.
@@ -130,7 +144,7 @@ pub(super) fn origins(disk: &mut Box<dyn Disk>) -> Result<Vec<u64>, DiskError> {
 
 /// The marker file next to a data directory that is only a copy of state in the log service. Each start recreates such
 /// a copy.
-pub(super) fn copy_mark(folder: &Path) -> PathBuf {
+pub(crate) fn copy_mark(folder: &Path) -> PathBuf {
     folder.with_added_extension("copy")
 }
 
@@ -303,11 +317,7 @@ pub(crate) fn folder(
     }
     match read_note(&mut disk, SUPERSEDED)? {
         _ if begun_before && new && !forgets => Err(StoreError::Gone { node, folder }),
-        Some(by) if !forgets => {
-            // On a full disk, the file may exist without its text.
-            let by = if by.is_empty() { "another node".into() } else { by };
-            Err(StoreError::Superseded { node, by, folder })
-        }
+        Some(by) if !forgets => Err(superseded(&node, by, &folder)),
         // A node with nothing to lose only needs a higher incarnation than before.
         Some(_) => Ok((disk, begun.later(&node))),
         None if begun_before && new => {

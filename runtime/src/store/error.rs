@@ -1,6 +1,6 @@
 //! Why a data directory cannot be used, and what the operator can do.
 
-use super::checks::{ARBITER, ORIGIN, RESCALING, SUPERSEDED, copy_mark};
+use super::checks::{ARBITER, ORIGIN, SUPERSEDED, copy_mark};
 use crate::storage::{LogError, OpenError};
 use anabranch_core::disk::DiskError;
 use anabranch_core::log::RebuildError;
@@ -152,8 +152,7 @@ impl fmt::Display for StoreError {
             StoreError::Rescaling(data) => write!(
                 f,
                 "`anabranch rescale` is running, or was interrupted, in {0}\n  \
-                 help: if it is not running, move the data directories in {0}/before-rescaling back into \
-                 {0}, remove {0}/{RESCALING}, and run it again",
+                 help: run it again to complete it, or with `--undo`",
                 data.display()
             ),
             StoreError::Resized { role, before, now, list } => write!(

@@ -24,6 +24,11 @@ pub(super) fn size(role: &RoleDeployment) -> String {
     format!("{} instances with {} partitions each", role.instances, role.partitions)
 }
 
+/// The line that records a role's size.
+pub(crate) fn size_line(role: &RoleDeployment) -> String {
+    format!("{}: {}", role.name, size(role))
+}
+
 /// The node list: the nodes that have started in a `data_dir`, one per line. Each restart with empty state adds a line
 /// with the node's lowest incarnation, because the clock alone is too coarse if the node soon loses its data directory
 /// again.
@@ -74,6 +79,15 @@ impl Nodes {
         self.names.lines().rev().find_map(|line| line.strip_prefix(role)?.strip_prefix(": "))
     }
 
+    pub fn text(&self) -> &str {
+        &self.names
+    }
+
+    /// The recorded number of instances of `role`.
+    pub fn instances(&self, role: &str) -> Option<u32> {
+        self.size(role)?.split(' ').next()?.parse().ok()
+    }
+
     /// The recorded number of partitions per instance of `role`.
     pub fn partitions(&self, role: &str) -> Option<u32> {
         self.size(role)?.split(' ').nth(3)?.parse().ok()
@@ -81,7 +95,7 @@ impl Nodes {
 
     /// Records a role's numbers of instances and partitions.
     pub fn set_size(&self, role: &RoleDeployment) -> io::Result<()> {
-        self.add(&format!("{}: {}", role.name, size(role)), 0)
+        self.add(&size_line(role), 0)
     }
 
     /// Appends a line and fsyncs it. The nodes of a machine append concurrently, so each line is a single write.

@@ -110,6 +110,9 @@ impl<S: Sock> Sock for Channel<S> {
     fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
     }
+    fn verify(&self, node: u32) -> Result<(), String> {
+        self.session.as_ref().map_or(Ok(()), |session| session.verify(node))
+    }
     fn other_end(&self) -> Option<std::net::SocketAddr> {
         self.socket.other_end()
     }

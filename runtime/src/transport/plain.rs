@@ -43,6 +43,9 @@ impl Session {
     pub fn flush(&mut self, _: &mut impl Sock) -> io::Result<bool> {
         match *self {}
     }
+    pub fn verify(&self, _: u32) -> Result<(), String> {
+        match *self {}
+    }
     pub fn permits(&self, _: Who) -> Result<(), Refusal> {
         match *self {}
     }

@@ -1,17 +1,20 @@
 //! Mutual TLS over any non-blocking socket, for encryption and peer authentication.
 //!
 //! A certificate names its holder, such as `participant.2.anabranch`. The connecting side verifies the name of the node
-//! that it dialled. The accepting side compares the certificate's name with the identity in the peer's `Hello`
+//! that it dialled; a client does so [after the handshake](any_node). The accepting side compares the certificate's name with the identity in the peer's `Hello`
 //! ([`Session::permits`]). The TLS handshake is internal to this file: reads drive it, and earlier writes wait for it.
 //!
 //! Two TLS features are unused:
 //! - `close_notify`, because frames carry the stream position, so a truncation is always detected.
 //! - Session resumption, so that every connection presents a currently valid certificate.
 
+mod any_node;
+
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
 use anabranch_core::host::Sock;
 use anabranch_core::session::hello::{Dialler, Refusal};
+use any_node::AnyNode;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -112,12 +115,16 @@ impl Credentials {
             .with_single_cert(own.clone(), key.clone_key())
             .map_err(failed)?;
         accepts.send_tls13_tickets = 0;
-        let mut dials = ClientConfig::builder_with_provider(provider)
+        let mut dials = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(VERSIONS)
             .map_err(failed)?
-            .with_root_certificates(authority)
+            .with_root_certificates(authority.clone())
             .with_client_auth_cert(own, key)
             .map_err(failed)?;
+        if let Dialler::Client(_) = holder {
+            let any_node = AnyNode::new(authority, provider, &names[..place(Dialler::Node(0))]);
+            dials.dangerous().set_certificate_verifier(Arc::new(any_node));
+        }
         dials.resumption = Resumption::disabled();
         // SNI would reveal node names to eavesdroppers.
         dials.enable_sni = false;
@@ -281,6 +288,16 @@ impl Session {
             }
         }
         Ok(true)
+    }
+
+    /// Checks that the certificate of a dialled node names `node`.
+    pub fn verify(&self, node: u32) -> Result<(), String> {
+        let shown =
+            self.tls.peer_certificates().and_then(<[_]>::first).ok_or(rustls::Error::NoCertificatesPresented);
+        let name = &self.own.names[place(Dialler::Node(node))];
+        shown
+            .and_then(|shown| verify_server_name(&ParsedCertificate::try_from(shown)?, name))
+            .map_err(|error| explain(&error))
     }
 
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.

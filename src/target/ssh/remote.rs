@@ -2,12 +2,12 @@
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. A plain file `pid`
-//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. A host needs only a shell with the
+//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. The gateway has `pid.gateway`. A host needs only a shell with the
 //! usual tools.
 
 use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, STORAGE_TLS};
-use crate::target::{Host, Instance, Site, update};
+use crate::target::{Host, Instance, Site, gateway, update};
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -31,13 +31,28 @@ const GUARD: &str = r#"trap 'stop pid.*; exit' TERM
 while sleep 1 && [ "$(cat pid)" = $$ ]; do :; done
 "#;
 
+/// Restarts the gateway whenever it exits.
+const GATEWAY: &str = r#"trap 'kill $child 2>/dev/null; wait; exit' TERM
+while :; do
+    ./program gateway gateway/deployment.toml &
+    child=$!
+    wait $child
+    sleep 1
+done
+"#;
+
+/// Moves the uploaded files into place.
+const INSTALL: &str = r#"for new in *.new tls/*.new storage-tls/*.new gateway/*.new; do if [ -e "$new" ]; then mv "$new" "${new%.new}"; fi; done"#;
+
 pub(super) struct Remote<'a> {
-    site: &'a Site<'a>,
+    pub site: &'a Site<'a>,
     pub host: Host,
     /// Relative to the home of the user that `ssh` logs in as.
     pub directory: String,
     /// The stamp of each supervisor that ran at the upload; `None` for the single supervisor of an earlier release.
     pub stamps: Vec<Option<String>>,
+    /// Whether a gateway ran at the upload.
+    pub had_gateway: bool,
     /// The instances with nodes here that have not been restarted yet.
     outdated: Vec<&'a Instance>,
 }
@@ -47,15 +62,25 @@ impl<'a> Remote<'a> {
         let name = site.installation.name.as_ref().unwrap_or(&site.deployment.name);
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
         let outdated = site.instances.iter().filter(|instance| !host.share(instance).is_empty()).collect();
-        Remote { site, host, directory: format!("anabranch/{name}"), stamps: Vec::new(), outdated }
+        Remote {
+            site,
+            host,
+            directory: format!("anabranch/{name}"),
+            stamps: Vec::new(),
+            had_gateway: false,
+            outdated,
+        }
     }
 
-    /// Uploads the files under temporary names, and reads the stamps of the running supervisors.
-    pub fn upload(&mut self, bundle: &Bundle) -> Result<()> {
+    /// Uploads the files under temporary names, runs the script `then`, and reads the stamps of the running
+    /// supervisors.
+    pub fn upload(&mut self, bundle: &Bundle, then: &str) -> Result<()> {
         let directory = &self.directory;
         self.run(
             "sh",
-            Input::Text(&format!("cd; umask 077; mkdir -p {directory}/tls {directory}/{STORAGE_TLS}")),
+            Input::Text(&format!(
+                "cd; umask 077; mkdir -p {directory}/tls {directory}/{STORAGE_TLS} {directory}/gateway"
+            )),
         )?;
         let put = |name: &str, content: Input<'_>| {
             self.run(&format!("cd; umask 077; cat > {directory}/{name}.new"), content)
@@ -68,14 +93,22 @@ impl<'a> Remote<'a> {
         for (name, path) in bundle.certificates(self.site, &self.host.nodes) {
             put(&name, Input::File(&path))?;
         }
-        let said = self.script(
+        if let Some(own) = bundle.gateway.as_ref().filter(|_| self.host.has_gateway) {
+            put("gateway.sh", Input::Text(GATEWAY))?;
+            put(gateway::FILE, Input::Text(&own.text))?;
+            own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
+        }
+        let said = self.script(&format!(
             r#"chmod 700 program.new
-            for file in pid pid.*; do
+            {then}
+            if running pid.gateway; then echo gateway; fi
+            for file in pid pid.*.*; do
                 if running "$file" && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
-                    echo "stamp=$(cat "stamp${file#pid}" 2>/dev/null)"
+                    echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"
                 fi
             done"#,
-        )?;
+        ))?;
+        self.had_gateway = said.lines().any(|line| line == "gateway");
         let stamps = said.lines().filter_map(|line| line.strip_prefix("stamp="));
         self.stamps = stamps.map(|stamp| (!stamp.is_empty()).then(|| stamp.into())).collect();
         Ok(())
@@ -108,18 +141,22 @@ impl<'a> Remote<'a> {
     /// Moves the uploaded files into place, and starts supervisors. Running supervisors keep their program and
     /// settings.
     pub fn start(&self, instances: &[&Instance]) -> Result<()> {
-        let mut script = format!(
-            r#"for new in *.new tls/*.new {STORAGE_TLS}/*.new; do if [ -e "$new" ]; then mv "$new" "${{new%.new}}"; fi; done"#
-        );
+        let mut script = INSTALL.to_string();
         for instance in instances {
             let (name, nodes) = (&instance.name, self.site.node_names(&self.host.share(instance)).join(" "));
             script += &format!(
-                "\necho {} >stamp.{name}\nnohup ./program deploy deployment.toml {nodes} </dev/null >>log 2>&1 &\necho $! >pid.{name}",
+                "\nif ! running pid.{name}; then\necho {} >stamp.{name}\nnohup ./program deploy deployment.toml {nodes} </dev/null >>log 2>&1 &\necho $! >pid.{name}\nfi",
                 update::stamp(self.site)
             );
         }
         script += "\nif ! running pid; then\nnohup sh guard.sh </dev/null >/dev/null 2>&1 &\necho $! | tee guard >pid\nfi";
         if instances.is_empty() { Ok(()) } else { self.script(&script).map(drop) }
+    }
+
+    pub fn restart_gateway(&self) -> Result<()> {
+        let start = format!("{INSTALL}\nnohup sh gateway.sh </dev/null >>log 2>&1 &\necho $! >pid.gateway");
+        self.script(&format!("stop pid.gateway\n{}", if self.host.has_gateway { &start } else { "" }))
+            .map(drop)
     }
 
     pub fn log_tail(&self) -> Result<String> {
@@ -128,19 +165,26 @@ impl<'a> Remote<'a> {
 
     /// Runs a script in the directory, if that exists. Passes it on standard input, since login shells differ in
     /// quoting.
-    fn script(&self, script: &str) -> Result<String> {
+    pub fn script(&self, script: &str) -> Result<String> {
         let script =
             format!("set -e\ncd \"$HOME/{}\" 2>/dev/null || exit 0\n{FUNCTIONS}{script}\n", self.directory);
         self.run("sh", Input::Text(&script))
     }
 
+    /// The SSH command that runs `command` on the host.
+    pub fn command(&self, command: &str) -> Result<Command> {
+        let mut words = self.site.args.ssh.split_whitespace();
+        let mut ssh =
+            Command::new(words.next().ok_or_else(|| CommandError::usage("`--ssh` names no program"))?);
+        ssh.args(words).arg(&self.host.name).arg(command);
+        Ok(ssh)
+    }
+
     /// Runs a command on the host, and returns its output.
     fn run(&self, command: &str, input: Input<'_>) -> Result<String> {
         let failed = |why: String| CommandError::failure(format!("{}: {why}", self.host.name));
-        let mut words = self.site.args.ssh.split_whitespace();
-        let program = words.next().ok_or_else(|| CommandError::usage("`--ssh` names no program"))?;
-        let mut ssh = Command::new(program);
-        ssh.args(words).arg(&self.host.name).arg(command).stdout(Stdio::piped());
+        let mut ssh = self.command(command)?;
+        let program = ssh.stdout(Stdio::piped()).get_program().to_string_lossy().into_owned();
         ssh.stdin(match input {
             Input::Text(_) => Stdio::piped(),
             Input::File(path) => match File::open(path) {

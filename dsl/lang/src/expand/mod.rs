@@ -12,6 +12,7 @@ pub mod copies;
 mod held;
 pub mod logged;
 pub mod ordered;
+pub mod totals;
 
 use crate::diag::Diagnostic;
 use crate::expr::may_fail;

@@ -92,6 +92,21 @@ impl Schema {
         done.ok_or_else(mismatch)
     }
 
+    /// Advances past the wire form of a value of this schema, without copying strings.
+    pub fn skip(&self, input: &mut Reader<'_>) -> Result<(), WireError> {
+        match self {
+            Schema::Str | Schema::Bytes => {
+                let length = input.length()?;
+                input.take(length).map(drop)
+            }
+            Schema::Tuple(items) if !items.is_empty() => items.iter().try_for_each(|item| item.skip(input)),
+            Schema::Struct(_, fields) if !fields.is_empty() => {
+                fields.iter().try_for_each(|(_, field)| field.skip(input))
+            }
+            _ => self.decode(input).map(drop),
+        }
+    }
+
     /// Reads the wire form of a value of this shape.
     pub fn decode(&self, input: &mut Reader<'_>) -> Result<Value, WireError> {
         fn typed<T: Data>(input: &mut Reader<'_>) -> Result<Value, WireError> {

@@ -8,6 +8,7 @@
 //! delays only its own keys, and no two shards see the same `Req`.
 
 mod alarms;
+mod follow;
 mod late;
 mod speculate;
 mod take;
@@ -22,6 +23,7 @@ use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partit
 use crate::session::directory::Directory;
 use crate::session::frame::{Cause, Header, Kind, Tail};
 use crate::session::hello::{self, Dialler, Refusal};
+use crate::session::placement::Placement;
 use crate::session::stream::Stream;
 use crate::session::version::Version;
 use crate::sessions::REMEMBERED_FOR;
@@ -166,6 +168,9 @@ pub struct Client<S> {
     directory: Directory,
     frame_bytes: usize,
     is_sharded: bool,
+    /// Whether the client asks for the placement of a rescaled deployment, and the one that it was last offered.
+    follows: bool,
+    offer: Option<Placement>,
     /// The number of handshakes started.
     handshakes: u64,
     /// One in every `traced` requests is traced. 0 disables tracing.
@@ -313,6 +318,8 @@ impl<S: Sock> Client<S> {
             directory: Directory::default(),
             frame_bytes,
             is_sharded: protocol.is_sharded(),
+            follows: false,
+            offer: None,
             handshakes: 0,
             traced: 0,
             kinds,
@@ -345,6 +352,8 @@ impl<S: Sock> Client<S> {
             layout_hash: self.layout_hash,
             frame_bytes: self.frame_bytes,
             is_sharded: self.is_sharded,
+            follows: false,
+            offer: None,
             handshakes: 0,
             traced: self.traced,
             directory: self.directory.clone(),
@@ -499,7 +508,7 @@ impl<S: Sock> Client<S> {
             };
             roles.is_empty() || !self.kinds.iter().flatten().all(needs)
         };
-        if let Some(refused) = refused.filter(|_| !without(&refusing)) {
+        if let Some(refused) = refused.filter(|_| !without(&refusing) && self.offer.is_none()) {
             return Err(refused);
         }
         let enough = without(&missing);

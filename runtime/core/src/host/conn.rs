@@ -38,6 +38,10 @@ pub trait Sock {
     fn permits(&self, _who: Dialler) -> Result<(), Refusal> {
         Ok(())
     }
+    /// Checks that the other side of an outgoing connection is `node`, if the socket has not required that itself.
+    fn verify(&self, _node: u32) -> Result<(), String> {
+        Ok(())
+    }
     /// The address of the other side, for log output.
     fn other_end(&self) -> Option<std::net::SocketAddr> {
         None

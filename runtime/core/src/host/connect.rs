@@ -139,9 +139,25 @@ impl<O: Environment> Host<O> {
         if self.last_handshake(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
             return Err(End::Closed);
         }
-        self.on_hello(link, &hello, now).map_err(|why| End::Refused(from, why))?;
+        if let Err(why) = self.on_hello(link, &hello, now) {
+            if why == Refusal::Layout && header.pressed {
+                self.offer_placement(link, &hello);
+            }
+            return Err(End::Refused(from, why));
+        }
         self.last_handshake(&hello).into_iter().for_each(|last| *last = header.ack);
         self.flush_link(link, now).map_err(|_| End::Closed)
+    }
+
+    /// Tells a client of this deployment where the nodes are now.
+    fn offer_placement(&self, link: &mut Link<O::Sock>, hello: &Hello) {
+        if matches!(hello.from, Dialler::Client(_))
+            && link.conn.sock.permits(hello.from).is_ok()
+            && hello.deployment == self.config.deployment
+            && let Some(placement) = self.outside.placement()
+        {
+            link.conn.push(Header::side(Kind::Directory), &placement.encode());
+        }
     }
 
     /// The number of the last accepted handshake from the same incarnation, if there was one.

@@ -167,6 +167,11 @@ impl<O: Environment> Host<O> {
         Ok(())
     }
 
+    /// Stops or resumes taking requests. The node still exchanges messages with its peers.
+    pub fn pause_requests(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
     /// Starts a graceful shutdown. See [`Host::drained`].
     pub fn stop(&mut self, now: Duration) {
         self.shutdown.get_or_insert(Shutdown { since: now, last_output: now });

@@ -101,6 +101,7 @@ pub struct Host<O: Environment> {
     /// Queries of tools, with the numbers of their connections.
     questions: Vec<(usize, String)>,
     shutdown: Option<housekeeping::Shutdown>,
+    is_paused: bool,
     housekeeping_at: Duration,
 }
 
@@ -143,6 +144,7 @@ impl<O: Environment> Host<O> {
             handshakes: connect::Handshakes::default(),
             questions: Vec::new(),
             shutdown: None,
+            is_paused: false,
             housekeeping_at: now,
             config,
         })

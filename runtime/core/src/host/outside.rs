@@ -5,6 +5,7 @@ use crate::id::Req;
 use crate::node::{Batch, Broken, Node, Outbox, TickArgs, TimerRow};
 use crate::session::directory::Directory;
 use crate::session::extent::PeerIncarnation;
+use crate::session::placement::Placement;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
@@ -24,6 +25,10 @@ pub trait Environment {
     /// Nodes have joined, left or moved. From now on, and after a restart, they must be dialled by this directory.
     fn moved(&mut self, _directory: &Directory) -> Result<(), Self::Error> {
         Ok(())
+    }
+    /// The layout and the current addresses, for clients that have outdated ones.
+    fn placement(&self) -> Option<Placement> {
+        None
     }
     /// Saves the peers' last known incarnations for [`Config::met`](super::Config::met). Nothing waits for the write.
     fn met(&mut self, _incarnations: &BTreeMap<u32, PeerIncarnation>) {}

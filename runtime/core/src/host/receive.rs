@@ -125,6 +125,7 @@ impl<O: Environment> Host<O> {
             && !self.members.may_be_misconfigured()
             && !self.speculation.as_ref().is_some_and(|speculation| speculation.hides_a_loss())
             && self.shutdown.is_none()
+            && !self.is_paused
             && self.backpressure.admits(&self.cluster(), now)
     }
 

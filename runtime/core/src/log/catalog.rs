@@ -5,7 +5,10 @@
 //! matches relations and columns by name, and keeps the bytes of values unchanged. Nothing is converted on disk; the
 //! next snapshot replaces the old files.
 
+mod convert;
 mod copies;
+
+pub use convert::{Defaults, RowConversion};
 
 use crate::code::{PUT, log, read_log};
 use crate::data::Schema;
@@ -22,12 +25,12 @@ pub struct Catalog {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Relation {
-    name: String,
-    tag: u64,
+pub(super) struct Relation {
+    pub name: String,
+    pub tag: u64,
     /// How many columns the record of a deletion has.
-    key: usize,
-    columns: Vec<(String, Schema)>,
+    pub key: usize,
+    pub columns: Vec<(String, Schema)>,
 }
 
 impl Relation {
@@ -266,7 +269,7 @@ impl Translation {
             let mut row = Vec::with_capacity(n);
             for schema in &old.columns[..n] {
                 let before = input.rest();
-                schema.decode(&mut input)?;
+                schema.skip(&mut input)?;
                 row.push(&before[..before.len() - input.rest().len()]);
             }
             if let Some(why) = &old.missed {

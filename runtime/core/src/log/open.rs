@@ -99,6 +99,20 @@ pub fn incarnation<D: Disk>(disk: &mut D) -> u64 {
     node.map_or(0, |(_, life)| life.incarnation)
 }
 
+/// The owner of a data directory, without its catalog.
+pub fn owner<D: Disk>(disk: &mut D) -> Result<Identity, OpenError> {
+    Ok(format::read_node_file(&disk.read("node")?)?.0)
+}
+
+/// Returns what [`Log::open`] would recover, and changes nothing.
+pub fn read<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Recovered, OpenError> {
+    let Found { mut recovered, next, .. } = validate(disk, identity)?;
+    if recovered.incarnation > 1 {
+        push_end(&mut recovered.ends, recovered.incarnation - 1, next - 1);
+    }
+    Ok(recovered)
+}
+
 impl<D: Disk> Log<D> {
     /// Opens a data directory: reads its contents, repairs a torn tail, and starts the next incarnation.
     pub fn open(disk: D, identity: &Identity, options: LogOptions) -> Result<(Recovered, Log<D>), OpenError> {

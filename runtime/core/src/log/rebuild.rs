@@ -83,8 +83,8 @@ fn part<'a>(input: &mut Reader<'a>) -> Result<Part<'a>, WireError> {
 
 /// A parsed record: the byte ranges of its ticks' changes, and its dependencies.
 #[derive(Default)]
-struct Parts {
-    ticks: Vec<Range<usize>>,
+pub(super) struct Parts {
+    pub ticks: Vec<Range<usize>>,
     on: Points,
     void: bool,
 }
@@ -93,7 +93,7 @@ struct Parts {
 type Heard = Vec<(String, Vec<u8>)>;
 
 /// Parses all records, and collects their [`Note::Ends`]. Rolled-back records become empty.
-fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
+pub(super) fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
     let (mut all, mut ends): (Vec<Parts>, _) = (Vec::with_capacity(records.len()), Vec::new());
     for (_, record) in records {
         let (mut input, mut parts) = (Reader::new(record), Parts::default());
@@ -119,7 +119,7 @@ fn parts(records: &[(u64, Vec<u8>)]) -> Result<(Vec<Parts>, Heard), WireError> {
 
 /// The length of the committed prefix. A record without dependencies commits all earlier ones, because a dependency is
 /// dropped only once it is durable.
-fn certain(records: &[Parts]) -> usize {
+pub(super) fn certain(records: &[Parts]) -> usize {
     records.iter().rposition(|parts| parts.on.is_empty() && !parts.void).map_or(0, |last| last + 1)
 }
 
@@ -213,6 +213,15 @@ impl Recovered {
         Ok((dropped, past.expect("it was asked for")))
     }
 
+    /// The catalogs that any data was written with. A version that failed to start leaves one that applies to none.
+    pub(super) fn used_catalogs(&self) -> Vec<&(usize, Vec<u8>)> {
+        let is_used = |(at, (from, _)): &(usize, &(usize, Vec<u8>))| {
+            let until = self.catalogs.get(at + 1).map_or(self.records.len(), |next| next.0);
+            *from < until || *at == 0 && self.snapshot.is_some()
+        };
+        self.catalogs.iter().enumerate().filter(is_used).map(|(_, catalog)| catalog).collect()
+    }
+
     fn replay(
         self,
         protocol: &dyn Protocol,
@@ -233,12 +242,7 @@ impl Recovered {
             Some(out)
         };
         let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
-        for (at, (from, written)) in self.catalogs.iter().enumerate() {
-            // A version that failed to start leaves a catalog that applies to no data.
-            let until = self.catalogs.get(at + 1).map_or(self.records.len(), |next| next.0);
-            if *from >= until && (at > 0 || self.snapshot.is_none()) {
-                continue;
-            }
+        for (from, written) in self.used_catalogs() {
             let translation = match *written == same {
                 true => None,
                 false => {

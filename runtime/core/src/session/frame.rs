@@ -65,7 +65,8 @@ pub enum Kind {
     Bye = 10,
     /// The durable position of the sender's WAL ([`WalStatus`](super::points::WalStatus)).
     Stable = 11,
-    /// The sender's membership [directory](super::directory). Sent only if it has ever changed.
+    /// The sender's membership [directory](super::directory). Sent only if it has ever changed. Before a
+    /// `Reject`, the [placement](super::placement).
     Directory = 12,
     /// A speculative client's query whether its dependencies are committed, or the response
     /// ([`Barrier`](super::points::Barrier)).

@@ -3,7 +3,7 @@
 use super::{DeployErrors, Parser, Table};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 /// The longest name of an installation. Kubernetes limits the names that are derived from it.
@@ -19,6 +19,30 @@ pub struct Installation {
     pub environment: BTreeMap<String, String>,
     /// `subnet` of `[compose]`: the first address, and the length of the prefix.
     pub subnet: Option<(Ipv4Addr, u32)>,
+    /// `[gateway]`: the HTTP gateway that deployment targets run.
+    pub gateway: Option<GatewaySettings>,
+}
+
+/// The settings of the HTTP gateway. Paths are relative to the deployment file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GatewaySettings {
+    /// `HOST:PORT`, as written. The name may resolve only at the target.
+    pub listen: String,
+    /// The file with the token that clients must send.
+    pub token_file: Option<PathBuf>,
+    /// The PEM certificate chain for HTTPS.
+    pub tls_cert: Option<PathBuf>,
+    /// Its private key.
+    pub tls_key: Option<PathBuf>,
+}
+
+impl GatewaySettings {
+    /// The parts of [`GatewaySettings::listen`]. The port is 0 if it is invalid.
+    pub fn host_and_port(&self) -> (&str, u16) {
+        let (host, port) = self.listen.rsplit_once(':').unwrap_or_default();
+        (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
+    }
 }
 
 impl Installation {
@@ -56,7 +80,35 @@ impl Parser<'_> {
             name: self.installation_name(top),
             environment: self.environment(top),
             subnet: self.subnet(top),
+            gateway: self.gateway(top),
         }
+    }
+
+    fn gateway(&mut self, top: Table<'_, '_>) -> Option<GatewaySettings> {
+        let section = top.get("gateway")?;
+        let table = self.table(section)?;
+        self.known(table, "[gateway]", &["listen", "token_file", "tls_cert", "tls_key"]);
+        let mut text = |key: &str| table.get(key).and_then(|found| self.string(found));
+        let listen = text("listen").unwrap_or_default().to_string();
+        let [token_file, tls_cert, tls_key] =
+            ["token_file", "tls_cert", "tls_key"].map(|key| text(key).map(PathBuf::from));
+        let gateway = GatewaySettings { listen, token_file, tls_cert, tls_key };
+        let (host, port) = gateway.host_and_port();
+        if host.is_empty()
+            || port == 0
+            || !host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c))
+        {
+            let span = table.get("listen").map_or(section.span(), toml::Spanned::span);
+            self.error(
+                span,
+                "`[gateway]` has no address to listen at",
+                Some("write `listen = \"127.0.0.1:8080\"`".into()),
+            );
+        }
+        if gateway.tls_cert.is_some() != gateway.tls_key.is_some() {
+            self.error(section.span(), "`[gateway]` needs both `tls_cert` and `tls_key`, or neither", None);
+        }
+        Some(gateway)
     }
 
     fn installation_name(&mut self, top: Table<'_, '_>) -> Option<String> {

@@ -128,7 +128,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    fn expire(&mut self, ticket: Ticket) {
+    pub(super) fn expire(&mut self, ticket: Ticket) {
         let Some(pending) = self.pending_mut(ticket) else { return };
         let (tries, node) = (pending.tries, pending.node);
         // A node that redirects a request without `resend` has not executed it.

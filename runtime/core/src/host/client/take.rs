@@ -9,6 +9,7 @@ use crate::session::attach;
 use crate::session::directory::Directory;
 use crate::session::frame::{Header, Kind};
 use crate::session::hello::{Dialler, Hello, Refusal, Welcome};
+use crate::session::placement::Placement;
 use crate::session::points::MAX_DEPENDENCY_HEADER;
 use crate::session::stream::Accept;
 use crate::wire::{Reader, WireError};
@@ -38,7 +39,8 @@ impl<S: Sock> Client<S> {
                         peer_boot: remote.boot.unwrap_or(0),
                         received: remote.stream.received(),
                     };
-                    conn.push(Header::hello(&mut self.handshakes), &hello.encode());
+                    let pressed = self.follows && self.thread.is_none();
+                    conn.push(Header { pressed, ..Header::hello(&mut self.handshakes) }, &hello.encode());
                     remote.phase = Phase::Greeted;
                     if conn.flush(None, now).is_err() {
                         return self.broken(node, now);
@@ -82,6 +84,7 @@ impl<S: Sock> Client<S> {
             };
             match (remote.phase, header.kind) {
                 (Phase::Greeted, Kind::Welcome) => {
+                    conn.sock.verify(node as u32)?;
                     let welcome = Welcome::decode(payload).ok_or("malformed handshake")?;
                     conn.consume(used);
                     self.welcomed(node, welcome, now)?;
@@ -94,8 +97,18 @@ impl<S: Sock> Client<S> {
                     self.learn(&said, now);
                     continue;
                 }
+                (Phase::Greeted, Kind::Directory) => {
+                    let placement = Placement::decode(payload).ok_or("malformed placement")?;
+                    conn.consume(used);
+                    self.offered(placement);
+                    continue;
+                }
                 (_, Kind::Reject) => {
                     let refusal = Refusal::decode(payload);
+                    // Under another layout or plan, the node at this address may have another name.
+                    if !matches!(refusal, Refusal::Layout | Refusal::Fingerprint { .. }) {
+                        conn.sock.verify(node as u32)?;
+                    }
                     let problem = refusal.to_string();
                     conn.consume(used);
                     match refusal {

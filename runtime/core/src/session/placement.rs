@@ -1,0 +1,43 @@
+//! The layout and the addresses of a deployment, which a node tells a client that has outdated ones.
+//!
+//! A client asks for them with the backpressure flag of its `Hello`, which has no other meaning there. If only the
+//! layout is wrong, the node sends a `Directory` frame with its placement before the refusal. Nodes that do not know the
+//! flag ignore it.
+
+use crate::node::{Layout, RoleLayout};
+use std::net::SocketAddr;
+
+/// The nodes of a deployment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// The numbers of instances and partitions.
+    pub layout: Layout,
+    /// The address of each node, by node index.
+    pub addresses: Vec<SocketAddr>,
+}
+
+impl Placement {
+    /// The wire form: a line with `INSTANCESxPARTITIONS` for each role, and a line with the addresses.
+    pub fn encode(&self) -> Vec<u8> {
+        let sizes = self.layout.roles.iter().map(|role| format!("{}x{}", role.instances, role.partitions));
+        let addresses = self.addresses.iter().map(SocketAddr::to_string);
+        format!("{}\n{}", Vec::from_iter(sizes).join(" "), Vec::from_iter(addresses).join(" ")).into_bytes()
+    }
+
+    /// Reads the wire form. Returns `None` if it is malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Placement> {
+        let (sizes, addresses) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
+        let role = |size: &str| {
+            let (instances, partitions) = size.split_once('x')?;
+            let role =
+                RoleLayout { instances: instances.parse().ok()?, partitions: partitions.parse().ok()? };
+            (role.partitions > 0).then_some(role)
+        };
+        let roles: Vec<RoleLayout> = sizes.split(' ').map(role).collect::<Option<_>>()?;
+        let addresses: Vec<SocketAddr> =
+            addresses.split(' ').map(|at| at.parse().ok()).collect::<Option<_>>()?;
+        let nodes: u128 =
+            roles.iter().map(|role| u128::from(role.instances) * u128::from(role.partitions)).sum();
+        (nodes == addresses.len() as u128).then_some(Placement { layout: Layout { roles }, addresses })
+    }
+}

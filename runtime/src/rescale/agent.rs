@@ -1,0 +1,307 @@
+//! The agent: carries out the steps of a rescale in one `data_dir`.
+//!
+//! Between reading and importing, rows are only in memory. After a crash they are read again, which is safe because no
+//! node can start while the directory `rescaling` exists.
+
+use super::directories::{Directories, Unlocked, remove, sync};
+use super::error::{RescaleError, Result, refused, unwritten};
+use super::export::{Chunk, export};
+use super::import::Target;
+use super::journal::{Journal, Phase};
+use super::plan::{Plan, positions};
+use super::read::{self, Inventory, OldNode};
+use super::{drain, in_parallel};
+use crate::deploy::Deployment;
+use crate::store::{self, RESCALING};
+use anabranch_core::log::{self, Catalog, Contents};
+use anabranch_core::node::Protocol;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How many nodes are converted at once. Each waits for fsyncs much of the time.
+const THREADS: usize = 4;
+/// How long an agent waits for the agent of an interrupted command to finish its step.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A step, in the order of a rescale.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Reports the journal.
+    State,
+    /// Finds the data directories of this protocol.
+    List(String),
+    /// Reads these data directories of that protocol.
+    Read {
+        from: String,
+        nodes: Vec<String>,
+        is_stopped: bool,
+    },
+    /// Converts the rows of these nodes and recovers from them, without writing.
+    Check(Plan, Vec<String>),
+    /// Starts the journal with this id, and keeps nodes from starting.
+    Freeze(String),
+    /// Waits until these tables of these nodes are empty.
+    Drain(Vec<(String, Vec<String>)>),
+    /// Converts the rows of the nodes `old`, and returns the chunks that are not for the nodes `new`.
+    Export {
+        plan: Plan,
+        old: Vec<String>,
+        new: Vec<String>,
+    },
+    /// Stages the data directories of the nodes `new`, which replace those of `old`.
+    Import {
+        plan: Plan,
+        old: Vec<String>,
+        new: Vec<String>,
+    },
+    Switch,
+    Release,
+    Finish,
+    /// Keeps nodes from starting again.
+    Refreeze,
+    /// Commits this host to undoing.
+    BeginUndo,
+    /// Puts the old data directories back.
+    Restore,
+    /// Lets the old nodes start.
+    Thaw,
+    /// Removes the journal.
+    Forget,
+}
+
+/// The result of a step. Most steps fill one field, or none.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub journal: Option<Journal>,
+    /// A new node that has started.
+    pub started: Option<String>,
+    pub inventory: Inventory,
+    pub nodes: Vec<OldNode>,
+    pub warnings: Vec<String>,
+    /// By new node and table.
+    pub rows: BTreeMap<String, BTreeMap<String, usize>>,
+    /// By new role.
+    pub moved: BTreeMap<String, usize>,
+}
+
+/// Works on the data directories in one `data_dir`, which it locks against other agents.
+pub struct Agent<'a> {
+    protocol: &'a dyn Protocol,
+    deployment: &'a Deployment,
+    data_dir: PathBuf,
+    lock: Option<File>,
+    old: Vec<(OldNode, Contents)>,
+    chunks: Vec<Chunk>,
+}
+
+impl<'a> Agent<'a> {
+    /// An agent for the new program and deployment.
+    pub fn new(protocol: &'a dyn Protocol, deployment: &'a Deployment, data_dir: &Path) -> Agent<'a> {
+        Agent {
+            protocol,
+            deployment,
+            data_dir: data_dir.into(),
+            lock: None,
+            old: Vec::new(),
+            chunks: Vec::new(),
+        }
+    }
+
+    /// Carries out a step. `chunks` are for the new nodes of this host, and the returned ones for other hosts.
+    pub(super) fn run(&mut self, step: Step, chunks: Vec<Chunk>) -> Result<(Report, Vec<Chunk>)> {
+        self.lock()?;
+        self.chunks.extend(chunks);
+        let (protocol, deployment, mut report) = (self.protocol, self.deployment, Report::default());
+        let directories = Directories { deployment, data_dir: &self.data_dir };
+        match step {
+            Step::State => return Ok((self.state()?, Vec::new())),
+            Step::List(from) => report.inventory = read::inventory(&directories, &from)?,
+            Step::Read { from, nodes, is_stopped } => {
+                let read = |node: String| read::read(protocol, &directories, (&from, &node), is_stopped);
+                self.old = in_parallel(THREADS, nodes, read)?;
+                report.nodes = self.old.iter().map(|(node, _)| node.clone()).collect();
+            }
+            Step::Check(plan, nodes) => {
+                for old in
+                    std::mem::take(&mut self.old).into_iter().filter(|(old, _)| nodes.contains(&old.node))
+                {
+                    let (chunks, warnings) = export(protocol, deployment, &plan, &old)?;
+                    report.warnings.extend(warnings);
+                    drop(old);
+                    for (node, chunks) in by_target(chunks) {
+                        let target = self.target(&node);
+                        target.try_out(target.assemble(chunks)?)?;
+                    }
+                }
+            }
+            Step::Drain(nodes) => drain::wait(&self.data_dir, &nodes)?,
+            Step::Export { plan, old, new } => {
+                let mut sources = std::mem::take(&mut self.old);
+                sources.retain(|(node, _)| old.contains(&node.node));
+                let exported =
+                    in_parallel(THREADS, sources, |old| export(protocol, deployment, &plan, &old))?;
+                let (own, foreign) = exported
+                    .into_iter()
+                    .flat_map(|(chunks, _)| chunks)
+                    .partition(|c| new.contains(&c.target));
+                self.chunks = own;
+                return Ok((report, foreign));
+            }
+            Step::Import { plan, old, new } => report = self.import(&plan, old, new)?,
+            other => self.advance(other).map_err(|error| match error.downcast() {
+                Ok(known) => *known,
+                Err(error) => unwritten(self.data_dir.display())(error),
+            })?,
+        }
+        Ok((report, Vec::new()))
+    }
+
+    fn lock(&mut self) -> Result<()> {
+        if self.lock.is_none() {
+            let opened = fs::create_dir_all(&self.data_dir).and_then(|()| File::open(&self.data_dir));
+            let (folder, began) = (opened.map_err(unwritten(self.data_dir.display()))?, Instant::now());
+            // Not every file system can lock a directory.
+            while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+                if began.elapsed() > LOCK_TIMEOUT {
+                    return refused(format!(
+                        "another `anabranch rescale` is running in {}",
+                        self.data_dir.display()
+                    ));
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            self.lock = Some(folder);
+        }
+        Ok(())
+    }
+
+    fn target(&self, node: &str) -> Target<'a> {
+        let seat = self.deployment.find_seat(node).expect("the plan names nodes of the new deployment");
+        Target { protocol: self.protocol, deployment: self.deployment, seat }
+    }
+
+    fn state(&self) -> Result<Report> {
+        let (journal, marker) = (Journal::read(&self.data_dir)?, self.data_dir.join(RESCALING));
+        if marker.exists() && journal.as_ref().is_none_or(|journal| journal.phase >= Phase::Released) {
+            return Err(RescaleError::Leftover(marker));
+        }
+        let installed =
+            journal.iter().filter(|journal| journal.phase >= Phase::Switched && !journal.is_undoing);
+        let started = installed.into_iter().find_map(|journal| {
+            let has_started = |node: &&String| {
+                log::incarnation(&mut Unlocked(self.data_dir.join(node))) > journal.incarnation
+            };
+            journal.new.iter().find(has_started).cloned()
+        });
+        Ok(Report { journal, started, ..Report::default() })
+    }
+
+    fn import(&mut self, plan: &Plan, mut old: Vec<String>, new: Vec<String>) -> Result<Report> {
+        let directories = Directories { deployment: self.deployment, data_dir: &self.data_dir };
+        let (mut report, mut chunks) = (Report::default(), by_target(std::mem::take(&mut self.chunks)));
+        for (node, chunks) in &chunks {
+            let role = &self.deployment.roles[usize::from(self.target(node).seat.role)].name;
+            *report.moved.entry(role.clone()).or_default() +=
+                chunks.iter().map(|chunk| chunk.moved).sum::<usize>();
+        }
+        let Some(mut journal) = Journal::read(&self.data_dir)? else {
+            return refused("the journal is gone".into());
+        };
+        journal.enter(Phase::Frozen, &self.data_dir)?;
+        remove(&directories.staged("")).map_err(unwritten(self.data_dir.display()))?;
+        // A node that has left gets no data directory, and is listed so that it must be replaced before it rejoins.
+        let members = Vec::from_iter(new.iter().filter(|node| plan.targets.contains_key(*node)).cloned());
+        let work = members.iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
+        let written = in_parallel(THREADS, work, |(node, chunks): (&String, Vec<Chunk>)| {
+            let target = self.target(node);
+            let image = target.assemble(chunks)?;
+            target.write(&image, &directories.staged(node), plan.incarnation, plan.targets[node])?;
+            Ok((node.clone(), image.rows))
+        });
+        report.rows = written?.into_iter().collect();
+
+        let is_in_the_way = |node: &&String| !old.contains(node) && self.data_dir.join(node).exists();
+        old.extend(Vec::from_iter(new.iter().filter(is_in_the_way).cloned()));
+        let is_durable = |role: u16| !Catalog::of(self.protocol, role).is_empty();
+        let firsts = positions(self.deployment)
+            .filter(|seat| seat.instance + seat.partition == 0 && is_durable(seat.role));
+        journal.listed =
+            firsts.map(|seat| store::size_line(&self.deployment.roles[usize::from(seat.role)])).collect();
+        journal.listed.extend(new.iter().map(|node| format!("{node} {}", plan.incarnation)));
+        (journal.old, journal.new) = (old, members);
+        (journal.incarnation, journal.membership) = (plan.incarnation, plan.membership.clone());
+        journal.enter(Phase::Imported, &self.data_dir)?;
+        Ok(report)
+    }
+
+    /// Carries out a step that only moves the journal and the directories on. A step that is already done does nothing.
+    fn advance(&self, step: Step) -> std::result::Result<(), Box<dyn std::error::Error>> {
+        let (data_dir, marker) = (&*self.data_dir, self.data_dir.join(RESCALING));
+        let directories = Directories { deployment: self.deployment, data_dir };
+        let set_frozen = |is_frozen: bool| {
+            if is_frozen { fs::create_dir_all(&marker) } else { remove(&marker) }
+                .and_then(|()| sync(data_dir))
+        };
+        if let Step::Freeze(id) = step {
+            Journal::new(id).enter(Phase::Frozen, data_dir)?;
+            return Ok(set_frozen(true)?);
+        }
+        let Some(mut journal) = Journal::read(data_dir)? else { return Ok(()) };
+        match step {
+            Step::Switch => {
+                if journal.phase == Phase::Imported {
+                    directories.make_room()?;
+                    journal.enter(Phase::Retiring, data_dir)?;
+                }
+                if journal.phase == Phase::Retiring {
+                    directories.retire(&journal)?;
+                    journal.enter(Phase::Installing, data_dir)?;
+                }
+                if journal.phase == Phase::Installing {
+                    directories.install(&journal)?;
+                    journal.enter(Phase::Switched, data_dir)?;
+                }
+            }
+            Step::Release if journal.phase == Phase::Switched => {
+                set_frozen(false)?;
+                journal.enter(Phase::Released, data_dir)?;
+            }
+            Step::Finish => journal.enter(Phase::Finished, data_dir)?,
+            Step::Refreeze => {
+                journal.enter(journal.phase.min(Phase::Switched), data_dir)?;
+                set_frozen(true)?;
+            }
+            Step::BeginUndo => {
+                journal.is_undoing = true;
+                // Whatever was staged is obsolete once the old nodes run again.
+                journal.enter(
+                    if journal.phase == Phase::Imported { Phase::Frozen } else { journal.phase },
+                    data_dir,
+                )?;
+            }
+            Step::Restore => {
+                if journal.phase >= Phase::Installing {
+                    directories.uninstall(&journal)?;
+                    journal.enter(Phase::Retiring, data_dir)?;
+                }
+                if journal.phase == Phase::Retiring {
+                    directories.restore(&journal)?;
+                    journal.enter(Phase::Frozen, data_dir)?;
+                }
+            }
+            Step::Thaw => set_frozen(false)?,
+            Step::Forget => Journal::remove(data_dir)?,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn by_target(chunks: Vec<Chunk>) -> BTreeMap<String, Vec<Chunk>> {
+    let mut grouped: BTreeMap<String, Vec<Chunk>> = BTreeMap::new();
+    chunks.into_iter().for_each(|chunk| grouped.entry(chunk.target.clone()).or_default().push(chunk));
+    grouped
+}

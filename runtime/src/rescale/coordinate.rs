@@ -1,0 +1,361 @@
+//! The coordinator: takes all hosts through the steps of a rescale, or back.
+//!
+//! It stores nothing. Each run derives from the hosts' journals where an interrupted run has ended. Until one host
+//! moves its old directories, a run starts from the beginning. From then on it only completes the switch.
+
+use super::agent::{Agent, Report, Step};
+use super::error::{RescaleError, Result, refused};
+use super::export::Chunk;
+use super::in_parallel;
+use super::journal::{Journal, Phase};
+use super::link::Link;
+use super::members::Members;
+use super::plan::{Plan, Planner};
+use super::read::OldNode;
+use crate::deploy::Deployment;
+use anabranch_core::node::Protocol;
+use anabranch_core::session::hello::layout_hash;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+/// The processes of a deployment. Each method may be called again after an interruption.
+pub trait Service {
+    /// Reports that a step begins.
+    fn announce(&self, _step: &str) {}
+    /// Whether nodes may be running, so that they have to drain.
+    fn is_running(&self) -> bool;
+    /// Stops all old nodes, and waits until they have exited.
+    fn stop_old(&self) -> std::result::Result<(), String>;
+    /// Starts the old nodes that are not running.
+    fn start_old(&self) -> std::result::Result<(), String>;
+    /// Stops any new nodes.
+    fn stop_new(&self) -> std::result::Result<(), String>;
+    /// Starts the new nodes, and waits until they are ready.
+    fn start_new(&self) -> std::result::Result<(), String>;
+}
+
+/// A deployment whose nodes the user stops and starts.
+pub struct Stopped;
+
+impl Service for Stopped {
+    fn is_running(&self) -> bool {
+        false
+    }
+    fn stop_old(&self) -> std::result::Result<(), String> {
+        Ok(())
+    }
+    fn start_old(&self) -> std::result::Result<(), String> {
+        Ok(())
+    }
+    fn stop_new(&self) -> std::result::Result<(), String> {
+        Ok(())
+    }
+    fn start_new(&self) -> std::result::Result<(), String> {
+        Ok(())
+    }
+}
+
+/// One `data_dir`, with the new nodes that will use it.
+pub struct Host<'a> {
+    new: Vec<String>,
+    agent: Access<'a>,
+}
+
+enum Access<'a> {
+    Local(Mutex<Agent<'a>>),
+    Remote(Arc<Mutex<Link>>, Option<PathBuf>),
+}
+
+impl<'a> Host<'a> {
+    /// A `data_dir` on this machine, for the nodes `new`, or for all nodes.
+    pub fn local(
+        protocol: &'a dyn Protocol,
+        deployment: &'a Deployment,
+        data_dir: &Path,
+        new: Option<Vec<String>>,
+    ) -> Self {
+        let agent = Access::Local(Mutex::new(Agent::new(protocol, deployment, data_dir)));
+        Host { new: new.unwrap_or_else(|| deployment.node_names()), agent }
+    }
+
+    /// A `data_dir` of the process at the other end of `link`. `None` is the one in its deployment file.
+    pub fn remote(link: Arc<Mutex<Link>>, data_dir: Option<PathBuf>, new: Vec<String>) -> Self {
+        Host { new, agent: Access::Remote(link, data_dir) }
+    }
+
+    fn run(&self, step: Step, chunks: Vec<Chunk>) -> Result<(Report, Vec<Chunk>)> {
+        match &self.agent {
+            Access::Local(agent) => agent.lock().expect("a panic ends the rescale").run(step, chunks),
+            Access::Remote(link, data_dir) => {
+                link.lock().expect("a panic ends the rescale").run(data_dir, step, chunks)
+            }
+        }
+    }
+}
+
+/// What a conversion did.
+#[derive(Debug, Default)]
+pub struct Converted {
+    /// The number of rows, by new node and table.
+    pub rows: BTreeMap<String, BTreeMap<String, usize>>,
+    /// The number of rows that changed their partition, by new role.
+    pub moved: BTreeMap<String, usize>,
+}
+
+/// The old deployment as the hosts have read it, and the plan for it.
+struct Survey {
+    plan: Plan,
+    /// By host: all its old data directories, and those whose rows count.
+    found: Vec<Vec<String>>,
+    sources: Vec<Vec<String>>,
+}
+
+/// A rescale to the program `protocol`, with the layout of `deployment`.
+pub struct Rescaling<'a> {
+    protocol: &'a dyn Protocol,
+    deployment: &'a Deployment,
+    from: String,
+    hosts: Vec<Host<'a>>,
+    rerouted: Vec<String>,
+}
+
+impl<'a> Rescaling<'a> {
+    /// `from` is the name of the old protocol. `hosts` include those that have only old nodes.
+    pub fn new(
+        protocol: &'a dyn Protocol,
+        deployment: &'a Deployment,
+        from: &str,
+        hosts: Vec<Host<'a>>,
+    ) -> Self {
+        Rescaling { protocol, deployment, from: from.into(), hosts, rerouted: Vec::new() }
+    }
+
+    /// Routes the rows of these roles again, even if the same rescale has finished before or there is no data.
+    pub fn reroute(&mut self, roles: Vec<String>) {
+        self.rerouted = roles;
+    }
+
+    fn id(&self) -> String {
+        let (protocol, layout) = (self.protocol, layout_hash(&self.deployment.layout()));
+        format!("{} to {} {:016x} {layout:016x}", self.from, protocol.name(), protocol.fingerprint())
+    }
+
+    /// Runs a step on all hosts at once.
+    fn each(&self, step: impl Fn(usize) -> Step + Sync) -> Result<Vec<Report>> {
+        let hosts = Vec::from_iter(self.hosts.iter().enumerate());
+        in_parallel(usize::MAX, hosts, |(index, host)| Ok(host.run(step(index), Vec::new())?.0))
+    }
+
+    /// The hosts' journals of this rescale, and a new node that has started. Fails if another rescale is unfinished.
+    fn journals(&self) -> Result<(Vec<Option<Journal>>, Option<String>)> {
+        let (id, mut journals, mut started) = (self.id(), Vec::new(), None);
+        for report in self.each(|_| Step::State)? {
+            if let Some(other) =
+                report.journal.as_ref().filter(|other| other.id != id && other.phase < Phase::Released)
+            {
+                return refused(format!(
+                    "another rescale ({}) was interrupted\n  help: run its command again, or with `--undo`",
+                    other.id
+                ));
+            }
+            let journal = report.journal.filter(|journal| journal.id == id);
+            started = started.or(report.started.filter(|_| journal.is_some()));
+            journals.push(journal);
+        }
+        Ok((journals, started))
+    }
+
+    /// Checks that the data can be converted, without changing anything. Returns warnings.
+    pub fn check(&self) -> Result<Vec<String>> {
+        self.dry_run().map(|(_, warnings)| warnings)
+    }
+
+    fn dry_run(&self) -> Result<(Survey, Vec<String>)> {
+        let survey = self.survey(false)?;
+        let reports = self.each(|host| Step::Check(survey.plan.clone(), survey.sources[host].clone()))?;
+        let warnings =
+            reports.into_iter().flat_map(|report| report.warnings).chain(survey.plan.warnings.clone());
+        let warnings = BTreeSet::from_iter(warnings).into_iter().collect();
+        Ok((survey, warnings))
+    }
+
+    /// Rescales, or completes an interrupted run. Returns `None` if an earlier run has converted the data.
+    pub fn run(&self, service: &dyn Service) -> Result<Option<Converted>> {
+        let (mut journals, _) = self.journals()?;
+        if journals.iter().flatten().any(|journal| journal.is_undoing) {
+            self.undo(service)?;
+            journals = self.journals()?.0;
+        }
+        let phases =
+            Vec::from_iter(journals.iter().map(|journal| journal.as_ref().map(|journal| journal.phase)));
+        let is_switching =
+            phases.iter().flatten().any(|phase| (Phase::Retiring..Phase::Finished).contains(phase));
+        let is_finished =
+            self.rerouted.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Finished));
+        let mut converted = None;
+        if is_switching && phases.iter().any(|phase| *phase < Some(Phase::Imported)) {
+            return refused(
+                "some hosts have switched, and another has lost its journal\n  help: restore its `data_dir`, or undo the \
+                 rescale with `--undo`"
+                    .into(),
+            );
+        } else if !is_switching && !is_finished {
+            service.announce("checking");
+            let (survey, warnings) = self.dry_run()?;
+            warnings.iter().for_each(|warning| service.announce(&format!("warning: {warning}")));
+            converted =
+                Some(self.convert(service, &survey).map_err(|error| self.after_undoing(error, service))?);
+        }
+        service.announce("switching");
+        self.each(|_| Step::Switch)?;
+        service.announce("releasing");
+        self.each(|_| Step::Release)?;
+        service.announce("starting");
+        service.start_new().map_err(failed)?;
+        self.each(|_| Step::Finish)?;
+        Ok(converted)
+    }
+
+    /// Stops the nodes, and stages the new data directories.
+    fn convert(&self, service: &dyn Service, running: &Survey) -> Result<Converted> {
+        service.announce("draining");
+        self.each(|_| Step::Freeze(self.id()))?;
+        if service.is_running() && !running.plan.drained.is_empty() {
+            let tables =
+                |node: &String| (node.clone(), running.plan.drained.get(node).cloned().unwrap_or_default());
+            // A host that is idle at first may get more messages from one that is not.
+            for _ in 0..2 {
+                self.each(|host| Step::Drain(running.sources[host].iter().map(tables).collect()))?;
+            }
+        }
+        service.announce("stopping");
+        service.stop_old().map_err(failed)?;
+        service.announce("exporting");
+        let Survey { plan, found, sources } = self.survey(true)?;
+        let hosts = Vec::from_iter(self.hosts.iter().zip(sources));
+        let exported = in_parallel(usize::MAX, hosts, |(host, old)| {
+            host.run(Step::Export { plan: plan.clone(), old, new: host.new.clone() }, Vec::new())
+        })?;
+        service.announce("importing");
+        let mut chunks = Vec::from_iter(exported.into_iter().flat_map(|(_, chunks)| chunks));
+        let mut share =
+            |host: &Host<'_>| Vec::from_iter(chunks.extract_if(.., |chunk| host.new.contains(&chunk.target)));
+        let hosts = Vec::from_iter(self.hosts.iter().zip(found).map(|(host, old)| (host, old, share(host))));
+        if let Some(chunk) = chunks.first() {
+            return refused(format!("{} is on no host", chunk.target));
+        }
+        let imported = in_parallel(usize::MAX, hosts, |(host, old, chunks)| {
+            host.run(Step::Import { plan: plan.clone(), old, new: host.new.clone() }, chunks)
+        })?;
+        let mut converted = Converted::default();
+        for (report, _) in imported {
+            converted.rows.extend(report.rows);
+            report
+                .moved
+                .into_iter()
+                .for_each(|(role, moved)| *converted.moved.entry(role).or_default() += moved);
+        }
+        Ok(converted)
+    }
+
+    /// Has the hosts read their data directories, and makes the plan.
+    fn survey(&self, is_stopped: bool) -> Result<Survey> {
+        let inventories =
+            Vec::from_iter(self.each(|_| Step::List(self.from.clone()))?.into_iter().map(|r| r.inventory));
+        let members = Members::merge(inventories.iter().flat_map(|inventory| &inventory.membership));
+        let mut found = Vec::from_iter(inventories.into_iter().map(|inventory| inventory.nodes));
+        if self.deployment.storage.is_some() {
+            // Several hosts may have a copy of the same state, and only one may open it.
+            let mut seen = BTreeSet::new();
+            found.iter_mut().for_each(|nodes| nodes.retain(|node| seen.insert(node.clone())));
+        }
+        if found.iter().all(Vec::is_empty) && self.rerouted.is_empty() {
+            return refused(format!(
+                "the deployment `{}` of `{}` has no data directory\n  help: check its `name`, `installation` and \
+                 `data_dir`, and the `--target`; without data, just deploy the new file",
+                self.deployment.name, self.from
+            ));
+        }
+        let reports = self.each(|host| {
+            let nodes = found[host].iter().filter(|node| !members.has_left(node)).cloned().collect();
+            Step::Read { from: self.from.clone(), nodes, is_stopped }
+        })?;
+        let placed = reports
+            .into_iter()
+            .enumerate()
+            .flat_map(|(host, report)| report.nodes.into_iter().map(move |node| OldNode { host, ..node }));
+        let nodes = Vec::from_iter(placed);
+        let (protocol, deployment, from, rerouted) =
+            (self.protocol, self.deployment, &*self.from, &*self.rerouted);
+        let plan =
+            Planner { protocol, deployment, from, rerouted, members: &members, nodes: &nodes, is_stopped }
+                .plan()?;
+        let mut sources = vec![Vec::new(); self.hosts.len()];
+        let is_latest = |node: &&OldNode| {
+            nodes.iter().all(|other| other.node != node.node || other.incarnation <= node.incarnation)
+        };
+        nodes.iter().filter(is_latest).for_each(|node| sources[node.host].push(node.node.clone()));
+        Ok(Survey { plan, found, sources })
+    }
+
+    /// Undoes a conversion that has failed, and returns the error to report.
+    fn after_undoing(&self, error: RescaleError, service: &dyn Service) -> RescaleError {
+        match self.undo(service) {
+            Ok(()) => error,
+            Err(other) => RescaleError::Write(
+                error.to_string(),
+                format!(
+                    "\nthe old nodes cannot serve yet: {other}\n  help: run this command again, or with `--undo`"
+                ),
+            ),
+        }
+    }
+
+    /// Returns to the old data directories and nodes. Fails if a new node has started.
+    pub fn undo(&self, service: &dyn Service) -> Result<()> {
+        let (journals, mut started) = self.journals()?;
+        if journals.iter().all(Option::is_none) {
+            return refused("these files name no rescale that could be undone".into());
+        }
+        // A host that the rescale has not reached may have the journal of an earlier, equal one.
+        let is_early =
+            journals.iter().flatten().any(|journal| journal.phase < Phase::Imported && !journal.is_undoing)
+                || journals.iter().flatten().all(|journal| journal.phase != Phase::Finished);
+        let is_ours =
+            |host: usize| journals[host].as_ref().is_some_and(|own| own.phase < Phase::Finished || !is_early);
+        let each = |step: fn() -> Step| self.each(|host| if is_ours(host) { step() } else { Step::State });
+        started = started.filter(|_| {
+            !is_early || journals.iter().flatten().all(|journal| journal.phase >= Phase::Switched)
+        });
+        if started.is_none()
+            && (0..journals.len()).any(|host| {
+                is_ours(host) && journals[host].as_ref().is_some_and(|own| own.phase >= Phase::Switched)
+            })
+        {
+            each(|| Step::Refreeze)?;
+            service.stop_new().map_err(failed)?;
+            started = self.journals()?.1;
+            if started.is_some() {
+                self.each(|_| Step::Release)?;
+                service.start_new().map_err(failed)?;
+            }
+        }
+        if let Some(node) = started {
+            return refused(format!(
+                "{node} has started with the new data, so the old data is outdated\n  \
+                 help: complete the rescale by running it without `--undo`, and then rescale back"
+            ));
+        }
+        service.announce("undoing");
+        each(|| Step::BeginUndo)?;
+        each(|| Step::Restore)?;
+        each(|| Step::Thaw)?;
+        service.start_old().map_err(failed)?;
+        each(|| Step::Forget).map(drop)
+    }
+}
+
+fn failed(why: String) -> RescaleError {
+    RescaleError::Write("the nodes".into(), why)
+}

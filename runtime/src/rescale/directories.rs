@@ -1,0 +1,247 @@
+//! Exchanges the old data directories of one host for the new ones, and back.
+//!
+//! A plain directory is renamed. One that is a link, a mount point or in the log service stays in place, and its files
+//! are copied. Each operation can be repeated after a crash, as long as the journal has not moved on.
+
+use super::BEFORE;
+use super::journal::Journal;
+use crate::deploy::Deployment;
+use crate::storage::{self, FsDisk, LOCK, write_atomically};
+use crate::store::{self, Nodes, RESCALING, SUPERSEDED};
+use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch_core::session::directory::Directory;
+use std::error::Error;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// The most bytes that are copied between two fsyncs. The log service holds unsynced writes in memory.
+const BLOCK: usize = 1 << 20;
+
+pub(super) struct Directories<'a> {
+    pub deployment: &'a Deployment,
+    pub data_dir: &'a Path,
+}
+
+impl Directories<'_> {
+    /// Where a new data directory is written first.
+    pub fn staged(&self, node: &str) -> PathBuf {
+        self.data_dir.join(RESCALING).join("new").join(node)
+    }
+
+    fn before(&self) -> PathBuf {
+        self.data_dir.join(BEFORE)
+    }
+
+    /// Opens and locks a node's data directory.
+    pub fn open(&self, node: &str) -> std::result::Result<Box<dyn Disk>, DiskError> {
+        self.open_as(node, &self.data_dir.join(node))
+    }
+
+    /// Opens the copy of a data directory that stays in place.
+    fn open_retired(&self, node: &str) -> std::result::Result<Box<dyn Disk>, DiskError> {
+        self.open_as(&format!("{node}.{BEFORE}"), &self.before().join(node))
+    }
+
+    fn open_as(&self, name: &str, folder: &Path) -> std::result::Result<Box<dyn Disk>, DiskError> {
+        match &self.deployment.storage {
+            None => storage::open_disk(folder),
+            Some(logs) => storage::open_in_log(logs, &format!("{}/{name}", self.deployment.name), folder),
+        }
+    }
+
+    fn stays_in_place(&self, node: &str) -> bool {
+        let device = fs::metadata(self.data_dir).map(|data| data.dev()).ok();
+        let found = self.data_dir.join(node).symlink_metadata();
+        self.deployment.storage.is_some() || found.is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
+    }
+
+    /// Renames the directory of an earlier rescale, so that [`BEFORE`] holds only the old directories of this one.
+    pub fn make_room(&self) -> Result<()> {
+        if self.before().exists() {
+            let free =
+                (1..).map(|n| self.before().with_extension(n.to_string())).find(|older| !older.exists());
+            fs::rename(self.before(), free.expect("numbers do not end"))?;
+        }
+        Ok(sync(self.data_dir)?)
+    }
+
+    /// Moves or copies the old data directories aside, with the node list and the membership files.
+    pub fn retire(&self, journal: &Journal) -> Result<()> {
+        fs::create_dir_all(self.before())?;
+        write_atomically(&self.before().join("nodes"), Nodes::of(self.data_dir)?.text())?;
+        move_membership(self.data_dir, &self.before())?;
+        for node in &journal.old {
+            if self.stays_in_place(node) {
+                replace_files(&mut self.open(node)?, &mut self.open_retired(node)?)?;
+            } else if self.data_dir.join(node).exists() {
+                fs::rename(self.data_dir.join(node), self.before().join(node))?;
+            }
+        }
+        self.sync_both()
+    }
+
+    /// Puts the staged data directories in place.
+    pub fn install(&self, journal: &Journal) -> Result<()> {
+        for node in journal.old.iter().filter(|node| !journal.new.contains(node) && self.stays_in_place(node))
+        {
+            clear(&mut self.open(node)?)?;
+        }
+        let membership: Directory = journal.membership.parse()?;
+        let deployment = Deployment { data_dir: self.data_dir.into(), ..self.deployment.clone() };
+        for node in &journal.new {
+            let (staged, folder) = (self.staged(node), self.data_dir.join(node));
+            if self.stays_in_place(node) {
+                if self.deployment.storage.is_some() {
+                    File::create(store::copy_mark(&folder))?;
+                }
+                let mut staged: Box<dyn Disk> = Box::new(FsDisk::open(&staged)?);
+                replace_files(&mut staged, &mut self.open(node)?)?;
+            } else if staged.exists() {
+                fs::rename(staged, folder)?;
+            }
+            let file = deployment.find_seat(node).and_then(|seat| deployment.directory_file(seat));
+            file.filter(|_| !membership.is_empty()).map_or(Ok(()), |file| file.keep(&membership))?;
+        }
+        if !journal.listed.is_empty() {
+            Nodes::of(self.data_dir)?.add(&journal.listed.join("\n"), 0)?;
+        }
+        self.sync_both()
+    }
+
+    /// Reverses [`Directories::install`].
+    pub fn uninstall(&self, journal: &Journal) -> Result<()> {
+        for node in &journal.new {
+            match self.stays_in_place(node) {
+                true => clear(&mut self.open(node)?)?,
+                false => remove(&self.data_dir.join(node))?,
+            }
+            remove(&self.data_dir.join(format!("{node}.directory")))?;
+        }
+        for node in journal.old.iter().filter(|node| self.stays_in_place(node)) {
+            replace_files(&mut self.open_retired(node)?, &mut self.open(node)?)?;
+        }
+        write_atomically(&self.data_dir.join("nodes"), Nodes::of(&self.before())?.text())?;
+        self.sync_both()
+    }
+
+    /// Reverses [`Directories::retire`].
+    pub fn restore(&self, journal: &Journal) -> Result<()> {
+        if !self.before().exists() {
+            return Ok(());
+        }
+        for node in
+            journal.old.iter().filter(|node| !self.stays_in_place(node) && self.before().join(node).exists())
+        {
+            fs::rename(self.before().join(node), self.data_dir.join(node))?;
+        }
+        move_membership(&self.before(), self.data_dir)?;
+        self.sync_both()?;
+        Ok(remove(&self.before())?)
+    }
+
+    fn sync_both(&self) -> Result<()> {
+        Ok(sync(&self.before()).and_then(|()| sync(self.data_dir))?)
+    }
+}
+
+pub(super) fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+/// Removes a file or directory, if it exists.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn move_membership(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        if name.to_string_lossy().ends_with(".directory") {
+            fs::rename(from.join(&name), to.join(&name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes all files but a marker, with which no node starts. An empty directory would look like a first start.
+fn clear(disk: &mut Box<dyn Disk>) -> Result<()> {
+    storage::write_note(disk, SUPERSEDED, "`anabranch rescale`")?;
+    for name in disk.list()?.iter().filter(|name| ![SUPERSEDED, LOCK].contains(&name.as_str())) {
+        disk.remove(name)?;
+    }
+    Ok(disk.sync_dir()?)
+}
+
+/// Gives `to` the files of `from`.
+fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()> {
+    clear(to)?;
+    let mut names = from.list()?;
+    names.retain(|name| name != LOCK && !name.ends_with(".tmp"));
+    for name in &names {
+        to.create(name)?;
+        for (index, block) in from.read(name)?.chunks(BLOCK).enumerate() {
+            to.write(name, (index * BLOCK) as u64, block)?;
+            to.sync(name)?;
+        }
+    }
+    to.sync_dir()?;
+    if !names.iter().any(|name| name == SUPERSEDED) {
+        to.remove(SUPERSEDED)?;
+    }
+    Ok(to.sync_dir()?)
+}
+
+/// A read-only view of a data directory that a running node may hold.
+pub(super) struct Unlocked(pub PathBuf);
+
+impl Unlocked {
+    fn refuse<T>(&self, op: &'static str) -> std::result::Result<T, DiskError> {
+        let kind = DiskErrorKind::Other("it is only being read".into());
+        Err(DiskError { op, name: self.0.display().to_string(), kind })
+    }
+}
+
+impl Disk for Unlocked {
+    fn list(&mut self) -> std::result::Result<Vec<String>, DiskError> {
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        let names =
+            fs::read_dir(&self.0).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
+        let mut names = names.map_err(|error| storage::fault("list", "the data directory", &error))?;
+        names.sort();
+        Ok(names)
+    }
+    fn read(&mut self, name: &str) -> std::result::Result<Vec<u8>, DiskError> {
+        fs::read(self.0.join(name)).map_err(|error| storage::fault("read", name, &error))
+    }
+    fn create(&mut self, _: &str) -> std::result::Result<(), DiskError> {
+        self.refuse("create a file in")
+    }
+    fn write(&mut self, _: &str, _: u64, _: &[u8]) -> std::result::Result<(), DiskError> {
+        self.refuse("write to")
+    }
+    fn sync(&mut self, _: &str) -> std::result::Result<(), DiskError> {
+        self.refuse("sync")
+    }
+    fn rename(&mut self, _: &str, _: &str) -> std::result::Result<(), DiskError> {
+        self.refuse("rename a file in")
+    }
+    fn remove(&mut self, _: &str) -> std::result::Result<(), DiskError> {
+        self.refuse("remove a file from")
+    }
+    fn sync_dir(&mut self) -> std::result::Result<(), DiskError> {
+        self.refuse("sync")
+    }
+    fn beside(&self) -> std::result::Result<Box<dyn Disk>, DiskError> {
+        Ok(Box::new(Unlocked(self.0.clone())))
+    }
+    fn nonce(&mut self) -> u64 {
+        0
+    }
+}

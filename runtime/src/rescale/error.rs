@@ -1,0 +1,94 @@
+//! The errors of rescaling.
+
+use crate::store::StoreError;
+use anabranch_core::log::RebuildError;
+use std::fmt;
+use std::path::PathBuf;
+
+/// Why rescaling failed.
+#[derive(Debug)]
+pub enum RescaleError {
+    /// The deployment or the role does not allow rescaling. Has one message per problem.
+    Impossible(Vec<String>),
+    /// A table has rows, but declares no routing.
+    Unrouted {
+        /// The table.
+        table: String,
+        /// A node that has rows.
+        node: String,
+        /// The number of rows.
+        rows: usize,
+    },
+    /// Partitions disagree about a table that is `routed to all`, or about the row for a key.
+    Disagree {
+        /// The table.
+        table: String,
+        /// The instance that the partitions belong to.
+        instance: String,
+    },
+    /// A node has `logged` messages in flight, which are not yet acknowledged.
+    UnderWay {
+        /// The message's name.
+        message: String,
+        /// The sender.
+        node: String,
+    },
+    /// A rescaling by an earlier release was interrupted.
+    Leftover(PathBuf),
+    /// A node's data directory cannot be opened: the node is running, or the directory is damaged.
+    Open(String, Box<StoreError>),
+    /// A node's WAL does not match this program.
+    Rebuild(String, RebuildError),
+    /// A directory cannot be written, or its host cannot be reached.
+    Write(String, String),
+}
+
+impl fmt::Display for RescaleError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RescaleError::Impossible(problems) => f.write_str(&problems.join("\n")),
+            RescaleError::Unrouted { table, node, rows } => write!(
+                f,
+                "`{table}` does not say which partition its rows belong to, and {node} has {rows} of them\n  help: \
+                 declare it `routed by` columns of its key, or `routed to all` if every partition has the same rows"
+            ),
+            RescaleError::Disagree { table, instance } => write!(
+                f,
+                "the partitions of {instance} disagree about `{table}`\n  \
+                 help: let the nodes become idle before you stop them"
+            ),
+            RescaleError::UnderWay { message, node } => write!(
+                f,
+                "{node} has `{message}` messages that are still in flight\n  \
+                 help: let all nodes run without clients until they are idle, and stop them gracefully"
+            ),
+            RescaleError::Leftover(path) => write!(
+                f,
+                "{} exists: an earlier rescaling was interrupted\n  \
+                 help: `before-rescaling` holds the original data directories, `rescaling` the new ones; \
+                 move both away",
+                path.display()
+            ),
+            RescaleError::Open(node, error) if matches!(&**error, StoreError::Open(why) if matches!(**why, anabranch_core::log::OpenError::Disk(_))) =>
+            {
+                write!(f, "{node}: {error}\n  help: all nodes must be stopped")
+            }
+            RescaleError::Open(node, error) => write!(f, "{node}: {error}"),
+            RescaleError::Rebuild(node, error) => write!(f, "{node}: {error}"),
+            RescaleError::Write(node, error) => write!(f, "{node}: {error}"),
+        }
+    }
+}
+impl std::error::Error for RescaleError {}
+
+pub(super) type Result<T> = std::result::Result<T, RescaleError>;
+
+/// The error for a conversion that is refused.
+pub(super) fn refused<T>(problem: String) -> Result<T> {
+    Err(RescaleError::Impossible(vec![problem]))
+}
+
+/// Converts the error of a write to `place`.
+pub(super) fn unwritten<E: fmt::Display>(place: impl fmt::Display) -> impl Fn(E) -> RescaleError {
+    move |error| RescaleError::Write(place.to_string(), error.to_string())
+}

@@ -1,0 +1,218 @@
+//! Import: assembles a new node's snapshot from the chunks of the old nodes, and writes its data directory.
+
+use super::error::{RescaleError, Result, refused, unwritten};
+use super::export::Chunk;
+use super::plan::Section;
+use super::relations::{InitialValues, empty_node};
+use crate::deploy::Deployment;
+use crate::storage::{FsDisk, write_note};
+use crate::store::{self, Program};
+use anabranch_core::code::{PUT, items, log, read_log};
+use anabranch_core::disk::Disk;
+use anabranch_core::log::{Log, LogOptions, claim};
+use anabranch_core::node::{LoggedInfo, NodePosition, Protocol, TableRouting, partition_of};
+use anabranch_core::value::Value;
+use anabranch_core::wire::{Reader, WireError};
+use std::collections::{BTreeMap, HashSet};
+use std::path::Path;
+
+/// A new node.
+pub(super) struct Target<'a> {
+    pub protocol: &'a dyn Protocol,
+    pub deployment: &'a Deployment,
+    pub seat: NodePosition,
+}
+
+/// The durable state of a new node.
+#[derive(Default)]
+pub(super) struct Image {
+    /// Whole WAL entries, which together are a snapshot.
+    pieces: Vec<Vec<u8>>,
+    /// The number of rows of each table.
+    pub rows: BTreeMap<String, usize>,
+}
+
+impl Target<'_> {
+    fn name(&self) -> String {
+        self.deployment.seat_name(self.seat)
+    }
+
+    fn unreadable(&self, error: WireError) -> RescaleError {
+        RescaleError::Rebuild(self.name(), error.into())
+    }
+
+    fn relation(&self, name: &str) -> LoggedInfo {
+        let found = self.protocol.logged().into_iter().find(|l| l.role == self.seat.role && l.name == name);
+        found.expect("the plan names relations of the new program")
+    }
+
+    pub fn assemble(&self, chunks: Vec<Chunk>) -> Result<Image> {
+        let mut sections: BTreeMap<Section, Vec<Chunk>> = BTreeMap::new();
+        chunks.into_iter().for_each(|chunk| sections.entry(chunk.section.clone()).or_default().push(chunk));
+        let mut image = Image::default();
+        for (section, chunks) in sections {
+            let (table, rows) = match section {
+                Section::Total(name, function) => {
+                    (name.clone(), Vec::from_iter(self.total(&name, &function, &chunks)?))
+                }
+                Section::ViewInput(copy) => self.view(copy, chunks)?,
+                stored => {
+                    if let Section::Table(name) = stored {
+                        self.check_keys(&name, &chunks)?;
+                        image.rows.insert(name, chunks.iter().map(|chunk| chunk.rows).sum());
+                    }
+                    image.pieces.extend(chunks.into_iter().map(|chunk| chunk.bytes));
+                    continue;
+                }
+            };
+            image.pieces.push(self.encode(&table, &rows)?);
+            image.rows.insert(table, rows.len());
+        }
+        image.pieces.retain(|piece| !piece.is_empty());
+        Ok(image)
+    }
+
+    /// Fails if two old partitions have a row with the same key. Recovery would keep only one of them.
+    fn check_keys(&self, table: &str, chunks: &[Chunk]) -> Result<()> {
+        if chunks.len() < 2 {
+            return Ok(());
+        }
+        let (relation, rows) = (self.relation(table), chunks.iter().map(|chunk| chunk.rows).sum());
+        let (key, rest) = relation.columns.split_at(relation.key);
+        let mut keys = HashSet::with_capacity(rows);
+        let mut add = |chunk| {
+            let mut input = Reader::new(chunk);
+            while !input.is_empty() {
+                read_log(&mut input)?;
+                let start = input.rest();
+                key.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
+                keys.insert(&start[..start.len() - input.rest().len()]);
+                rest.iter().try_for_each(|(_, schema)| schema.skip(&mut input))?;
+            }
+            Ok(())
+        };
+        chunks.iter().try_for_each(|chunk| add(&chunk.bytes[..])).map_err(|error| self.unreadable(error))?;
+        let instance =
+            format!("{}.{}", self.protocol.roles()[usize::from(self.seat.role)], self.seat.instance);
+        if keys.len() == rows {
+            Ok(())
+        } else {
+            Err(RescaleError::Disagree { table: table.into(), instance })
+        }
+    }
+
+    /// This partition's row of a variable, from the partial results of all old partitions.
+    fn total(&self, name: &str, function: &str, chunks: &[Chunk]) -> Result<Option<Value>> {
+        let (relation, role) = (self.relation(name), self.protocol.roles()[usize::from(self.seat.role)]);
+        let [(column, schema)] = &relation.columns[..] else {
+            return refused(format!("`{name}` was a total, and has several columns now"));
+        };
+        let initial = InitialValues::of(self.protocol, self.deployment, self.seat.instance)
+            .get(role, name, column)
+            .cloned();
+        let mut parts = Vec::new();
+        for chunk in chunks {
+            let mut input = Reader::new(&chunk.bytes);
+            let stored =
+                (chunk.rows > 0).then(|| read_log(&mut input).and_then(|_| schema.decode(&mut input)));
+            parts.extend(stored.transpose().map_err(|error| self.unreadable(error))?.or(initial.clone()));
+        }
+        let number = |value: Option<&Value>| if let Some(Value::Int(n)) = value { *n } else { 0 };
+        let is_divided =
+            self.protocol.totals().iter().any(|total| total.role == self.seat.role && total.name == name);
+        let partitions = self.deployment.roles[usize::from(self.seat.role)].partitions;
+        let value = match function {
+            "max" => parts.into_iter().max(),
+            "min" => parts.into_iter().min(),
+            _ if is_divided && self.seat.partition > 0 && partitions > 1 => None,
+            _ => {
+                let first = number(initial.as_ref());
+                let sum = parts
+                    .iter()
+                    .try_fold(first, |sum, part| sum.checked_add(number(Some(part)).checked_sub(first)?));
+                Some(Value::Int(sum.map_or_else(|| refused(format!("the sum `{name}` overflows")), Ok)?))
+            }
+        };
+        Ok(value.map(|value| Value::tuple([value])))
+    }
+
+    /// This partition's rows of a copied view. A node of the view's own role derives them from the stored rows.
+    fn view(&self, copy: usize, chunks: Vec<Chunk>) -> Result<(String, Vec<Value>)> {
+        let copy = &self.protocol.copies()[copy];
+        let mut undivided = self.deployment.clone();
+        undivided.roles.iter_mut().for_each(|role| role.partitions = 1);
+        let seat = NodePosition { role: copy.role, partition: 0, ..self.seat };
+        let mut node = empty_node(self.protocol, &undivided, seat);
+        // A view that no rule reads in full is stored only for tracing.
+        node.trace(true);
+        for chunk in chunks {
+            node.replay(&mut Reader::new(&chunk.bytes)).map_err(|error| self.unreadable(error))?;
+        }
+        node.without_log();
+        node.begin();
+        let Some(mut rows) = node.rows(copy.source) else {
+            return refused(format!(
+                "the copy of `{}` cannot be filled, because no node lists its rows",
+                copy.source
+            ));
+        };
+        let (table, partitions) =
+            (copy.source.replace('.', "_"), self.deployment.roles[usize::from(self.seat.role)].partitions);
+        let info =
+            self.protocol.tables().into_iter().find(|info| info.role == self.seat.role && info.name == table);
+        match info.map(|info| info.routing).filter(|_| partitions > 1 && !self.protocol.is_sharded()) {
+            Some(TableRouting::By(route)) => {
+                rows.retain(|row| {
+                    route(row).is_some_and(|by| partition_of(by, partitions) == self.seat.partition)
+                });
+            }
+            Some(TableRouting::Unsaid) if !rows.is_empty() => {
+                return Err(RescaleError::Unrouted { table, node: self.name(), rows: rows.len() });
+            }
+            _ => {}
+        }
+        Ok((table, rows))
+    }
+
+    fn encode(&self, table: &str, rows: &[Value]) -> Result<Vec<u8>> {
+        let (relation, mut out) = (self.relation(table), Vec::new());
+        for row in rows {
+            log(&mut out, relation.tag.into(), PUT);
+            let values = items(row, relation.columns.len());
+            let values = values
+                .map_or_else(|| refused(format!("`{table}` has other columns than its original")), Ok)?;
+            for ((column, schema), value) in relation.columns.iter().zip(values) {
+                schema
+                    .encode(value, &mut out)
+                    .or_else(|why| refused(format!("`{column}` of `{table}`: {why}")))?;
+            }
+        }
+        Ok(out)
+    }
+
+    /// Fails if a node of the new program could not recover from the image.
+    pub fn try_out(&self, image: Image) -> Result<()> {
+        let mut node = empty_node(self.protocol, self.deployment, self.seat);
+        node.restore(image.pieces.into_iter().collect()).map_err(|error| self.unreadable(error))
+    }
+
+    /// Writes a data directory with this image, whose next start exceeds `incarnation`.
+    pub fn write(&self, image: &Image, folder: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
+        let write = || -> std::result::Result<(), Box<dyn std::error::Error>> {
+            let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(folder)?);
+            let identity = store::identity(self.protocol, self.deployment, self.seat);
+            claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
+            write_note(&mut disk, store::VERSION, &store::version(self.protocol))?;
+            Program::of(self.protocol, self.seat.role).write(&mut disk)?;
+            let (_, mut log) =
+                Log::open(disk, &identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;
+            if !image.pieces.is_empty() {
+                let snapshot = log.begin_snapshot(0, 0);
+                snapshot.write(&mut log.beside()?, |put| image.pieces.iter().for_each(|piece| put(piece)))?;
+                log.end_snapshot(snapshot);
+            }
+            Ok(log.close()?)
+        };
+        write().map_err(unwritten(self.name()))
+    }
+}

@@ -1,0 +1,121 @@
+//! Runs agents in another process, over its standard input and output.
+//!
+//! A message is a line of JSON, followed by the bytes of its chunks. Both ends are the same program. The process exits
+//! when its input ends, after the step that it is in.
+
+use super::agent::{Agent, Report, Step};
+use super::error::{RescaleError, Result, unwritten};
+use super::export::Chunk;
+use crate::deploy::Deployment;
+use anabranch_core::node::Protocol;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::PathBuf;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+/// The first line of an agent's output. A login shell may print other lines before it.
+const GREETING: &str = "anabranch rescale agent";
+
+/// The result of a step. An error has its text, and says whether it is a refusal.
+type Outcome = std::result::Result<Report, (bool, String)>;
+
+/// The connection to a process that runs [`serve`].
+pub struct Link {
+    name: String,
+    child: Child,
+    output: BufReader<ChildStdout>,
+    is_greeted: bool,
+}
+
+impl Link {
+    /// Starts the process. `name` is for messages.
+    pub fn spawn(name: &str, command: &mut Command) -> Result<Link> {
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(unwritten(format!("{name}: {:?}", command.get_program())))?;
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        Ok(Link { name: name.into(), child, output, is_greeted: false })
+    }
+
+    /// Has the agent of a `data_dir` carry out a step. `None` is the `data_dir` of its deployment file.
+    pub(super) fn run(
+        &mut self,
+        data_dir: &Option<PathBuf>,
+        step: Step,
+        chunks: Vec<Chunk>,
+    ) -> Result<(Report, Vec<Chunk>)> {
+        let exchange = || {
+            let mut line = String::new();
+            while !self.is_greeted {
+                line.clear();
+                if self.output.read_line(&mut line)? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                self.is_greeted = line.trim_end().ends_with(GREETING);
+            }
+            send(self.child.stdin.as_mut().expect("it is piped"), &(data_dir, step), chunks)?;
+            receive::<Outcome>(&mut self.output)?.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
+        };
+        match exchange() {
+            Ok((Ok(report), chunks)) => Ok((report, chunks)),
+            Ok((Err((true, why)), _)) => Err(RescaleError::Impossible(vec![format!("{}: {why}", self.name)])),
+            Ok((Err((false, why)), _)) => Err(RescaleError::Write(self.name.clone(), why)),
+            Err(error) => {
+                Err(RescaleError::Write(self.name.clone(), format!("the connection has ended: {error}")))
+            }
+        }
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        // Closes the input, and waits until the agents have released their locks.
+        let _ = self.child.wait();
+    }
+}
+
+/// Carries out the steps on standard input, until that ends.
+pub fn serve(protocol: &dyn Protocol, deployment: &Deployment) -> io::Result<()> {
+    let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
+    writeln!(output, "{GREETING}")?;
+    let mut agents = BTreeMap::new();
+    while let Some(((data_dir, step), chunks)) = receive::<(Option<PathBuf>, Step)>(&mut input)? {
+        let data_dir = data_dir.unwrap_or_else(|| deployment.data_dir.clone());
+        let agent =
+            agents.entry(data_dir.clone()).or_insert_with(|| Agent::new(protocol, deployment, &data_dir));
+        let (outcome, chunks): (Outcome, _) = match agent.run(step, chunks) {
+            Ok((report, chunks)) => (Ok(report), chunks),
+            Err(error) => {
+                (Err((matches!(error, RescaleError::Impossible(_)), error.to_string())), Vec::new())
+            }
+        };
+        send(&mut output, &outcome, chunks)?;
+    }
+    Ok(())
+}
+
+fn send(to: &mut impl Write, value: &impl Serialize, chunks: Vec<Chunk>) -> io::Result<()> {
+    let described = Vec::from_iter(chunks.iter().map(|chunk| (chunk, chunk.bytes.len())));
+    let mut line = serde_json::to_vec(&(value, described))?;
+    line.push(b'\n');
+    to.write_all(&line)?;
+    chunks.into_iter().try_for_each(|chunk| to.write_all(&chunk.bytes))?;
+    to.flush()
+}
+
+/// The next message, or `None` at the end of the input.
+fn receive<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<Option<(T, Vec<Chunk>)>> {
+    let mut line = String::new();
+    if from.read_line(&mut line)? == 0 {
+        return Ok(None);
+    }
+    let (value, described): (T, Vec<(Chunk, usize)>) = serde_json::from_str(&line)?;
+    let mut chunks = Vec::new();
+    for (mut chunk, length) in described {
+        chunk.bytes = vec![0; length];
+        from.read_exact(&mut chunk.bytes)?;
+        chunks.push(chunk);
+    }
+    Ok(Some((value, chunks)))
+}

@@ -1,0 +1,170 @@
+//! Groups the old data directories by role, and checks that none is missing or outdated.
+
+use super::Planner;
+use crate::rescale::error::{RescaleError, Result, refused};
+use crate::rescale::read::OldNode;
+use crate::rescale::relations::Purpose;
+use crate::store::StoreError;
+use anabranch_core::log::Catalog;
+use anabranch_core::node::{Layout, NodePosition, RoleLayout};
+use anabranch_core::session::extent::Extent;
+use std::collections::{BTreeMap, BTreeSet};
+
+const GATHER: &str = "\n  help: rescale with `--target`, so that all hosts take part; a node that has lost its disk \
+                      must be replaced and started first. Nothing was changed";
+
+/// An old role with durable state.
+pub(super) struct OldRole<'a> {
+    pub name: &'a str,
+    /// The new role that it is, or is a part of.
+    pub family: Option<u16>,
+    pub partitions: u32,
+    /// Its members, ordered by instance and then by partition. Never empty.
+    pub nodes: Vec<&'a OldNode>,
+}
+
+impl OldNode {
+    pub(super) fn rows(&self, relation: &str) -> usize {
+        self.relations.get(relation).map_or(0, |relation| relation.rows)
+    }
+}
+
+impl OldRole<'_> {
+    pub fn shards(&self) -> u32 {
+        if self.nodes.iter().any(|node| node.program.is_sharded) { self.partitions } else { 1 }
+    }
+
+    /// The relations of any of its nodes, which may have run different versions.
+    pub fn relations(&self) -> impl Iterator<Item = (&str, &Purpose)> {
+        let all = self.nodes.iter().flat_map(|node| &node.relations);
+        BTreeMap::from_iter(all.map(|(name, relation)| (&**name, &relation.purpose))).into_iter()
+    }
+
+    pub fn has(&self, relation: &str) -> bool {
+        self.nodes.iter().any(|node| node.relations.contains_key(relation))
+    }
+
+    /// Whether a table is only a copy of a table or view of another part.
+    pub fn is_copy(&self, table: &str, roles: &[OldRole<'_>]) -> bool {
+        self.relations().any(|(_, purpose)| {
+            let Purpose::Receipts(channel) = purpose else { return false };
+            let outbox = format!("{channel}_kept");
+            let has_original = |other: &OldRole<'_>| {
+                other.has(table) || other.relations().any(|(name, _)| name.starts_with(&format!("{outbox} ")))
+            };
+            let feeds = |other: &OldRole<'_>| {
+                other.name != self.name && other.family == self.family && other.has(&outbox)
+            };
+            channel.starts_with(&format!("{table}_to_"))
+                && roles.iter().any(|other| feeds(other) && has_original(other))
+        })
+    }
+}
+
+impl Planner<'_> {
+    /// The new role that an old one is, or is a part of.
+    pub(super) fn family(&self, role: &str) -> Option<u16> {
+        let whole =
+            self.nodes.iter().find_map(|node| node.program.wholes.get(role)).map_or(role, String::as_str);
+        if let Some(same) = self.protocol.roles().iter().position(|name| *name == whole) {
+            return Some(self.whole(same as u16));
+        }
+        // Earlier releases did not record their parts, so the tables decide.
+        let has = |name: &str| {
+            self.nodes.iter().any(|node| node.name.role == role && node.relations.contains_key(name))
+        };
+        let logged = self.protocol.logged();
+        let families =
+            BTreeSet::from_iter(logged.iter().filter(|new| has(new.name)).map(|new| self.whole(new.role)));
+        families.first().copied().filter(|_| families.len() == 1)
+    }
+
+    pub(super) fn old_roles(&self) -> Result<Vec<OldRole<'_>>> {
+        self.check_all_roles_found()?;
+        let durable = self.nodes.iter().filter(|node| !node.relations.is_empty());
+        let mut roles = Vec::new();
+        for name in BTreeSet::from_iter(durable.map(|node| &*node.name.role)) {
+            roles.extend(Some(self.old_role(name)?).filter(|role| !role.nodes.is_empty()));
+        }
+        if self.is_stopped {
+            roles.iter().flat_map(|role| &role.nodes).try_for_each(|node| self.check_latest(node))?;
+        }
+        Ok(roles)
+    }
+
+    /// Fails if a role that may have durable state has no data directory at all.
+    fn check_all_roles_found(&self) -> Result<()> {
+        let is_durable = |name: &str| {
+            let role = self.protocol.roles().iter().position(|known| *known == name);
+            role.is_some_and(|role| !Catalog::of(self.protocol, role as u16).is_empty())
+        };
+        let mut expected =
+            BTreeSet::from_iter(self.nodes.iter().flat_map(|node| &node.roles).map(String::as_str));
+        let is_same = self.from == self.protocol.name();
+        if expected.is_empty() && !self.nodes.is_empty() {
+            let wholes =
+                (0..self.protocol.roles().len() as u16).filter(|role| is_same || self.whole(*role) == *role);
+            expected.extend(wholes.map(|role| self.role_name(role)));
+        }
+        let is_found = |role: &str| self.nodes.iter().any(|node| node.name.role == role);
+        match expected.into_iter().find(|role| !is_found(role) && (!is_same || is_durable(role))) {
+            Some(role) => refused(format!("the deployment has no data directory of {role}.0{GATHER}")),
+            None => Ok(()),
+        }
+    }
+
+    fn old_role<'a>(&'a self, name: &'a str) -> Result<OldRole<'a>> {
+        let found = Vec::from_iter(self.nodes.iter().filter(|node| node.name.role == name));
+        // Directories of earlier sizes may be left over, on hosts with an outdated node list.
+        let newest = found.iter().filter(|node| node.size.is_some()).max_by_key(|node| node.incarnation);
+        let Some((instances, partitions)) = newest.and_then(|node| node.size) else {
+            let list = found[0].folder.with_file_name("nodes");
+            return refused(format!("{} has no line about `{name}`{GATHER}", list.display()));
+        };
+        let family = self.family(name);
+        let new = family.map(|family| &self.deployment.roles[usize::from(family)]);
+        if let Some(new) = new.filter(|new| new.instances != instances) {
+            return refused(format!(
+                "`{name}` ran with {instances} instances, and the new deployment has {} of `{}`\n  \
+                 help: keep `instances`; `anabranch member` changes the members of a role",
+                new.instances, new.name
+            ));
+        }
+        let (layout, mut nodes) = (Layout { roles: vec![RoleLayout { instances, partitions }] }, Vec::new());
+        for (instance, partition) in (0..instances).flat_map(|i| (0..partitions).map(move |p| (i, p))) {
+            let node = layout.seat_name(name, NodePosition { role: 0, instance, partition });
+            let is_waiting =
+                new.is_none_or(|new| instance + new.spare >= instances && !self.members.has_changed(&node));
+            // A node that has moved may have left a copy behind.
+            let mut copies = Vec::from_iter(found.iter().copied().filter(|old| old.node == node));
+            copies.sort_by_key(|old| std::cmp::Reverse(old.incarnation));
+            match copies[..] {
+                _ if self.members.has_left(&node) => {}
+                [one, other, ..] if one.incarnation == other.incarnation => {
+                    return refused(format!(
+                        "two hosts have a data directory of {node}\n  help: remove the one with which the node does not run"
+                    ));
+                }
+                [latest, ..] => nodes.push(latest),
+                [] if is_waiting => {}
+                [] => return refused(format!("the deployment has no data directory of {node}{GATHER}")),
+            }
+        }
+        Ok(OldRole { name, family, partitions, nodes })
+    }
+
+    /// Checks a node's WAL against what its peers know of it, as a handshake would. The new nodes cannot.
+    fn check_latest(&self, node: &OldNode) -> Result<()> {
+        let extent = |(epoch, record): (u64, u64)| Extent { epoch, record };
+        let knows_more = |peer: &&OldNode| {
+            peer.met.get(&node.node).is_some_and(|&at| extent(node.extent).lacks(extent(at)))
+        };
+        let Some(by) = self.nodes.iter().find(knows_more) else { return Ok(()) };
+        let error = StoreError::Superseded {
+            node: node.node.clone(),
+            by: by.node.clone(),
+            folder: node.folder.clone(),
+        };
+        Err(RescaleError::Open(node.node.clone(), Box::new(error)))
+    }
+}

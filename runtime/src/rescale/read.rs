@@ -1,0 +1,194 @@
+//! Reads the old data directories of one host, and describes them for the plan.
+
+use super::directories::{Directories, Unlocked};
+use super::error::{RescaleError, Result, refused, unwritten};
+use super::relations::{InitialValues, Purpose};
+use crate::storage::read_note;
+use crate::store::{self, Nodes, Program, StoreError};
+use anabranch_core::disk::Disk;
+use anabranch_core::log::{self, Contents, Identity, OpenError, RebuildError, Recovered};
+use anabranch_core::node::Protocol;
+use anabranch_core::session::extent::Extent;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
+use std::path::PathBuf;
+
+/// How often the directory of a running node is read. A snapshot may remove files meanwhile.
+const ATTEMPTS: usize = 5;
+
+/// The name of a node, in its parts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Name {
+    pub role: String,
+    pub instance: u32,
+    /// `None` if the role has one partition.
+    pub partition: Option<u32>,
+}
+
+impl Name {
+    pub fn parse(text: &str) -> Option<Name> {
+        let mut words = text.split('.');
+        let (role, instance) = (words.next()?.to_string(), words.next()?.parse().ok()?);
+        let partition = words.next().map(str::parse).transpose().ok()?;
+        words.next().is_none().then_some(Name { role, instance, partition })
+    }
+}
+
+/// An old node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OldNode {
+    pub node: String,
+    pub name: Name,
+    pub folder: PathBuf,
+    /// The index of its host.
+    pub host: usize,
+    /// Its role's instances and partitions, according to the node list.
+    pub size: Option<(u32, u32)>,
+    /// The incarnation of its next start.
+    pub incarnation: u64,
+    pub program: Program,
+    /// Whether the new program was the last to route its rows.
+    pub is_same_version: bool,
+    /// All roles of the old protocol, if this one has durable state.
+    pub roles: Vec<String>,
+    pub relations: BTreeMap<String, OldRelation>,
+    pub is_replaced: bool,
+    /// The end of its WAL, and the durable positions that it knows of its peers.
+    pub extent: (u64, u64),
+    pub met: BTreeMap<String, (u64, u64)>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OldRelation {
+    pub purpose: Purpose,
+    pub rows: usize,
+    /// A hash of the set of rows, if the node is one of several partitions.
+    pub digest: u64,
+}
+
+/// What a host has stored.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    /// The data directories of the old deployment.
+    pub nodes: Vec<String>,
+    /// The lines of all membership files.
+    pub membership: Vec<String>,
+}
+
+/// Finds the data directories that the protocol `from` has written for this deployment.
+pub(super) fn inventory(directories: &Directories<'_>, from: &str) -> Result<Inventory> {
+    let (data_dir, deployment) = (directories.data_dir, directories.deployment);
+    let mut found = Inventory::default();
+    for entry in std::fs::read_dir(data_dir).map_err(unwritten(data_dir.display()))? {
+        let path = entry.map_err(unwritten(data_dir.display()))?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if name.ends_with(".directory") {
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            // As at a node's start, a damaged file is ignored.
+            if !text.starts_with('#') || crate::storage::unsummed(&text).is_some() {
+                found.membership.extend(text.lines().filter(|line| !line.starts_with('#')).map(String::from));
+            }
+        } else if Name::parse(&name).is_some() && path.join("node").exists() {
+            let owner =
+                log::owner(&mut Unlocked(path.clone())).map_err(|error| unopened(&name, error.into()))?;
+            if owner.deployment == deployment.name && owner.protocol == from {
+                found.nodes.push(name);
+            } else if deployment.find_seat(&name).is_some() {
+                return refused(format!(
+                    "{} belongs to the deployment `{}` of `{}`, not to `{}` of `{from}`\n  \
+                     help: name the deployment file with which it ran, or move the directory away",
+                    path.display(),
+                    owner.deployment,
+                    owner.protocol,
+                    deployment.name
+                ));
+            }
+        }
+    }
+    found.nodes.sort();
+    Ok(found)
+}
+
+fn unopened(node: &str, error: StoreError) -> RescaleError {
+    RescaleError::Open(node.to_string(), Box::new(error))
+}
+
+/// Reads one data directory. If the node `is_stopped`, also checks that its state is final.
+pub(super) fn read(
+    protocol: &dyn Protocol,
+    directories: &Directories<'_>,
+    (from, node): (&str, &str),
+    is_stopped: bool,
+) -> Result<(OldNode, Contents)> {
+    let (deployment, folder) = (directories.deployment, directories.data_dir.join(node));
+    let name = Name::parse(node).expect("the inventory has only names of nodes");
+    let failed = |error: StoreError| unopened(node, error);
+    let mut disk = match is_stopped {
+        true => directories.open(node).map_err(|error| failed(error.into()))?,
+        false => Box::new(Unlocked(folder.clone())),
+    };
+    let identity = Identity {
+        deployment: deployment.name.clone(),
+        protocol: from.into(),
+        node: node.into(),
+        catalog: Vec::new(),
+    };
+    let recovered = recover(&mut disk, &identity, is_stopped).map_err(|error| failed(error.into()))?;
+    let list = Nodes::of(directories.data_dir).map_err(unwritten(directories.data_dir.display()))?;
+    if is_stopped && recovered.is_uncertain() {
+        return Err(RescaleError::Rebuild(node.into(), RebuildError::Uncertain));
+    }
+    let (incarnation, is_replaced, extent) =
+        (recovered.incarnation, recovered.replaced, Extent::of(&recovered.ends));
+
+    let (tables, initial) = (protocol.tables(), InitialValues::of(protocol, deployment, name.instance));
+    let is_table = |relation: &str| tables.iter().any(|table| table.name == relation && table.durable);
+    let contents = recovered.contents(&is_table, &|relation, column, schema| {
+        initial.encoded(&name.role, relation, column, schema)
+    });
+    let contents = contents.map_err(|error| RescaleError::Rebuild(node.into(), error))?;
+    if is_stopped {
+        let list = Some(&list).filter(|_| deployment.storage.is_none());
+        store::check_final(&mut disk, list, node, &folder, !contents.catalog.is_empty()).map_err(failed)?;
+    }
+    let relations = contents.catalog.relation_names().zip(&contents.relations).map(|(relation, rows)| {
+        let hash = |row: &[u8]| {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(row);
+            hasher.finish()
+        };
+        let digest = name.partition.map_or(0, |_| rows.iter().map(hash).fold(0, u64::wrapping_add));
+        let purpose = Purpose::of(&contents.catalog, relation);
+        (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
+    });
+    let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;
+    let old = OldNode {
+        node: node.into(),
+        host: 0,
+        size: list.instances(&name.role).zip(list.partitions(&name.role)),
+        incarnation,
+        program: Program::read(&mut disk).map_err(|error| failed(error.into()))?,
+        is_same_version: version == Some(store::version(protocol)),
+        roles: contents.catalog.role_names().to_vec(),
+        relations: relations.collect(),
+        is_replaced,
+        extent: (extent.epoch, extent.record),
+        met: store::known_positions(&mut disk).map_err(|error| failed(error.into()))?,
+        name,
+        folder,
+    };
+    Ok((old, contents))
+}
+
+fn recover(
+    disk: &mut Box<dyn Disk>,
+    identity: &Identity,
+    is_stopped: bool,
+) -> std::result::Result<Recovered, OpenError> {
+    let mut read = log::read(disk, identity);
+    for _ in (1..ATTEMPTS).filter(|_| !is_stopped) {
+        read = read.or_else(|_| log::read(disk, identity));
+    }
+    read
+}

@@ -1,0 +1,128 @@
+//! What a durable relation means to a rescale: data, or the bookkeeping of messages in flight.
+
+use anabranch_core::code::items;
+use anabranch_core::data::Schema;
+use anabranch_core::log::Catalog;
+use anabranch_core::node::{Node, NodePosition, Protocol, Setup, TableInfo, TableRouting, partition_of};
+use anabranch_core::value::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::deploy::Deployment;
+
+/// The purpose of a durable relation. The generated ones are recognised by their names and columns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    /// A table, state machine or event of the user.
+    Data,
+    /// Unacknowledged `logged` messages of the channel with this name. They are addressed by partition number.
+    Outbox(String),
+    /// The receiver's record of that channel. It is not needed once the outbox is empty, since later incarnations
+    /// number their messages anew.
+    Receipts(String),
+    /// Rows that `carry` has taken to another partition.
+    Carried,
+}
+
+impl Purpose {
+    pub fn of(catalog: &Catalog, relation: &str) -> Purpose {
+        let columns = catalog.column_names(relation);
+        let named = |suffix: &str, needed: &[&str]| {
+            let has_columns = needed.iter().all(|name| columns.contains(name));
+            relation.strip_suffix(suffix).filter(|_| has_columns).map(str::to_string)
+        };
+        let receipt = ["sender", "part", "era", "unit"];
+        if let Some(channel) =
+            named("_kept", &["era", "unit", "facts"]).or_else(|| named("_self_own", &["what"]))
+        {
+            Purpose::Outbox(channel)
+        } else if let Some(channel) = named("_have", &receipt).or_else(|| named("_below", &receipt)) {
+            Purpose::Receipts(channel)
+        } else if named("_visitors", &["high", "low", "brought"])
+            .or_else(|| named("_guests", &["low", "present"]))
+            .is_some()
+        {
+            Purpose::Carried
+        } else {
+            Purpose::Data
+        }
+    }
+
+    /// Whether rows of such a relation are work that has not finished.
+    pub fn is_in_flight(&self) -> bool {
+        matches!(self, Purpose::Outbox(_) | Purpose::Carried)
+    }
+}
+
+/// The durable tables of a role, except those of `logged` messages.
+pub(super) fn data_tables(protocol: &dyn Protocol, role: u16) -> Vec<TableInfo> {
+    let catalog = Catalog::of(protocol, role);
+    let mut tables = protocol.tables();
+    tables.retain(|table| {
+        let is_data = matches!(Purpose::of(&catalog, table.name), Purpose::Data | Purpose::Carried);
+        table.role == role && table.durable && !table.ghost && is_data
+    });
+    tables
+}
+
+/// A table in which `node` has rows that belong to other partitions. A change of routing moves most rows, so a sample
+/// suffices.
+pub(crate) fn misplaced(
+    protocol: &dyn Protocol,
+    seat: NodePosition,
+    partitions: u32,
+    node: &dyn Node,
+) -> Option<&'static str> {
+    let has_strays = |table: &&TableInfo| {
+        let TableRouting::By(route) = table.routing else { return false };
+        let rows = node.some_rows(table.name, 0, 10_000).unwrap_or_default();
+        rows.iter().filter_map(route).any(|by| partition_of(by, partitions) != seat.partition)
+    };
+    data_tables(protocol, seat.role).iter().find(has_strays).map(|table| table.name)
+}
+
+/// A node with empty state.
+pub(super) fn empty_node(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    seat: NodePosition,
+) -> Box<dyn Node> {
+    protocol.node(Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) })
+}
+
+/// The values of columns that stored rows lack: the declared default, or else a variable's initial value.
+pub(super) struct InitialValues(Vec<(&'static str, &'static str, &'static str, Value)>);
+
+impl InitialValues {
+    /// Those of an instance.
+    pub fn of(protocol: &dyn Protocol, deployment: &Deployment, instance: u32) -> InitialValues {
+        let mut all = Vec::new();
+        for relation in protocol.logged() {
+            let last = deployment.roles[usize::from(relation.role)].instances.saturating_sub(1);
+            let seat = NodePosition { role: relation.role, instance: instance.min(last), partition: 0 };
+            let rows = match relation.key {
+                0 => empty_node(protocol, deployment, seat).rows(relation.name).unwrap_or_default(),
+                _ => Vec::new(),
+            };
+            let row = rows.first().and_then(|row| items(row, relation.columns.len()));
+            for (at, ((column, _), first)) in relation.columns.iter().zip(&relation.firsts).enumerate() {
+                let (role, value) = (protocol.roles()[usize::from(relation.role)], row.map(|row| &row[at]));
+                all.extend(
+                    first.as_ref().or(value).map(|value| (role, relation.name, *column, value.clone())),
+                );
+            }
+        }
+        InitialValues(all)
+    }
+
+    /// The value of a column. Prefers the relation of `role`, which the new program may lack.
+    pub fn get(&self, role: &str, relation: &str, column: &str) -> Option<&Value> {
+        let named = self.0.iter().filter(|(_, name, of, _)| (*name, *of) == (relation, column));
+        named.min_by_key(|(holder, ..)| *holder != role).map(|(.., value)| value)
+    }
+
+    /// Like [`InitialValues::get`], in the wire form.
+    pub fn encoded(&self, role: &str, relation: &str, column: &str, schema: &Schema) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        schema.encode(self.get(role, relation, column)?, &mut out).ok().map(|()| out)
+    }
+}

@@ -1,0 +1,17 @@
+  gateway:
+    image: {image}
+    pull_policy: never
+    labels:
+      anabranch.revision: "{revision}"
+      anabranch.stamp: "{stamp}"
+    env_file:
+      - path: ./environment
+        required: false
+    command: [gateway, /gateway/deployment.toml, --http, "0.0.0.0:{port}"]
+    restart: always
+    networks:
+      - nodes
+    ports:
+      - "{published}:{port}"
+    volumes:
+      - ./gateway:/gateway:ro

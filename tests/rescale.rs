@@ -1,0 +1,106 @@
+//! `anabranch rescale --to`: conversions of stopped deployments, and the whole [story] of a running service.
+//!
+//! It runs without libtest's harness, since this program is also the `anabranch` command of the tested protocols.
+
+#[path = "cases/club.rs"]
+mod club;
+#[path = "cases/club_scaled.rs"]
+#[rustfmt::skip] // `tests/rewritten.rs` compares the scaled cases with the output of the command.
+mod club_scaled;
+#[path = "rescale/convert.rs"]
+mod convert;
+#[path = "rescale/hosts.rs"]
+mod hosts;
+#[path = "cases/ledger.rs"]
+mod ledger;
+#[path = "cases/ledger_scaled.rs"]
+#[rustfmt::skip]
+mod ledger_scaled;
+#[path = "rescale/load.rs"]
+mod load;
+#[path = "machines/network.rs"]
+mod network;
+#[path = "rescale/payer.rs"]
+mod payer;
+#[path = "rescale/story.rs"]
+mod story;
+#[path = "cases/till.rs"]
+mod till;
+#[path = "cases/till_scaled.rs"]
+#[rustfmt::skip]
+mod till_scaled;
+
+use anabranch::core::node::Protocol;
+use anabranch_protocols::multi_paxos::{multi_paxos, multi_paxos_sharded::multi_paxos_sharded};
+use anabranch_protocols::two_pc::{two_pc, two_pc_scaled::two_pc_scaled};
+use libtest_mimic::{Arguments, Trial};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+fn protocol(name: &str) -> Option<&'static dyn Protocol> {
+    let all = [
+        club::club::protocol(),
+        club_scaled::club_scaled::protocol(),
+        ledger::ledger::protocol(),
+        ledger_scaled::ledger_scaled::protocol(),
+        multi_paxos::protocol(),
+        multi_paxos_sharded::protocol(),
+        till::till::protocol(),
+        till_scaled::till_scaled::protocol(),
+        two_pc::protocol(),
+        two_pc_scaled::protocol(),
+    ];
+    all.into_iter().chain(payer::protocols()).find(|protocol| protocol.name() == name)
+}
+
+/// A program in `dir` that has only this protocol, as a user's would. It is this program under the protocol's name.
+fn program(dir: &Path, protocol: &str) -> PathBuf {
+    let (own, path) = (std::env::current_exe().unwrap(), dir.join(protocol));
+    if !path.exists() {
+        std::fs::hard_link(&own, &path).or_else(|_| std::fs::copy(&own, &path).map(drop)).unwrap();
+    }
+    path
+}
+
+fn main() -> ExitCode {
+    let own = std::env::current_exe().unwrap();
+    if let Some(protocol) = protocol(&own.file_name().unwrap().to_string_lossy()) {
+        return anabranch_cli::run(&[protocol]);
+    }
+    network::unshare();
+    let trial = |(name, test): (&str, fn())| {
+        Trial::test(name, move || {
+            test();
+            Ok(())
+        })
+    };
+    let stories = story::TESTS.map(|story| trial(story).with_ignored_flag(true));
+    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
+    libtest_mimic::run(&arguments, convert::TESTS.map(trial).into_iter().chain(stories).collect()).exit_code()
+}
+
+/// Runs shell commands, and returns their output.
+fn sh(commands: &str) -> Result<String, String> {
+    let output = Command::new("sh").args(["-c", commands]).output().map_err(|error| error.to_string())?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(format!("{commands}: {text}{}", String::from_utf8_lossy(&output.stderr))),
+    }
+}
+
+fn must(commands: &str) -> String {
+    sh(commands).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Polls a condition. The limit only keeps a failing test from hanging.
+#[track_caller]
+fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    for _ in 0..1200 {
+        if condition() {
+            return;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    panic!("this never happened: {what}");
+}
