@@ -60,8 +60,9 @@ impl<'a> Task<'a> {
             rescaling.undo(service).map_err(failed)?;
             self.say("undone", &format!("`{from}` has its data directories back"));
         } else {
-            self.change.save()?;
-            self.report(&rescaling.run(service).map_err(failed)?.unwrap_or_default());
+            // A refused rescale must not change the file, which may belong to another deployment.
+            let save = || self.change.save().map_err(|error| RescaleError::Impossible(vec![error.message]));
+            self.report(&rescaling.run(service, &save).map_err(failed)?.unwrap_or_default());
         }
         Ok(Exit::Ok)
     }
@@ -86,7 +87,7 @@ impl<'a> Task<'a> {
             true => println!("`{name}` is ready; {file} describes it"),
             false => println!("the data is converted; start `{name}` with {file}"),
         }
-        println!("when all is well, delete `before-rescaling` in each `data_dir`");
+        println!("once the new nodes serve well, delete `before-rescaling*` in each `data_dir`");
     }
 }
 

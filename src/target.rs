@@ -167,10 +167,19 @@ impl<'a> Site<'a> {
     fn hosts(&self) -> Result<Vec<Host>> {
         let known = self.deployment.addresses().filter(|all| all.iter().all(|address| address.port() != 0));
         let resolved = known.ok_or_else(|| {
-            CommandError::usage(
+            let lacks = |role: &&anabranch::deploy::RoleDeployment| {
+                role.addresses.iter().all(|address| address.port() == 0)
+            };
+            let role = self
+                .deployment
+                .roles
+                .iter()
+                .find(lacks)
+                .map_or("each role".into(), |role| format!("`{}`", role.name));
+            CommandError::usage(format!(
                 "nodes on several machines need `addresses` in the deployment file\n  \
-                 help: give each role one per node, as in \"10.0.0.1:7000\"",
-            )
+                 help: give {role} one per node, as in \"10.0.0.1:7000\""
+            ))
         })?;
         let roles = self.deployment.roles.iter().filter_map(|role| self.source.get("roles")?.get(&role.name));
         let mut hosts = BTreeMap::new();

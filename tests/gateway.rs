@@ -91,6 +91,17 @@ fn the_deployment_file_gives_a_token_and_tls() {
 }
 
 #[test]
+fn text_is_a_literal_only_from_its_first_character() {
+    use anabranch::core::data::{Bytes, Data};
+    for (text, bytes) in [(" 0x41", " 0x41"), ("\n\"a\"", "\n\"a\""), ("0x41", "A"), ("a b ", "a b ")] {
+        assert_eq!(
+            anabranch::json::from_json(&Bytes::schema(), &json!(text)),
+            Ok(Bytes::from(bytes).to_value())
+        );
+    }
+}
+
+#[test]
 fn large_integers_stay_exact() {
     use anabranch::core::data::Data;
     use anabranch::json::{from_json_with_roles, parse, to_json};

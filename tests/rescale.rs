@@ -9,6 +9,8 @@ mod club;
 mod club_scaled;
 #[path = "rescale/convert.rs"]
 mod convert;
+#[path = "rescale/figures.rs"]
+mod figures;
 #[path = "rescale/hosts.rs"]
 mod hosts;
 #[path = "cases/ledger.rs"]
@@ -41,6 +43,8 @@ fn protocol(name: &str) -> Option<&'static dyn Protocol> {
     let all = [
         club::club::protocol(),
         club_scaled::club_scaled::protocol(),
+        figures::store::protocol(),
+        figures::store_scaled::protocol(),
         ledger::ledger::protocol(),
         ledger_scaled::ledger_scaled::protocol(),
         multi_paxos::protocol(),
@@ -68,6 +72,15 @@ fn main() -> ExitCode {
         return anabranch_cli::run(&[protocol]);
     }
     network::unshare();
+    match &Vec::from_iter(std::env::args().skip(1))[..] {
+        [flag, rows] if flag == "--rows" => figures::rescaling(rows.parse().unwrap()),
+        [flag] if flag == "--gateway" => figures::gateway(),
+        _ => return run_tests(),
+    }
+    ExitCode::SUCCESS
+}
+
+fn run_tests() -> ExitCode {
     let trial = |(name, test): (&str, fn())| {
         Trial::test(name, move || {
             test();

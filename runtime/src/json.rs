@@ -174,6 +174,13 @@ pub fn from_json_with_roles(
             let items = fields(&variants[index].1, inside)?;
             Ok(Value::Variant(index as u32, name.as_str().into(), items.into()))
         }
+        // `Schema::parse` would skip whitespace before a literal.
+        (Schema::Bytes, J::String(text)) if text.starts_with(char::is_whitespace) => {
+            Ok(Value::Bytes(Bytes::copy_from_slice(text.as_bytes())))
+        }
+        (Schema::Int { .. }, J::Number(number)) if number.is_f64() => {
+            Err(format!("{number} is not an integer"))
+        }
         (Schema::Int { .. }, J::Number(number)) => {
             schema.parse(&number.to_string(), &[]).map_err(|error| error.to_string())
         }

@@ -99,7 +99,7 @@ pub fn rescale_roles(
     let host = Host::local(protocol, &after, &after.data_dir, None);
     let mut rescaling = Rescaling::new(protocol, &after, protocol.name(), vec![host]);
     rescaling.reroute(roles.iter().map(|(role, _)| role.to_string()).collect());
-    let converted = rescaling.run(&Stopped)?.unwrap_or_default();
+    let converted = rescaling.run(&Stopped, &|| Ok(()))?.unwrap_or_default();
     let rescaled = |&(role, partitions): &(&str, u32)| {
         let number = after.roles.iter().position(|known| known.name == role).expect("checked above");
         let nodes = Vec::from_iter(plan::positions(&after).filter(|seat| usize::from(seat.role) == number));

@@ -17,7 +17,6 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
             "this target needs `--volumes`\n  help: run the command alone to see the steps",
         ));
     }
-    task.change.save()?;
     let name = match target {
         Target::Systemd => systemd::write(site).map(|()| "systemd")?,
         _ => kubernetes::write(site).map(|()| "kubernetes")?,

@@ -97,12 +97,13 @@ impl Site {
     #[track_caller]
     fn refuses(&self, old: &str, new: &str, why: &str) {
         let data = self.load(old).1.data_dir;
-        let before = files(&data);
+        let (before, file) = (files(&data), || fs::read(self.path(&format!("{new}.toml"))).unwrap());
+        let text = file();
         for flags in [&["--check"][..], &[]] {
             let said = self.attempt(old, new, flags).unwrap_err();
             assert!(said.contains(why), "{said}");
         }
-        assert!(files(&data) == before, "a refused rescale changed files");
+        assert!(files(&data) == before && file() == text, "a refused rescale changed files");
     }
 }
 
@@ -307,6 +308,10 @@ fn a_rescale_is_undone_until_a_node_starts() {
     site.rescale("original", "scaled");
     let (protocol, old) = site.load("original");
     assert!(LocalCluster::start(Arc::new(protocol), old).is_err(), "the old nodes start");
+    fs::remove_dir_all(data.join("before-rescaling/participant.1")).unwrap();
+    let converted = files(&data);
+    let said = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
+    assert!(said.contains("cannot be undone") && files(&data) == converted, "{said}");
     site.serve("scaled", commit);
     let said = site.attempt("original", "scaled", &["--undo"]).unwrap_err();
     assert!(said.contains("has started with the new data"), "{said}");

@@ -60,6 +60,8 @@ pub(super) enum Step {
     Switch,
     Release,
     Finish,
+    /// Checks that the old data directories still exist.
+    CheckUndo,
     /// Keeps nodes from starting again.
     Refreeze,
     /// Commits this host to undoing.
@@ -223,6 +225,7 @@ impl<'a> Agent<'a> {
         });
         report.rows = written?.into_iter().collect();
 
+        journal.whole = old.clone();
         let is_in_the_way = |node: &&String| !old.contains(node) && self.data_dir.join(node).exists();
         old.extend(Vec::from_iter(new.iter().filter(is_in_the_way).cloned()));
         let is_durable = |role: u16| !Catalog::of(self.protocol, role).is_empty();
@@ -270,6 +273,7 @@ impl<'a> Agent<'a> {
                 journal.enter(Phase::Released, data_dir)?;
             }
             Step::Finish => journal.enter(Phase::Finished, data_dir)?,
+            Step::CheckUndo if journal.phase >= Phase::Installing => directories.check_retired(&journal)?,
             Step::Refreeze => {
                 journal.enter(journal.phase.min(Phase::Switched), data_dir)?;
                 set_frozen(true)?;

@@ -180,8 +180,9 @@ impl<'a> Rescaling<'a> {
         Ok((survey, warnings))
     }
 
-    /// Rescales, or completes an interrupted run. Returns `None` if an earlier run has converted the data.
-    pub fn run(&self, service: &dyn Service) -> Result<Option<Converted>> {
+    /// Rescales, or completes an interrupted run. Returns `None` if the data is already converted.
+    /// `accepted` is called once the check has passed, before anything changes.
+    pub fn run(&self, service: &dyn Service, accepted: &dyn Fn() -> Result<()>) -> Result<Option<Converted>> {
         let (mut journals, _) = self.journals()?;
         if journals.iter().flatten().any(|journal| journal.is_undoing) {
             self.undo(service)?;
@@ -191,8 +192,13 @@ impl<'a> Rescaling<'a> {
             Vec::from_iter(journals.iter().map(|journal| journal.as_ref().map(|journal| journal.phase)));
         let is_switching =
             phases.iter().flatten().any(|phase| (Phase::Retiring..Phase::Finished).contains(phase));
-        let is_finished =
-            self.rerouted.is_empty() && phases.iter().all(|phase| *phase == Some(Phase::Finished));
+        // The same layout with other hosts is another rescale.
+        let is_done = |(journal, host): (&Option<Journal>, &Host<'_>)| {
+            journal.as_ref().is_some_and(|own| {
+                own.phase == Phase::Finished && own.new.iter().all(|node| host.new.contains(node))
+            })
+        };
+        let is_finished = self.rerouted.is_empty() && journals.iter().zip(&self.hosts).all(is_done);
         let mut converted = None;
         if is_switching && phases.iter().any(|phase| *phase < Some(Phase::Imported)) {
             return refused(
@@ -204,8 +210,11 @@ impl<'a> Rescaling<'a> {
             service.announce("checking");
             let (survey, warnings) = self.dry_run()?;
             warnings.iter().for_each(|warning| service.announce(&format!("warning: {warning}")));
+            accepted()?;
             converted =
                 Some(self.convert(service, &survey).map_err(|error| self.after_undoing(error, service))?);
+        } else {
+            accepted()?;
         }
         service.announce("switching");
         self.each(|_| Step::Switch)?;
@@ -272,8 +281,8 @@ impl<'a> Rescaling<'a> {
         }
         if found.iter().all(Vec::is_empty) && self.rerouted.is_empty() {
             return refused(format!(
-                "the deployment `{}` of `{}` has no data directory\n  help: check its `name`, `installation` and \
-                 `data_dir`, and the `--target`; without data, just deploy the new file",
+                "the deployment `{}` of `{}` has no data directory\n  help: name the old file first, and check its `name`, \
+                 `installation` and `data_dir`, and the `--target`",
                 self.deployment.name, self.from
             ));
         }
@@ -318,20 +327,17 @@ impl<'a> Rescaling<'a> {
         if journals.iter().all(Option::is_none) {
             return refused("these files name no rescale that could be undone".into());
         }
-        // A host that the rescale has not reached may have the journal of an earlier, equal one.
-        let is_early =
-            journals.iter().flatten().any(|journal| journal.phase < Phase::Imported && !journal.is_undoing)
-                || journals.iter().flatten().all(|journal| journal.phase != Phase::Finished);
-        let is_ours =
-            |host: usize| journals[host].as_ref().is_some_and(|own| own.phase < Phase::Finished || !is_early);
+        // While some hosts are only frozen, a finished journal is left over from an equal rescale.
+        let phase = |host: usize| journals[host].as_ref().map(|journal| journal.phase);
+        let is_early = journals.iter().flatten().any(|own| own.phase == Phase::Frozen && !own.is_undoing);
+        let is_ours = |host: usize| phase(host).is_some_and(|phase| phase < Phase::Finished || !is_early);
         let each = |step: fn() -> Step| self.each(|host| if is_ours(host) { step() } else { Step::State });
-        started = started.filter(|_| {
-            !is_early || journals.iter().flatten().all(|journal| journal.phase >= Phase::Switched)
-        });
+        started = started.filter(|_| !is_early);
+        if started.is_none() {
+            each(|| Step::CheckUndo)?;
+        }
         if started.is_none()
-            && (0..journals.len()).any(|host| {
-                is_ours(host) && journals[host].as_ref().is_some_and(|own| own.phase >= Phase::Switched)
-            })
+            && (0..journals.len()).any(|host| is_ours(host) && phase(host) >= Some(Phase::Switched))
         {
             each(|| Step::Refreeze)?;
             service.stop_new().map_err(failed)?;

@@ -3,8 +3,8 @@
 //! A plain directory is renamed. One that is a link, a mount point or in the log service stays in place, and its files
 //! are copied. Each operation can be repeated after a crash, as long as the journal has not moved on.
 
-use super::BEFORE;
 use super::journal::Journal;
+use super::{BEFORE, RescaleError};
 use crate::deploy::Deployment;
 use crate::storage::{self, FsDisk, LOCK, write_atomically};
 use crate::store::{self, Nodes, RESCALING, SUPERSEDED};
@@ -112,8 +112,24 @@ impl Directories<'_> {
         self.sync_both()
     }
 
+    /// Fails if something that was moved aside is gone. The new directories are then the only copy of the data.
+    pub fn check_retired(&self, journal: &Journal) -> Result<()> {
+        let files = journal.old.iter().map(|node| match journal.whole.contains(node) {
+            true => self.before().join(node).join("node"),
+            false => self.before().join(node),
+        });
+        match files.chain([self.before().join("nodes")]).find(|file| !file.exists()) {
+            Some(file) => Err(Box::new(RescaleError::Impossible(vec![format!(
+                "{} is gone, so the rescale cannot be undone\n  help: keep the new deployment, or rescale it back",
+                file.display()
+            )]))),
+            None => Ok(()),
+        }
+    }
+
     /// Reverses [`Directories::install`].
     pub fn uninstall(&self, journal: &Journal) -> Result<()> {
+        self.check_retired(journal)?;
         for node in &journal.new {
             match self.stays_in_place(node) {
                 true => clear(&mut self.open(node)?)?,

@@ -81,7 +81,7 @@ impl Drain {
     }
 }
 
-/// Waits until each of `nodes` reports anew that none of its listed tables has rows.
+/// Waits until each of `nodes` sends a new report that none of its listed tables has rows.
 pub(super) fn wait(data_dir: &Path, nodes: &[(String, Vec<String>)]) -> Result<()> {
     nodes.iter().for_each(|(node, _)| drop(fs::remove_file(report_file(data_dir, node))));
     let began = Instant::now();

@@ -37,6 +37,8 @@ pub(super) struct Journal {
     pub is_undoing: bool,
     /// The data directories to move aside.
     pub old: Vec<String>,
+    /// Those of them that hold a node's state. The others were only in the way.
+    pub whole: Vec<String>,
     /// The staged data directories.
     pub new: Vec<String>,
     /// Their incarnation. A higher one means that a node has started.
@@ -49,8 +51,18 @@ pub(super) struct Journal {
 
 impl Journal {
     pub fn new(id: String) -> Journal {
-        let (old, new, listed, membership) = Default::default();
-        Journal { id, phase: Phase::Frozen, is_undoing: false, old, new, incarnation: 0, listed, membership }
+        let (old, whole, new, listed, membership) = Default::default();
+        Journal {
+            id,
+            phase: Phase::Frozen,
+            is_undoing: false,
+            old,
+            whole,
+            new,
+            incarnation: 0,
+            listed,
+            membership,
+        }
     }
 
     pub fn read(data_dir: &Path) -> Result<Option<Journal>> {

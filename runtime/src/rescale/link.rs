@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// The first line of an agent's output. A login shell may print other lines before it.
-const GREETING: &str = "anabranch rescale agent";
+const BANNER: &str = "anabranch rescale agent";
 
 /// The result of a step. An error has its text, and says whether it is a refusal.
 type Outcome = std::result::Result<Report, (bool, String)>;
@@ -26,7 +26,7 @@ pub struct Link {
     name: String,
     child: Child,
     output: BufReader<ChildStdout>,
-    is_greeted: bool,
+    has_banner: bool,
 }
 
 impl Link {
@@ -35,7 +35,7 @@ impl Link {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned.map_err(unwritten(format!("{name}: {:?}", command.get_program())))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        Ok(Link { name: name.into(), child, output, is_greeted: false })
+        Ok(Link { name: name.into(), child, output, has_banner: false })
     }
 
     /// Has the agent of a `data_dir` carry out a step. `None` is the `data_dir` of its deployment file.
@@ -47,12 +47,12 @@ impl Link {
     ) -> Result<(Report, Vec<Chunk>)> {
         let exchange = || {
             let mut line = String::new();
-            while !self.is_greeted {
+            while !self.has_banner {
                 line.clear();
                 if self.output.read_line(&mut line)? == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
-                self.is_greeted = line.trim_end().ends_with(GREETING);
+                self.has_banner = line.trim_end().ends_with(BANNER);
             }
             send(self.child.stdin.as_mut().expect("it is piped"), &(data_dir, step), chunks)?;
             receive::<Outcome>(&mut self.output)?.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
@@ -78,7 +78,7 @@ impl Drop for Link {
 /// Carries out the steps on standard input, until that ends.
 pub fn serve(protocol: &dyn Protocol, deployment: &Deployment) -> io::Result<()> {
     let (mut input, mut output) = (io::stdin().lock(), io::stdout().lock());
-    writeln!(output, "{GREETING}")?;
+    writeln!(output, "{BANNER}")?;
     let mut agents = BTreeMap::new();
     while let Some(((data_dir, step), chunks)) = receive::<(Option<PathBuf>, Step)>(&mut input)? {
         let data_dir = data_dir.unwrap_or_else(|| deployment.data_dir.clone());

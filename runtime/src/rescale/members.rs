@@ -57,10 +57,7 @@ impl Members {
             let old = Vec::from_iter(self.0.keys().filter(is_sibling).map(|old| &self.0[old]));
             let Some(&newest) = old.iter().max() else { continue };
             if old.iter().any(|entry| entry.address.is_none() != newest.address.is_none()) {
-                let instance = format!("{}.{}", protocol.roles()[usize::from(whole)], seat.instance);
-                return refused(format!(
-                    "only some partitions of {instance} have a member slot: run its `member add` or `remove` again"
-                ));
+                return partly_removed(protocol.roles()[usize::from(whole)], seat.instance);
             }
             let (in_file, index) = (address_in_file(deployment, seat), layout.index(seat));
             let (version, address) = match (self.0.get(&node), newest.address) {
@@ -89,6 +86,13 @@ impl Members {
         }
         Ok(lines.parse().expect("the format of a directory"))
     }
+}
+
+/// The error for an instance of which only some nodes have left.
+pub(super) fn partly_removed<T>(role: &str, instance: u32) -> Result<T> {
+    refused(format!(
+        "only some partitions of {role}.{instance} have a member slot: run its `member add` or `remove` again"
+    ))
 }
 
 fn address_in_file(deployment: &Deployment, seat: NodePosition) -> Option<std::net::SocketAddr> {

@@ -6,7 +6,7 @@ mod roles;
 
 use super::drain::in_flight;
 use super::error::{RescaleError, Result, refused};
-use super::members::Members;
+use super::members::{Members, partly_removed};
 use super::read::OldNode;
 use super::relations::Purpose;
 use crate::deploy::Deployment;
@@ -97,6 +97,13 @@ impl Planner<'_> {
         }
         self.check_unused(&roles, &used, &mut plan)?;
         let layout = self.deployment.layout();
+        for (old, node) in roles.iter().flat_map(|old| old.nodes.iter().map(move |node| (old, node))) {
+            let seat =
+                old.family.map(|role| NodePosition { role, instance: node.name.instance, partition: 0 });
+            if seat.is_some_and(|seat| directory.is_absent(layout.index(seat).0)) {
+                return partly_removed(old.name, node.name.instance);
+            }
+        }
         for seat in positions(self.deployment).filter(|seat| !directory.is_absent(layout.index(*seat).0)) {
             plan.targets.insert(self.deployment.seat_name(seat), self.is_replaced(&roles, seat));
         }
@@ -120,7 +127,7 @@ impl Planner<'_> {
         let before = roles.iter().map(OldRole::shards).max().unwrap_or(now);
         if now % before != 0 {
             return refused(format!(
-                "{before} shards cannot become {now}: shards are cloned, and cannot be merged\n  \
+                "{before} shards cannot become {now}: each new shard is a clone of one old shard\n  \
                  help: choose a sharded protocol with a multiple of {before} shards"
             ));
         }
@@ -207,10 +214,10 @@ impl Planner<'_> {
         let Some(old) = source else { return Ok(()) };
         let is_table = self.protocol.tables().iter().any(|t| t.role == role && t.name == name && t.durable);
         let own_total = self.protocol.totals().iter().find(|total| total.role == role && total.name == name);
-        let total = old.nodes[0]
-            .program
-            .totals
-            .get(name)
+        let total = old
+            .nodes
+            .iter()
+            .find_map(|node| node.program.totals.get(name))
             .map(String::as_str)
             .or(own_total.map(|total| total.function));
         let section = match total.filter(|_| !self.stays(old, role)) {

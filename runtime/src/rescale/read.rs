@@ -163,13 +163,16 @@ pub(super) fn read(
         (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
     });
     let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;
+    let is_same_version = version == Some(store::version(protocol));
+    let mut program = Program::read(&mut disk).map_err(|error| failed(error.into()))?;
+    program.is_sharded |= is_same_version && protocol.is_sharded();
     let old = OldNode {
         node: node.into(),
         host: 0,
         size: list.instances(&name.role).zip(list.partitions(&name.role)),
         incarnation,
-        program: Program::read(&mut disk).map_err(|error| failed(error.into()))?,
-        is_same_version: version == Some(store::version(protocol)),
+        program,
+        is_same_version,
         roles: contents.catalog.role_names().to_vec(),
         relations: relations.collect(),
         is_replaced,

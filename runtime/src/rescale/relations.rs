@@ -17,7 +17,7 @@ pub(super) enum Purpose {
     /// Unacknowledged `logged` messages of the channel with this name. They are addressed by partition number.
     Outbox(String),
     /// The receiver's record of that channel. It is not needed once the outbox is empty, since later incarnations
-    /// number their messages anew.
+    /// restart the numbering.
     Receipts(String),
     /// Rows that `carry` has taken to another partition.
     Carried,

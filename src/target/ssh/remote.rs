@@ -82,8 +82,12 @@ impl<'a> Remote<'a> {
                 "cd; umask 077; mkdir -p {directory}/tls {directory}/{STORAGE_TLS} {directory}/gateway"
             )),
         )?;
+        // An agent of an interrupted rescale may still be running the last upload.
         let put = |name: &str, content: Input<'_>| {
-            self.run(&format!("cd; umask 077; cat > {directory}/{name}.new"), content)
+            self.run(
+                &format!("cd; umask 077; rm -f {directory}/{name}.new; cat > {directory}/{name}.new"),
+                content,
+            )
         };
         put("program", Input::File(&self.site.program))?;
         put("guard.sh", Input::Text(&format!("{FUNCTIONS}{GUARD}")))?;

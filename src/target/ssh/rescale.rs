@@ -23,6 +23,7 @@ if [ ! -d previous ]; then
         if running "$file"; then tr '\0' ' ' <"/proc/$pid/cmdline" >"previous.part/$file"; fi
     done
     for file in deployment.toml stamp.*; do if [ -e "$file" ]; then cp -p "$file" previous.part; fi; done
+    if [ -e gateway/deployment.toml ]; then cp -p gateway/deployment.toml previous.part/gateway.toml; fi
     if [ -e program ]; then ln program previous.part; fi
     mv previous.part previous
 fi
@@ -31,11 +32,14 @@ stop $supervisors"#;
 const START_OLD: &str = r#"[ -d previous ] || exit 0
 if [ -e previous/program ] && [ ! previous/program -ef program ]; then ln -f previous/program program; fi
 for file in previous/deployment.toml previous/stamp.*; do if [ -e "$file" ]; then cp -p "$file" .; fi; done
+if [ -e previous/gateway.toml ]; then cp -p previous/gateway.toml gateway/deployment.toml; fi
 for file in previous/pid*; do
-    if [ -s "$file" ] && ! running "${file#previous/}"; then
-        command=$(cat "$file")
+    if [ -s "$file" ]; then
+        # It may still be stopping.
+        name=${file#previous/} command=$(cat "$file")
+        stop "$name"
         nohup $command </dev/null >>log 2>&1 &
-        echo $! >"${file#previous/}"
+        echo $! >"$name"
     fi
 done
 rm -r previous"#;
@@ -99,8 +103,10 @@ impl Supervisors<'_> {
                 ready.map(|stats| absent.extend(stats.absent)).is_none()
             });
             awaited.retain(|&node| !absent.contains(&site.deployment.node_name(node)));
-            let Some(&node) = awaited.first() else { return Ok(()) };
+            let Some(&first) = awaited.first() else { return Ok(()) };
             if Instant::now() > until {
+                // The nodes that run are waiting for one that does not.
+                let node = awaited.iter().copied().find(|&node| stats(site, node).is_none()).unwrap_or(first);
                 let remote = self
                     .hosts
                     .iter()
