@@ -51,7 +51,8 @@ impl<'a> Task<'a> {
     /// Checks, performs or undoes the rescale on these hosts.
     pub fn perform(&self, hosts: Vec<Host<'a>>, service: &dyn Service) -> Result {
         let Change { protocol, deployment, from, .. } = self.change;
-        let rescaling = Rescaling::new(*protocol, deployment, from, hosts);
+        let rescaling = Rescaling::new(*protocol, deployment, from, hosts)
+            .with_old_partitions(self.change.old_partitions());
         if self.flags.check {
             let warnings = rescaling.check().map_err(failed)?;
             warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

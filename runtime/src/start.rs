@@ -219,25 +219,16 @@ pub(crate) fn driver(
     }
     node.begin();
     let observer = match (observer, &deployment.events_dir) {
-        (None, Some(folder)) => {
-            let path = folder.join(format!("{name}.events"));
-            let events = EventFile::open(&path, protocol.as_ref())?;
-            if let (Some(store), Some(file)) = (&mut opened, events.unsynced()) {
-                store.sync_before_snapshots(file);
-            }
-            Some(Box::new(events) as Box<dyn Observer>)
-        }
+        (None, Some(folder)) => Some(event_file(protocol.as_ref(), folder, &name, opened.as_mut())?),
         (observer, _) => observer,
     };
     let names = deployment.node_names().into();
     let boot = crate::transport::fresh_boot();
     let mut config = Config::new(protocol.as_ref(), &layout, seat, names, incarnation, boot);
-    config.limits = deployment.limits;
-    config.speculates = speculates;
+    (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
     config.deployment = deployment.id();
-    config.guests = guests;
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
@@ -282,6 +273,20 @@ pub(crate) fn driver(
     let set = loop_to_wake.set(driver.remote());
     assert!(set.is_ok(), "one loop per log");
     Ok(driver)
+}
+
+/// Opens the file that receives a node's durable events.
+fn event_file(
+    protocol: &dyn Protocol,
+    folder: &std::path::Path,
+    node: &str,
+    store: Option<&mut Store>,
+) -> Result<Box<dyn Observer>, StartError> {
+    let events = EventFile::open(&folder.join(format!("{node}.events")), protocol)?;
+    if let (Some(store), Some(file)) = (store, events.unsynced()) {
+        store.sync_before_snapshots(file);
+    }
+    Ok(Box::new(events))
 }
 
 /// Recovers `node` from its WAL. Returns the settings of speculation, if the node speculates.

@@ -10,6 +10,7 @@ use crate::exit::{CommandError, Result};
 use anabranch::core::node::Protocol;
 use anabranch::core::saved;
 use anabranch::deploy::{Deployment, Durability};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf, absolute};
 use toml::{Table, Value};
 
@@ -88,6 +89,13 @@ impl Change {
         let deployment = Deployment::parse(&file, &text, protocol)
             .map_err(|errors| CommandError::usage(errors.to_string()))?;
         Ok(Change { from, old, old_file, protocol, deployment, file, text, adopted })
+    }
+
+    /// The `partitions` that the old file sets.
+    pub fn old_partitions(&self) -> BTreeMap<String, u32> {
+        let roles = self.old.get("roles").and_then(Value::as_table).into_iter().flatten();
+        let partitions = |role: &Value| role.get("partitions")?.as_integer()?.try_into().ok();
+        roles.filter_map(|(name, role)| Some((name.clone(), partitions(role)?))).collect()
     }
 
     /// Writes the adopted keys to the new file.

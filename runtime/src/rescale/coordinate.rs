@@ -118,6 +118,7 @@ pub struct Rescaling<'a> {
     from: String,
     hosts: Vec<Host<'a>>,
     rerouted: Vec<String>,
+    written: Option<BTreeMap<String, u32>>,
 }
 
 impl<'a> Rescaling<'a> {
@@ -128,12 +129,17 @@ impl<'a> Rescaling<'a> {
         from: &str,
         hosts: Vec<Host<'a>>,
     ) -> Self {
-        Rescaling { protocol, deployment, from: from.into(), hosts, rerouted: Vec::new() }
+        Rescaling { protocol, deployment, from: from.into(), hosts, rerouted: Vec::new(), written: None }
     }
 
     /// Routes the rows of these roles again, even if the same rescale has finished before or there is no data.
     pub fn reroute(&mut self, roles: Vec<String>) {
         self.rerouted = roles;
+    }
+
+    /// Gives the partitions of the roles in the old deployment file, for hosts without a node list.
+    pub fn with_old_partitions(self, written: BTreeMap<String, u32>) -> Self {
+        Rescaling { written: Some(written), ..self }
     }
 
     fn id(&self) -> String {
@@ -297,9 +303,17 @@ impl<'a> Rescaling<'a> {
         let nodes = Vec::from_iter(placed);
         let (protocol, deployment, from, rerouted) =
             (self.protocol, self.deployment, &*self.from, &*self.rerouted);
-        let plan =
-            Planner { protocol, deployment, from, rerouted, members: &members, nodes: &nodes, is_stopped }
-                .plan()?;
+        let plan = Planner {
+            protocol,
+            deployment,
+            from,
+            rerouted,
+            written: self.written.as_ref(),
+            members: &members,
+            nodes: &nodes,
+            is_stopped,
+        }
+        .plan()?;
         let mut sources = vec![Vec::new(); self.hosts.len()];
         let is_latest = |node: &&OldNode| {
             nodes.iter().all(|other| other.node != node.node || other.incarnation <= node.incarnation)

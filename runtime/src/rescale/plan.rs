@@ -73,6 +73,8 @@ pub(super) struct Planner<'a> {
     pub from: &'a str,
     /// The roles whose rows are routed again even if nothing seems to have changed.
     pub rerouted: &'a [String],
+    /// The partitions of the roles in the old deployment file, if that is known.
+    pub written: Option<&'a BTreeMap<String, u32>>,
     pub members: &'a Members,
     pub nodes: &'a [OldNode],
     /// The nodes have stopped, so their state is final.
@@ -125,7 +127,7 @@ impl Planner<'_> {
     fn check_shards(&self, roles: &[OldRole<'_>]) -> Result<()> {
         let now = shards(self.protocol, &self.deployment.layout());
         let before = roles.iter().map(OldRole::shards).max().unwrap_or(now);
-        if now % before != 0 {
+        if !now.is_multiple_of(before) {
             return refused(format!(
                 "{before} shards cannot become {now}: each new shard is a clone of one old shard\n  \
                  help: choose a sharded protocol with a multiple of {before} shards"

@@ -3,7 +3,7 @@
 //!
 //! ```
 //! use anabranch_workflows::{Ctx, Table, Workflow};
-//! use anabranch_workflows_testing::{Ask, Told, Worlds};
+//! use anabranch_workflows_testing::{Ask, History, Worlds};
 //!
 //! const VISIT: Workflow<String, i64> = Workflow::new("visit");
 //! const VISITS: Table<String, i64> = Table::new("visits");
@@ -12,7 +12,7 @@
 //!     ctx.add(VISITS, &page, 1).await
 //! }
 //!
-//! fn check(told: &Told<'_>) -> Result<(), String> {
+//! fn check(told: &History<'_>) -> Result<(), String> {
 //!     let mut numbers: Vec<i64> = told.runs(VISIT).into_iter().filter_map(|run| run.result).collect();
 //!     numbers.sort_unstable();
 //!     if numbers.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(format!("two visits have one number: {numbers:?}")) }
@@ -23,6 +23,8 @@
 
 mod serial;
 
+#[doc(hidden)]
+pub use self::History as Told;
 #[doc(hidden)]
 pub use self::Operation as Did;
 #[doc(hidden)]
@@ -72,7 +74,7 @@ impl Ask {
 }
 
 /// The history of one simulation: the clients' requests, and the responses that they received.
-pub struct Told<'a>(&'a RunEnd<'a>);
+pub struct History<'a>(&'a RunEnd<'a>);
 
 /// A run as clients observed it. Times are in simulated microseconds.
 #[derive(Clone, Debug)]
@@ -90,7 +92,7 @@ pub struct Run<A, R> {
     pub result: Option<R>,
 }
 
-impl Told<'_> {
+impl History<'_> {
     /// The runs of `workflow` that clients requested. Requests with the same key count as one run.
     ///
     /// # Panics
@@ -142,7 +144,7 @@ const SOON_US: u64 = 20;
 /// The name of the property that is reported when the user's check fails.
 const CHECK: &str = "told";
 
-type Check = fn(&Told<'_>) -> Result<(), String>;
+type Check = fn(&History<'_>) -> Result<(), String>;
 
 /// A campaign of simulations with two nodes and eight clients. Each simulation has its own faults.
 pub struct Simulations {
@@ -298,7 +300,7 @@ impl Simulations {
 
     fn tester(&self) -> Result<Tester, Vec<String>> {
         let check = self.check;
-        let end = move |end: &RunEnd<'_>| check(&Told(end));
+        let end = move |end: &RunEnd<'_>| check(&History(end));
         Ok(self.bare()?.with_check(Arc::new(move || Box::new(AtEnd { name: CHECK, rest_us: 0, check: end }))))
     }
 }

@@ -73,10 +73,13 @@ impl Planner<'_> {
         let has = |name: &str| {
             self.nodes.iter().any(|node| node.name.role == role && node.relations.contains_key(name))
         };
-        let logged = self.protocol.logged();
-        let families =
-            BTreeSet::from_iter(logged.iter().filter(|new| has(new.name)).map(|new| self.whole(new.role)));
-        families.first().copied().filter(|_| families.len() == 1)
+        let mut matches: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
+        for new in self.protocol.logged().into_iter().filter(|new| has(new.name)) {
+            matches.entry(self.whole(new.role)).or_default().insert(new.name);
+        }
+        let most = matches.values().map(BTreeSet::len).max()?;
+        matches.retain(|_, names| names.len() == most);
+        matches.keys().next().copied().filter(|_| matches.len() == 1)
     }
 
     pub(super) fn old_roles(&self) -> Result<Vec<OldRole<'_>>> {
@@ -115,14 +118,22 @@ impl Planner<'_> {
 
     fn old_role<'a>(&'a self, name: &'a str) -> Result<OldRole<'a>> {
         let found = Vec::from_iter(self.nodes.iter().filter(|node| node.name.role == name));
+        let family = self.family(name);
+        let new = family.map(|family| &self.deployment.roles[usize::from(family)]);
+        // Data that was only just migrated has no node list.
+        let in_file = || {
+            let instances =
+                found.iter().map(|node| node.name.instance + 1).chain(new.map(|new| new.instances));
+            let partitions = self.written?.get(name).copied().unwrap_or(1);
+            let fits = found.iter().all(|node| node.name.partition.unwrap_or(0) < partitions);
+            Some((instances.max()?, partitions)).filter(|_| fits)
+        };
         // Directories of earlier sizes may be left over, on hosts with an outdated node list.
         let newest = found.iter().filter(|node| node.size.is_some()).max_by_key(|node| node.incarnation);
-        let Some((instances, partitions)) = newest.and_then(|node| node.size) else {
+        let Some((instances, partitions)) = newest.and_then(|node| node.size).or_else(in_file) else {
             let list = found[0].folder.with_file_name("nodes");
             return refused(format!("{} has no line about `{name}`{GATHER}", list.display()));
         };
-        let family = self.family(name);
-        let new = family.map(|family| &self.deployment.roles[usize::from(family)]);
         if let Some(new) = new.filter(|new| new.instances != instances) {
             return refused(format!(
                 "`{name}` ran with {instances} instances, and the new deployment has {} of `{}`\n  \
