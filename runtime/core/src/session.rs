@@ -6,7 +6,7 @@
 //! - [`version`]: which versions of a program may run together;
 //! - [`stream`]: one end of a two-way stream, with sequence numbers, acknowledgements, resending and deduplication;
 //! - [`points`]: the unsynced WAL records that a frame depends on;
-//! - [`attach`]: binds a stream to the incarnation that the handshake reveals;
+//! - `attach`: binds a stream to the incarnation that the handshake reveals;
 //! - [`Eviction`]: whether a receiver was evicted.
 //!
 //! **Guarantees.** Between two live incarnations, each frame arrives exactly once and in order, across any number of

@@ -17,7 +17,7 @@
 //!   everything that those determine.
 //! - A `Req` determines its arguments. If it arrives only once ([`Keys::comes_once`]), it also determines the tick that
 //!   takes it.
-//! - `let P = e`, `if a == b` and constructors give dependencies in both directions ([`told`]). Functions are pure.
+//! - `let P = e`, `if a == b` and constructors give dependencies in both directions. Functions are pure.
 //!
 //! The dependencies of a derived relation come from the same closure over the rules that write it. They are a least
 //! fixpoint, so no claim depends on itself. If several rules write a relation, a claim must hold in each, and the given
