@@ -60,6 +60,7 @@ pub use session::Client;
 pub use speculate::{RolledBack, SpeculativeSession, Uncommitted};
 
 use crate::deploy::Deployment;
+use crate::deploy::names::Names;
 use crate::transport::channel::{Channel, Security, TlsError};
 use anabranch_core::host::Sock;
 use anabranch_core::host::client as core;
@@ -135,6 +136,7 @@ pub(crate) struct Core<S> {
     security: Security,
     deployment: Deployment,
     addresses: Vec<SocketAddr>,
+    hosts: Names,
     began: Instant,
     /// The connection timeout.
     patience: Duration,
@@ -162,7 +164,8 @@ impl<S: Sock> Core<S> {
         client.learn(&deployment.directory()?, Duration::ZERO);
         let security = Security::new(deployment, Dialler::Client(session))?;
         let (deployment, patience) = (deployment.clone(), Duration::from_secs(10));
-        Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience })
+        let hosts = Names::of(&deployment);
+        Ok(Core { client, security, deployment, addresses, hosts, began: Instant::now(), patience })
     }
 
     /// A node's current address.
@@ -178,7 +181,8 @@ impl<S: Sock> Core<S> {
         client.speculate();
         let security = Security::new(&self.deployment, Dialler::Client(session))?;
         let (deployment, addresses) = (self.deployment.clone(), self.addresses.clone());
-        Ok(Core { client, security, deployment, addresses, began: Instant::now(), patience: self.patience })
+        let (hosts, patience) = (self.hosts.clone(), self.patience);
+        Ok(Core { client, security, deployment, addresses, hosts, began: Instant::now(), patience })
     }
 
     /// The time since the client was created.
@@ -193,7 +197,7 @@ impl<S: Sock> Core<S> {
             self.follow(placement, now);
         }
         for node in self.client.dials(now) {
-            let socket = connect(node, self.address(node));
+            let socket = self.hosts.locate(self.address(node)).and_then(|address| connect(node, address));
             let channel = socket.and_then(|socket| self.security.dialled(socket, node as u32));
             self.client.dialled(node, channel, now);
         }
@@ -201,7 +205,8 @@ impl<S: Sock> Core<S> {
 
     /// Adopts the partitions and addresses of a rescaled deployment.
     #[cold]
-    fn follow(&mut self, placement: Placement, now: Duration) {
+    fn follow(&mut self, mut placement: Placement, now: Duration) {
+        placement.addresses = published(&self.addresses, &placement.addresses).unwrap_or(placement.addresses);
         let mut deployment = self.deployment.clone();
         let sizes = deployment.roles.iter_mut().zip(&placement.layout.roles);
         sizes.for_each(|(role, size)| role.partitions = size.partitions);
@@ -237,10 +242,26 @@ impl<S: Sock> Core<S> {
 
     fn unreachable(&self) -> ConnectError {
         let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), "no response".into()));
-        let address = self.address(node.0 as usize);
+        let address = self.hosts.show(self.address(node.0 as usize));
         ConnectError::Unreachable {
             node: format!("{} at {address}", self.deployment.node_name(node)),
             reason,
         }
     }
+}
+
+/// The published ports of the `offered` nodes, if the `known` nodes were reached through such ports.
+///
+/// Compose gives each node an address of its own, and publishes the nodes on consecutive ports of the host. The nodes
+/// do not know those ports.
+fn published(known: &[SocketAddr], offered: &[SocketAddr]) -> Option<Vec<SocketAddr>> {
+    let first = known.first()?;
+    let consecutive = |count: usize| -> Option<Vec<SocketAddr>> {
+        let port = |node: usize| u16::try_from(usize::from(first.port()) + node).ok();
+        (0..count).map(|node| Some(SocketAddr::new(first.ip(), port(node)?))).collect()
+    };
+    let is_container =
+        |address: &SocketAddr| address.ip() != first.ip() && address.port() == offered[0].port();
+    (consecutive(known.len())? == known && offered.iter().all(is_container))
+        .then(|| consecutive(offered.len()))?
 }

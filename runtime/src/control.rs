@@ -2,6 +2,7 @@
 
 use crate::client::ConnectError;
 use crate::deploy::Deployment;
+use crate::deploy::names::Names;
 use crate::metrics::NodeStats;
 use crate::transport::channel::{ReadWrite, Security};
 use crate::transport::fresh_boot;
@@ -44,6 +45,21 @@ impl fmt::Display for QueryError {
 }
 impl std::error::Error for QueryError {}
 
+impl QueryError {
+    /// Whether a certificate is missing or was rejected. Such an error does not show that the node is down.
+    pub fn concerns_certificate(&self) -> bool {
+        match self {
+            QueryError::Connect(
+                ConnectError::Tls(_) | ConnectError::Refused { refusal: Refusal::Right(_), .. },
+            ) => true,
+            QueryError::Declined(_) | QueryError::Connect(ConnectError::Io(_)) => {
+                ["certificate", "ended the handshake"].iter().any(|words| self.to_string().contains(words))
+            }
+            _ => false,
+        }
+    }
+}
+
 impl From<io::Error> for QueryError {
     fn from(error: io::Error) -> QueryError {
         let late = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
@@ -83,7 +99,9 @@ impl Control {
         let layout = deployment.layout();
         let addresses = deployment.addresses().ok_or(QueryError::Connect(ConnectError::NoAddresses))?;
         let seat = layout.seat(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
-        let address = addresses[node.0 as usize];
+        let names = Names::of(deployment);
+        let (located, address) =
+            (names.locate(addresses[node.0 as usize]), names.show(addresses[node.0 as usize]));
         let security = Security::new(deployment, Dialler::Tool).map_err(|e| QueryError::Connect(e.into()))?;
         let unreachable = |error: io::Error| {
             QueryError::Connect(ConnectError::Unreachable {
@@ -91,7 +109,9 @@ impl Control {
                 reason: error.to_string(),
             })
         };
-        let socket = TcpStream::connect_timeout(&address, Duration::from_secs(3)).map_err(unreachable)?;
+        let socket = located
+            .and_then(|at| TcpStream::connect_timeout(&at, Duration::from_secs(3)))
+            .map_err(unreachable)?;
         socket.set_read_timeout(Some(patience))?;
         // A process is listening, so do not report the node as not running.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {

@@ -32,10 +32,11 @@
 
 pub(crate) mod directory;
 mod file;
+pub(crate) mod names;
 mod param;
 mod running;
 
-pub use file::{DeployError, DeployErrors, GatewaySettings, Installation};
+pub use file::{DeployError, DeployErrors, GatewaySettings, Installation, Publish, Resources};
 pub use param::{duration_text, parse_duration, parse_param};
 pub use running::Running;
 
@@ -194,6 +195,7 @@ impl Deployment {
     /// An error message if listening on `address` would expose an unencrypted node to other machines.
     pub(crate) fn exposes(&self, address: SocketAddr) -> Option<String> {
         (self.tls.is_none() && !self.insecure && !address.ip().is_loopback()).then(|| {
+            let address = self.written_address(address);
             format!(
                 "other machines can reach {address}, and nothing is encrypted\n  \
                  help: write `tls = \"tls\"` and run `anabranch certify`; or `insecure = true`, if \
@@ -289,6 +291,20 @@ impl Deployment {
     pub fn addresses(&self) -> Option<Vec<SocketAddr>> {
         let all: Vec<SocketAddr> = self.roles.iter().flat_map(|r| r.addresses.iter().copied()).collect();
         (all.len() == self.layout().nodes() as usize).then_some(all)
+    }
+
+    /// An error message if a node's address is not fixed. `who` needs the addresses, as in "nodes on several hosts".
+    pub fn lacks_addresses(&self, who: &str) -> Option<String> {
+        let is_open = |role: &&RoleDeployment| {
+            role.addresses.is_empty() || role.addresses.iter().any(|address| address.port() == 0)
+        };
+        let names = Vec::from_iter(self.roles.iter().filter(is_open).map(|role| &*role.name));
+        let first = names.first()?;
+        Some(format!(
+            "{who} need all `addresses` in the deployment file, which has none for {}\n  \
+             help: give one for each node under `[roles.{first}]`, as in `addresses = [\"10.0.0.1:7000\"]`",
+            file::list(&names)
+        ))
     }
 
     /// Sets all addresses, by [`NodeIndex`].

@@ -9,6 +9,7 @@ mod tools;
 
 use crate::calls::Calling;
 use crate::deploy::directory::{DirectoryFile, move_to};
+use crate::deploy::names::Names;
 use crate::linger::Linger;
 use crate::monitor::Board;
 use crate::observe::Telling;
@@ -18,7 +19,7 @@ use crate::traces::{self, Traces};
 use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
 use anabranch_core::data::Schema;
-use anabranch_core::host::{self, Config, Environment, Host};
+use anabranch_core::host::{self, Config, Environment, GroupPolicy, Host};
 use anabranch_core::node::{Batch, Broken, Layout, Node, NodeIndex, NodePosition, Protocol};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::PeerIncarnation;
@@ -159,6 +160,7 @@ struct World {
     registry: Registry,
     layout: Arc<Layout>,
     addresses: Vec<SocketAddr>,
+    names: Names,
     /// The file that persists the membership, if any.
     directory: Option<DirectoryFile>,
     security: Security,
@@ -173,7 +175,7 @@ impl Environment for World {
     type Error = Exit;
 
     fn dial(&mut self, node: u32, link: usize) -> io::Result<Channel<Tcp>> {
-        let mut socket = mio::net::TcpStream::connect(self.addresses[node as usize])?;
+        let mut socket = mio::net::TcpStream::connect(self.names.locate(self.addresses[node as usize])?)?;
         self.registry.register(&mut socket, Token(link), Interest::READABLE | Interest::WRITABLE)?;
         self.security.dialled(Tcp(socket), node)
     }
@@ -188,7 +190,8 @@ impl Environment for World {
         }
     }
     fn placement(&self) -> Option<Placement> {
-        Some(Placement { layout: Layout::clone(&self.layout), addresses: self.addresses.clone() })
+        let addresses = self.addresses.iter().map(|&address| self.names.locate(address).unwrap_or(address));
+        Some(Placement { layout: Layout::clone(&self.layout), addresses: addresses.collect() })
     }
     fn met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
         self.store.iter_mut().for_each(|store| store.keep_met(lives));
@@ -249,6 +252,7 @@ pub(crate) struct Setting {
     pub seat: NodePosition,
     pub layout: Arc<Layout>,
     pub addresses: Vec<SocketAddr>,
+    pub names: Names,
     /// Present if a rescale must drain the node.
     pub drain: Option<Drain>,
     /// The file that persists the membership, if any.
@@ -282,6 +286,7 @@ pub(crate) struct Driver {
     started: Instant,
     base_ms: u64,
     name: String,
+    index: NodeIndex,
     /// The program's fingerprint, for tools.
     version: String,
     incarnation: u64,
@@ -319,10 +324,12 @@ impl Driver {
             (t.name.to_string(), Schema::Tuple(columns))
         });
         let base = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        let policy = GroupPolicy::of(&*setting.protocol, &setting.layout, setting.seat.role);
         let world = World {
             registry: poll.registry().try_clone()?,
             layout: setting.layout,
             addresses: setting.addresses,
+            names: setting.names,
             directory: setting.directory,
             security: setting.security,
             store: setting.store,
@@ -331,7 +338,9 @@ impl Driver {
             calling: setting.calling,
         };
         let (name, incarnation) = (config.names[config.me as usize].clone(), config.incarnation);
-        let host = Host::new(config, node, world, Duration::ZERO)?;
+        let index = NodeIndex(config.me);
+        let mut host = Host::new(config, node, world, Duration::ZERO)?;
+        host.set_group_policy(policy);
         let peers = host.peers().collect();
         shared.ready.store(host.is_ready(), Ordering::Release);
         Ok(Driver {
@@ -348,6 +357,7 @@ impl Driver {
             started: Instant::now(),
             base_ms: base.as_millis() as u64,
             name,
+            index,
             version: format!("{:016x}", setting.protocol.fingerprint()),
             incarnation,
             peers,
@@ -466,6 +476,7 @@ impl Driver {
         }
         if let Some(board) = self.board.as_ref().filter(|_| now >= self.publish_at) {
             self.publish_at = board.publish(now, || self.stats(now));
+            board.set_vacant(self.host.directory().is_absent(self.index.0));
         }
         if self.host.is_ready() && !self.shared.ready.load(Ordering::Relaxed) {
             self.shared.ready.store(true, Ordering::Release);

@@ -34,7 +34,7 @@ use crate::observe::Observer;
 use crate::start::{self, StartError};
 use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -73,14 +73,14 @@ impl LocalCluster {
     ) -> Result<LocalCluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
         let layout = deployment.layout();
-        let mut listeners = Vec::new();
+        let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for i in 0..layout.nodes() {
             let seat = layout.seat(NodeIndex(i)).expect("a node of the layout");
             let address = start::address_of(&deployment, &layout, seat);
-            listeners.push(start::bind(&deployment.seat_name(seat), address)?);
+            let listener = start::listen(&deployment, &deployment.seat_name(seat), address)?;
+            addresses.push(start::bound(&listener, address)?);
+            listeners.push(listener);
         }
-        let addresses =
-            listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<SocketAddr>, _>>()?;
         let mut deployment = deployment;
         deployment.set_addresses(&addresses);
         let nodes =
@@ -198,7 +198,7 @@ impl LocalCluster {
 
     fn run_again(&mut self, node: NodeIndex) -> Result<(), StartError> {
         let address = self.deployment.addresses().expect("filled in at the start")[node.0 as usize];
-        let listener = start::bind(&self.deployment.node_name(node), address)?;
+        let listener = start::listen(&self.deployment, &self.deployment.node_name(node), address)?;
         self.run(node.0 as usize, listener)
     }
 

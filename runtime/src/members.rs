@@ -5,9 +5,10 @@
 use crate::control::{Control, QueryError};
 use crate::deploy::Deployment;
 use crate::metrics::{DISK, NodeStats};
+use crate::replace::replaced_together;
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, fate_of, shard_of, shards, uses_majority};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards, uses_majority};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -185,9 +186,18 @@ impl<'a> Survey<'a> {
         self.stats(node).is_some()
     }
 
-    /// A node that shares this one's fate and still serves. One that waits at the restart barrier does not.
+    /// The first failure of a certificate. The survey then cannot tell which nodes run.
+    pub fn certificate_error(&self) -> Option<&QueryError> {
+        self.answers
+            .values()
+            .filter_map(|answer| answer.as_ref().err())
+            .find(|error| error.concerns_certificate())
+    }
+
+    /// A node that must be replaced together with this one, and still has its state. One that waits at the restart
+    /// barrier does not count.
     pub fn survivor(&self, node: NodeIndex) -> Option<String> {
-        let mut group = fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node).into_iter();
+        let mut group = replaced_together(self.protocol, &self.deployment, node).into_iter();
         let serves = |other| self.stats(other).is_some_and(|stats| !stats.is_waiting());
         group.find(|&other| other != node && serves(other)).map(|other| self.deployment.node_name(other))
     }
@@ -201,7 +211,7 @@ impl<'a> Survey<'a> {
         if !speculates[node.0 as usize] {
             return None;
         }
-        let together = fate_of(&self.protocol.role_infos(), &self.deployment.layout(), node);
+        let together = replaced_together(self.protocol, &self.deployment, node);
         let takes_part =
             |other: &NodeIndex| speculates[other.0 as usize] && *other != node && !together.contains(other);
         let others: Vec<NodeIndex> = self.present().filter(takes_part).collect();

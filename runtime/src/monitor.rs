@@ -5,6 +5,7 @@
 //! - `/metrics` is for Prometheus.
 //! - `/live` fails if the loop has stalled, which only a restart fixes.
 //! - `/ready` fails until the node has recovered and connected to its peers, and while its disk hangs.
+//! - `/ready?spare` also succeeds while the node's member slot is empty, since the deployment then lacks nothing.
 
 pub(crate) mod http;
 
@@ -12,6 +13,7 @@ use crate::metrics::{HealthProblem, NodeStats, time};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,21 +28,29 @@ const STUCK: Duration = Duration::from_secs(10);
 
 /// The statistics that a node's event loop last published.
 #[derive(Default)]
-pub(crate) struct Board(Mutex<Option<(Instant, NodeStats)>>);
+pub(crate) struct Board {
+    last: Mutex<Option<(Instant, NodeStats)>>,
+    /// The node's member slot is empty.
+    is_vacant: AtomicBool,
+}
 
 impl Board {
     /// Publishes statistics, and returns the time at which the next are due.
     #[cold]
     pub fn publish(&self, now: Duration, stats: impl FnOnce() -> NodeStats) -> Duration {
         // Never block the event loop on a reader.
-        let Ok(mut last) = self.0.try_lock() else { return now };
+        let Ok(mut last) = self.last.try_lock() else { return now };
         *last = Some((Instant::now(), stats()));
         now + EVERY
     }
 
+    pub fn set_vacant(&self, is_vacant: bool) {
+        self.is_vacant.store(is_vacant, Ordering::Relaxed);
+    }
+
     /// The node resets: it is live but not ready until its next event loop publishes.
     pub fn clear(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Whether `/ready` would succeed.
@@ -49,10 +59,11 @@ impl Board {
     }
 
     fn look(&self) -> Look {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match last {
             None => Look::Recovers,
             Some((at, stats)) if at.elapsed() >= STUCK => Look::Stuck(at.elapsed(), Box::new(stats)),
+            Some((_, stats)) if self.is_vacant.load(Ordering::Relaxed) => Look::Vacant(Box::new(stats)),
             Some((_, stats)) => Look::Turns(Box::new(stats)),
         }
     }
@@ -63,6 +74,8 @@ enum Look {
     /// The loop has not started: the node is replaying its WAL.
     Recovers,
     Turns(Box<NodeStats>),
+    /// The loop runs, and the node's member slot is empty.
+    Vacant(Box<NodeStats>),
     /// The loop has stalled for this long, since it published these statistics.
     Stuck(Duration, Box<NodeStats>),
 }
@@ -71,7 +84,7 @@ impl Look {
     fn troubles(&self) -> Vec<HealthProblem> {
         match self {
             Look::Recovers => Vec::new(),
-            Look::Turns(stats) => stats.health_problems(),
+            Look::Turns(stats) | Look::Vacant(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
             Look::Stuck(_, stats) => {
                 let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err() };
@@ -83,7 +96,7 @@ impl Look {
     /// Fails if the node should be killed.
     fn live(&self) -> Result<(), String> {
         match self {
-            Look::Recovers | Look::Turns(_) => Ok(()),
+            Look::Recovers | Look::Turns(_) | Look::Vacant(_) => Ok(()),
             Look::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
                 Err(format!("the node has stalled for {time}: kill it, and start it again"))
@@ -95,7 +108,7 @@ impl Look {
     fn ready(&self) -> Result<(), String> {
         self.live()?;
         match self {
-            Look::Turns(stats) => stats.serves(),
+            Look::Turns(stats) | Look::Vacant(stats) => stats.serves(),
             _ => Err("it is recovering from its WAL".into()),
         }
     }

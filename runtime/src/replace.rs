@@ -3,14 +3,16 @@
 //! - The node sees `replaced()` in its first tick, so that the protocol can recover its state from its peers.
 //! - Its incarnation is higher than any earlier one, since ids and peers rely on that order.
 //! - Nodes that share fate are replaced together, because the protocol treats them as one. Otherwise one part would
-//!   remember what another has forgotten, and the protocol would not be notified.
+//!   remember what another has forgotten, and the protocol would not be notified. The exception are partitions whose
+//!   rows never meet ([`GroupPolicy::is_replaced_alone`]).
 
 use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, LOCK};
 use crate::store::{self, Nodes, SUPERSEDED, StoreError};
 use anabranch_core::disk::{Disk, DiskError};
+use anabranch_core::host::GroupPolicy;
 use anabranch_core::log::{claim, incarnation, is_new};
-use anabranch_core::node::{NodePosition, Protocol, fate_of};
+use anabranch_core::node::{NodeIndex, NodePosition, Protocol, fate_of};
 use std::fmt;
 use std::fs::{create_dir, remove_dir, rename};
 use std::path::{Path, PathBuf};
@@ -99,8 +101,22 @@ pub fn has_disk(
     }
 }
 
-/// The members of a node's group that have durable state: first those on the node's host, including the node, then the
-/// others.
+/// The nodes that lose their state together with `node`, including itself.
+pub fn replaced_together(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    node: NodeIndex,
+) -> Vec<NodeIndex> {
+    let layout = deployment.layout();
+    let policy = layout.seat(node).map(|seat| GroupPolicy::of(protocol, &layout, seat.role));
+    match policy.is_some_and(|policy| policy.is_replaced_alone()) {
+        true => vec![node],
+        false => fate_of(&protocol.role_infos(), &layout, node),
+    }
+}
+
+/// The nodes with durable state that are [replaced together](replaced_together) with a node: first those on the node's
+/// host, including the node, then the others.
 pub fn durable_members(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -108,14 +124,15 @@ pub fn durable_members(
 ) -> (Vec<NodePosition>, Vec<NodePosition>) {
     let (layout, addresses) = (deployment.layout(), deployment.addresses());
     let host = |seat: NodePosition| addresses.as_ref().map(|all| all[layout.index(seat).0 as usize].ip());
-    let group = fate_of(&protocol.role_infos(), &layout, layout.index(seat));
+    let group = replaced_together(protocol, deployment, layout.index(seat));
     let members = group.into_iter().filter_map(|node| layout.seat(node));
     members
         .filter(|member| store::may_lose(protocol, deployment, *member))
         .partition(|member| host(*member) == host(seat) || deployment.node_dir(*member).is_dir())
 }
 
-/// Prepares a node, and the local nodes that share its fate, to restart with empty state. None of them may be running.
+/// Prepares a node, and the local nodes that are [replaced together](replaced_together) with it, to restart with empty
+/// state. None of them may be running.
 ///
 /// Any remaining files of a data directory are moved into a subdirectory. Returns that subdirectory for the node
 /// itself, if there is one.
@@ -126,11 +143,13 @@ pub fn replace(
 ) -> Result<Option<PathBuf>, ReplaceError> {
     has_disk(protocol, deployment, seat)?;
     let (seats, _) = durable_members(protocol, deployment, seat);
+    let is_in_group =
+        fate_of(&protocol.role_infos(), &deployment.layout(), deployment.layout().index(seat)).len() > 1;
     // A running node holds its lock. Take all locks before changing anything.
     let until = Instant::now() + BRIEF_START;
     let lock = |one: &NodePosition| loop {
         match storage::open_disk(&deployment.node_dir(*one)) {
-            Err(error) if error.op == "lock" && seats.len() > 1 && Instant::now() < until => {
+            Err(error) if error.op == "lock" && is_in_group && Instant::now() < until => {
                 std::thread::sleep(BRIEF_START / 50)
             }
             disk => return disk,

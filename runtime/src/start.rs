@@ -1,6 +1,7 @@
 //! Starts one node: binds its socket, recovers its state, and builds its driver.
 
 use crate::calls::{self, Calling};
+use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Telling};
@@ -100,6 +101,24 @@ impl From<io::Error> for StartError {
     }
 }
 
+/// Listens at a node's address in the deployment, which may stand for a host name.
+pub(crate) fn listen(
+    deployment: &Deployment,
+    node: &str,
+    address: SocketAddr,
+) -> Result<TcpListener, StartError> {
+    let failed = |error| StartError::Process {
+        node: node.into(),
+        reason: format!("it cannot listen: {error}\n  help: correct its `addresses`, or the name service"),
+    };
+    bind(node, deployment.listen_address(address).map_err(failed)?)
+}
+
+/// The address of a node that [listens](listen) for `address`, with the port that it has got.
+pub(crate) fn bound(listener: &TcpListener, address: SocketAddr) -> io::Result<SocketAddr> {
+    if address.port() == 0 { listener.local_addr() } else { Ok(address) }
+}
+
 /// Listens on `address`. Port 0 means any free port.
 pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
     let bound = if address.port() == 0 { bind_free(address) } else { TcpListener::bind(address) };
@@ -171,6 +190,9 @@ pub(crate) fn driver(
     let layout = deployment.layout();
     let name = deployment.seat_name(seat);
     let security = security(deployment, layout.index(seat))?;
+    let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(seat).0 as usize]);
+    // A supervisor may have read the file while the node's name did not resolve, or had another address.
+    *own = hosts.locate(*own).unwrap_or(*own);
     let guests = room_for_clients(addresses.len())
         .map_err(|reason| StartError::Process { node: name.clone(), reason })?;
     let failed = |error| StartError::Store { node: name.clone(), error };
@@ -253,6 +275,7 @@ pub(crate) fn driver(
         seat,
         layout: layout.clone(),
         addresses,
+        names: hosts,
         drain: crate::rescale::drain::Drain::new(protocol.as_ref(), deployment, seat),
         directory: deployment.directory_file(seat),
         security,

@@ -43,8 +43,10 @@
 //! ```
 
 mod installation;
+mod resources;
 
-pub use installation::{GatewaySettings, Installation};
+pub use installation::{GatewaySettings, Installation, Publish};
+pub use resources::Resources;
 
 use super::param::{self, kind};
 use super::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
@@ -118,7 +120,7 @@ pub(super) fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, D
 pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
     let text = &anabranch_core::saved::normalize(text);
     let (document, syntax) = DeTable::parse_recoverable(text);
-    let mut parser = Parser { text, errors: Vec::new() };
+    let mut parser = Parser::new(text);
     for error in syntax {
         parser.error(error.span().unwrap_or(0..0), error.message(), None);
     }
@@ -148,6 +150,8 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
 struct Parser<'t> {
     text: &'t str,
     errors: Vec<DeployError>,
+    /// The well-formed `addresses` of all roles, by their text.
+    resolved: BTreeMap<String, SocketAddr>,
 }
 
 /// The maximum number of instances of a role, and of partitions of an instance.
@@ -173,11 +177,16 @@ const KEYS: &[&str] = &[
     "environment",
     "compose",
     "gateway",
+    "resources",
 ];
 
 type Table<'a, 't> = &'a DeTable<'t>;
 
 impl Parser<'_> {
+    fn new(text: &str) -> Parser<'_> {
+        Parser { text, errors: Vec::new(), resolved: BTreeMap::new() }
+    }
+
     fn error(&mut self, span: Range<usize>, message: impl Into<String>, help: Option<String>) {
         let before = &self.text[..span.start.min(self.text.len())];
         let line = before.matches('\n').count() + 1;
@@ -210,6 +219,9 @@ impl Parser<'_> {
         let tls = top.get("tls").and_then(|found| self.string(found));
         let insecure = top.get("insecure").is_some_and(|found| self.boolean(found));
         let base = path.parent().unwrap_or(Path::new(""));
+        let written = Vec::from_iter(addresses(top).map(|(_, text)| text));
+        self.resolved =
+            super::names::resolve(path, &written).into_iter().map(|(text, at)| (text.into(), at)).collect();
         let mut roles = self.roles(top, protocol);
         if let Some(problem) = super::too_many_nodes(&roles) {
             self.error(top.get("roles").map_or(0..0, Spanned::span), problem, None);
@@ -399,7 +411,11 @@ impl Parser<'_> {
         whole: Option<&str>,
         partitioned: bool,
     ) {
-        self.known(table, "a role", &["instances", "partitions", "addresses", "durability", "spare"]);
+        self.known(
+            table,
+            "a role",
+            &["instances", "partitions", "addresses", "durability", "spare", "resources"],
+        );
         let all = [("group-commit", Durability::GroupCommit), ("speculative", Durability::Speculative)];
         role.durability = self.durability(table, &all);
         match (whole, table.get("instances")) {
@@ -436,8 +452,8 @@ impl Parser<'_> {
         }
         for item in items.iter() {
             let Some(text) = self.string(item) else { continue };
-            match resolve(text) {
-                Some(address) => role.addresses.push(address),
+            match self.resolved.get(text) {
+                Some(address) => role.addresses.push(*address),
                 None => {
                     let help = Some("write it as \"127.0.0.1:7001\"".into());
                     self.error(item.span(), format!("{text:?} is not an address with a port"), help);
@@ -458,6 +474,7 @@ impl Parser<'_> {
                 if let Some(other) = seen.insert(*address, name.clone()) {
                     let span = items.and_then(|a| a.get(i)).map(Spanned::span).unwrap_or(0..0);
                     let help = Some("give every node an address of its own".into());
+                    let address = deployment.written_address(*address);
                     self.error(span, format!("`{name}` has the same address as `{other}`: {address}"), help);
                 }
             }

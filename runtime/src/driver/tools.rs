@@ -11,6 +11,8 @@ use crate::store::Store;
 use anabranch_core::data::Schema;
 use anabranch_core::host::PeerStatus;
 use anabranch_core::value::Value;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The maximum number of rows per response: a few milliseconds of work.
@@ -55,6 +57,16 @@ impl Driver {
     fn seat(&mut self, node: &str, address: &str) -> Vec<u8> {
         let address = if address == "-" { Ok(None) } else { address.parse().map(Some) };
         let (Ok(node), Ok(address)) = (node.parse(), address) else { return tell(2, b"unknown question") };
+        // The file of a client may have ports that are forwarded to the nodes.
+        let hosts = self.host.outside.addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback());
+        let has_several_hosts = BTreeSet::from_iter(hosts).len() > 1;
+        if let Some(address) = address.filter(|at: &SocketAddr| has_several_hosts && at.ip().is_loopback()) {
+            let help = "give the address at which they reach the node, as in its own deployment file";
+            return tell(
+                2,
+                format!("nodes on other hosts cannot reach {address}\n  help: {help}").as_bytes(),
+            );
+        }
         match self.host.change(node, address) {
             Ok(()) => tell(0, b""),
             Err(why) => tell(2, why.as_bytes()),
@@ -106,8 +118,15 @@ impl Driver {
         }
     }
 
-    /// Names the members that the node waits for at the restart barrier.
+    /// Names the members that the node has halted for, or waits for at the restart barrier.
     fn barrier_alarm(&self, now: Duration) -> Option<String> {
+        let missing = self.host.missing_members().into_iter().map(|node| self.host.peer(node, now).name);
+        let missing = Vec::from_iter(missing).join(", ");
+        if !missing.is_empty() {
+            return Some(format!(
+                "it takes no work without these nodes, which share its fate: {missing}; start them, or check the network"
+            ));
+        }
         self.host.is_waiting().then(|| {
             let awaited = self.host.awaited_members().into_iter().map(|node| self.host.peer(node, now));
             let (names, connected): (Vec<&str>, Vec<bool>) =

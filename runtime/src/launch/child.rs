@@ -48,8 +48,9 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     // Set the name that `top` shows, where the system allows it.
     let _ = std::fs::write("/proc/self/comm", &spec.seat);
     let board = monitor::start(spec.monitor).map_err(|error| error.to_string())?;
-    let listener = bind_patiently(&spec.seat, address, patience).map_err(|e| without_name(&e, &spec.seat))?;
-    let at = listener.local_addr().map_err(|e| e.to_string())?;
+    let listener = bind_patiently(&deployment, &spec.seat, address, patience)
+        .map_err(|e| without_name(&e, &spec.seat))?;
+    let at = start::bound(&listener, address).map_err(|e| e.to_string())?;
     say(&format!("listening {at}"));
     // The supervisor may stop this node while it waits for another node's address.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
@@ -103,18 +104,20 @@ pub fn run_node(
     seat: NodePosition,
     listen: Option<SocketAddr>,
 ) -> Result<Exit, StartError> {
+    // As process 1 of a container, the node would ignore signals that have no handler.
+    let handle = Handle::default();
+    stop_on_signals(handle.clone())?;
     start::check(protocol.as_ref(), deployment)?;
     let name = deployment.seat_name(seat);
-    let Some(addresses) = deployment.addresses().filter(|all| all.iter().all(|a| a.port() != 0)) else {
-        let problem =
-            "a node that is started by itself needs all `addresses` in the deployment file".to_string();
+    if let Some(problem) = deployment.lacks_addresses("nodes that are started singly") {
         return Err(StartError::Invalid(vec![problem]));
-    };
+    }
+    let addresses = deployment.addresses().unwrap_or_default();
     logs::name(&name);
     let board = monitor::start(deployment.monitor_address(deployment.layout().index(seat)))?;
     let own = addresses[deployment.layout().index(seat).0 as usize];
-    let listener = start::bind(&name, listen.unwrap_or(own))?;
-    let handle = Handle::default();
+    let listener =
+        listen.map_or_else(|| start::listen(deployment, &name, own), |at| start::bind(&name, at))?;
     let node = Incarnations {
         protocol: &protocol,
         deployment,
@@ -126,7 +129,6 @@ pub fn run_node(
         number: clock_incarnation(),
     };
     let driver = node.start()?;
-    stop_on_signals(handle.clone())?;
     when_ready(handle, board, || tracing::info!("ready"));
     node.run(driver, || {})
 }
@@ -152,6 +154,10 @@ fn stop_on_signals(handle: Handle) -> io::Result<()> {
                 if asked {
                     std::process::exit(3);
                 }
+                // Recovery may take long, and may be interrupted at any point.
+                if !handle.has_started() {
+                    std::process::exit(0);
+                }
                 asked = true;
                 handle.stop();
             }
@@ -168,10 +174,15 @@ pub(super) fn clock_incarnation() -> u64 {
 }
 
 /// A restarted node may find its port still taken for a moment.
-fn bind_patiently(node: &str, address: SocketAddr, patience: Duration) -> Result<TcpListener, StartError> {
+fn bind_patiently(
+    deployment: &Deployment,
+    node: &str,
+    address: SocketAddr,
+    patience: Duration,
+) -> Result<TcpListener, StartError> {
     let until = Instant::now() + patience;
     loop {
-        match start::bind(node, address) {
+        match start::listen(deployment, node, address) {
             Err(StartError::PortInUse { .. }) if Instant::now() < until => {
                 std::thread::sleep(Duration::from_millis(50));
             }

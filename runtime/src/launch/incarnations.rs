@@ -31,6 +31,11 @@ impl Handle {
         current.remote.iter().for_each(Remote::stop);
     }
 
+    /// Whether an incarnation has finished its recovery.
+    pub fn has_started(&self) -> bool {
+        self.lock().remote.is_some()
+    }
+
     /// Whether the node has connected to all its peers.
     pub fn is_ready(&self) -> bool {
         self.lock().remote.as_ref().is_some_and(Remote::ready)

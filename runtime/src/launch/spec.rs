@@ -1,5 +1,6 @@
 //! The configuration that a supervisor sends to a node process, as one line of JSON.
 
+use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
 use anabranch_core::node::Protocol;
 use anabranch_core::wire::Reader;
@@ -22,6 +23,9 @@ pub(super) struct Spec {
     #[serde(default)]
     pub has_run: bool,
     roles: Vec<Role>,
+    /// The host names behind addresses.
+    #[serde(default)]
+    hosts: Vec<(SocketAddr, String)>,
     /// Parameter values, encoded by their schemas.
     params: BTreeMap<String, Vec<u8>>,
     durability: Durability,
@@ -66,6 +70,7 @@ impl Spec {
             incarnation,
             has_run: false,
             roles,
+            hosts: Names::of(deployment).export(),
             params,
             durability: deployment.durability,
             data_dir: deployment.data_dir.clone(),
@@ -102,6 +107,7 @@ impl Spec {
                 params.insert(info.name.to_string(), info.schema.decode(&mut Reader::new(bytes)).ok()?);
             }
         }
+        Names::import(&self.hosts);
         let [batch, frame, pressure, queue, snapshot] = self.limits;
         Some(Deployment {
             name: self.name.clone(),

@@ -49,11 +49,10 @@ impl Supervised {
         options: LaunchOptions,
         nodes: &[NodeIndex],
     ) -> Result<Supervised, StartError> {
-        let invalid = |problem: String| Err(StartError::Invalid(vec![problem]));
         let mut cluster = Cluster::new(protocol, deployment, options, nodes)?;
         if cluster.addresses.contains(&None) {
-            let problem = "nodes that are not started together need all `addresses` in the deployment file";
-            return invalid(problem.into());
+            let problem = cluster.deployment.lacks_addresses("nodes that are not started together");
+            return Err(StartError::Invalid(Vec::from_iter(problem)));
         }
         cluster.apart = true;
         Ok(Supervised::of(nodes, cluster))

@@ -86,9 +86,10 @@ fn answer(input: &[u8], look: &Look) -> String {
         }
         [method @ ("GET" | "HEAD"), path, "HTTP/1.1" | "HTTP/1.0"] => {
             let (status, body) = match (path.split('?').next().unwrap_or(""), look) {
-                ("/metrics", Look::Turns(stats)) => ("200 OK", stats.prometheus()),
+                ("/metrics", Look::Turns(stats) | Look::Vacant(stats)) => ("200 OK", stats.prometheus()),
                 ("/metrics", _) => health(look.live().and(look.ready())),
                 ("/live", _) => health(look.live()),
+                ("/ready", Look::Vacant(_)) if path.ends_with("?spare") => health(Ok(())),
                 ("/ready", _) => health(look.ready()),
                 _ => ("404 Not Found", "there are /metrics, /live and /ready\n".into()),
             };
@@ -151,6 +152,9 @@ mod tests {
         check(&probe("/ready"), &Look::Recovers, "503 it is recovering");
         check(&probe("/ready"), &turns(false, 0), "503 it has not connected to all other nodes yet: b.0");
         check(&probe("/ready"), &turns(true, 0), "200");
+        check(&probe("/ready?spare"), &turns(false, 0), "503");
+        check(&probe("/ready?spare"), &Look::Vacant(Box::default()), "200");
+        check(&probe("/ready"), &Look::Vacant(Box::default()), "503");
         check(&probe("/live"), &turns(true, 60_000), "200");
         check(&probe("/ready"), &turns(true, 60_000), "503 its disk hangs");
         check(

@@ -7,7 +7,9 @@ use super::world::{Event, World};
 use crate::random::Rng;
 use crate::workload::{BEGIN_MS, Pool};
 use anabranch_core::disk::{Crash, SimDisk};
-use anabranch_core::host::{Config, Environment, Exit, Host, HostObserver, Pace, SpeculationConfig};
+use anabranch_core::host::{
+    Config, Environment, Exit, GroupPolicy, Host, HostObserver, Pace, SpeculationConfig,
+};
 use anabranch_core::id::Req;
 use anabranch_core::log::{Batch as Records, Catalog, Log, LogError, LogOptions, claim};
 use anabranch_core::node::{Batch, Broken, CallInfo, Node, NodeIndex, Outbox, TickArgs, TimerRow, fate_of};
@@ -408,9 +410,11 @@ impl World<'_> {
                 breach: self.plan.runtime.breach,
             });
         }
+        let policy = GroupPolicy::of(self.protocol, &self.plan.layout, self.role(node));
         let home = &mut self.homes[node as usize];
         match Host::new(config, compiled, shell, Duration::from_micros(self.now_us)) {
             Ok(mut host) => {
+                host.set_group_policy(policy);
                 if self.skips_barrier {
                     host.skip_barrier();
                 }

@@ -64,6 +64,11 @@ impl Options {
                 None => rustls_native_certs::load_native_certs().certs,
             });
         }
+        if roots.is_empty() && self.verify != Verify::Nothing {
+            let message = "no certificate authority is trusted, so no server can be verified: install the package \
+                `ca-certificates`, or name a file of authorities in the URL or in `SSL_CERT_FILE`";
+            return Err(Error::new(ErrorKind::InvalidInput, message));
+        }
         let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider)

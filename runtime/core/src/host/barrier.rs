@@ -11,6 +11,7 @@
 
 use super::Config;
 use super::conn::Sock;
+use super::group::{GroupPolicy, RECONNECT};
 use super::membership::Membership;
 use super::network::Network;
 use super::peers::Peers;
@@ -18,6 +19,7 @@ use crate::data::StableHasher;
 use crate::node::NodeIndex;
 use crate::session::frame::Kind;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A confirmation is a heartbeat whose payload is this prefix and the hash of a view. Versions without the barrier
 /// ignore such a payload.
@@ -31,9 +33,6 @@ struct Waiting {
     confirmed: BTreeMap<u32, u64>,
     /// The last view that this node confirmed.
     announced: Option<u64>,
-    /// Peers whose messages were skipped without an acknowledgement. They resend those on the next connection.
-    /// Leaving the messages in the socket would block the control frames behind them.
-    skipped: BTreeSet<u32>,
 }
 
 pub(super) struct Barrier {
@@ -43,6 +42,14 @@ pub(super) struct Barrier {
     group: Vec<u32>,
     /// Present until the node has passed the barrier.
     waiting: Option<Box<Waiting>>,
+    /// The node waits, or has [halted](super::group).
+    is_closed: bool,
+    /// Peers whose messages were skipped without an acknowledgement. They resend those on the next connection.
+    /// Leaving the messages in the socket would block the control frames behind them.
+    skipped: BTreeSet<u32>,
+    /// The node does not halt before this time.
+    open_until: Duration,
+    pub policy: GroupPolicy,
     /// A member that has restarted since this node passed the barrier.
     restarted: Option<u32>,
 }
@@ -51,7 +58,32 @@ impl Barrier {
     pub fn new(config: &Config) -> Barrier {
         let group = config.fate.iter().map(|node| node.0).collect();
         let waiting = (config.fate.len() > 1).then(Box::default);
-        Barrier { me: config.me, boot: config.boot, group, waiting, restarted: None }
+        Barrier {
+            me: config.me,
+            boot: config.boot,
+            group,
+            is_closed: waiting.is_some(),
+            waiting,
+            skipped: BTreeSet::new(),
+            open_until: Duration::ZERO,
+            policy: GroupPolicy::default(),
+            restarted: None,
+        }
+    }
+
+    /// Whether the node runs no ticks, and takes neither messages nor clients.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    pub fn is_halted(&self) -> bool {
+        self.is_closed && !self.is_waiting()
+    }
+
+    /// Closes the barrier again, with the same view. Returns whether that has happened now.
+    pub fn halt(&mut self, now: Duration) -> bool {
+        now >= self.open_until && !std::mem::replace(&mut self.is_closed, true)
     }
 
     #[inline]
@@ -84,16 +116,18 @@ impl Barrier {
         }
     }
 
-    /// Records that a waiting node has skipped messages of the peer.
+    /// Records that the node has skipped messages of the peer, because the barrier is closed.
     pub fn skipped(&mut self, peer: u32) {
-        if let Some(waiting) = &mut self.waiting {
-            waiting.skipped.insert(peer);
-        }
+        self.skipped.insert(peer);
     }
 
     /// Passes the barrier, and returns the peers whose messages were skipped. Their connections must be closed.
-    pub fn pass(&mut self) -> BTreeSet<u32> {
-        self.waiting.take().map(|waiting| waiting.skipped).unwrap_or_default()
+    pub fn pass(&mut self, now: Duration) -> BTreeSet<u32> {
+        (self.waiting, self.is_closed) = (None, false);
+        if self.skipped.iter().any(|peer| self.includes(*peer)) {
+            self.open_until = now + RECONNECT;
+        }
+        std::mem::take(&mut self.skipped)
     }
 
     /// The members that a waiting node is not connected to. If it is connected to all, the members that have not
@@ -105,7 +139,7 @@ impl Barrier {
         if missing.is_empty() { unconfirmed.map(NodeIndex).collect() } else { missing }
     }
 
-    fn others(&self) -> impl Iterator<Item = u32> {
+    pub fn others(&self) -> impl Iterator<Item = u32> {
         self.group.iter().copied().filter(|node| *node != self.me)
     }
 

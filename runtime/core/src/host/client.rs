@@ -1,13 +1,14 @@
 //! The client's logic without its event loop: it turns requests into frames, and frames into completions.
 //!
 //! The event loop (tokio or mio) dials the nodes that [`Client::dials`] returns, reports ready sockets, and calls
-//! [`Client::flush`] before it waits. While any request is open, requests are numbered consecutively. They are kept in
-//! a window indexed by number, so that a response finds its request without hashing.
+//! [`Client::flush`] before it waits. While any request is open, requests are numbered consecutively, except for a
+//! [`detour`]. They are kept in a window indexed by number, so that a response finds its request without hashing.
 //!
 //! Each shard of a sharded protocol has a window of its own, with its own session, leader and response time. So a stalled shard
 //! delays only its own keys, and no two shards see the same `Req`.
 
 mod alarms;
+mod detour;
 mod follow;
 mod late;
 mod speculate;
@@ -19,7 +20,9 @@ use super::receive::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
 use crate::data::Bytes;
 use crate::id::Req;
-use crate::node::{Layout, NodeIndex, Protocol, RequestRoute, instance_of, partition_of, shard_of, shards};
+use crate::node::{
+    Layout, NodeIndex, Protocol, RequestRoute, RoleLayout, instance_of, partition_of, shard_of, shards,
+};
 use crate::session::directory::Directory;
 use crate::session::frame::{Cause, Header, Kind, Tail};
 use crate::session::hello::{self, Dialler, Refusal};
@@ -612,7 +615,7 @@ impl<S: Sock> Client<S> {
             self.kinds.get(usize::from(tag)).and_then(Option::as_ref).expect("a request of this protocol");
         let role = kind.role;
         let (resend, watched) = (kind.resend, kind.watched);
-        let instances = self.layout.roles[usize::from(role)].instances;
+        let RoleLayout { instances, partitions } = self.layout.roles[usize::from(role)];
         let room = self.frame_bytes.saturating_sub(64);
         if args.len() > room {
             let why =
@@ -630,14 +633,14 @@ impl<S: Sock> Client<S> {
         if let (Some(epoch), true) = (self.epoch, window.pending.is_empty()) {
             (window.first, window.lags) = (window.first.max((epoch + now).as_micros() as u64), false);
         }
-        let (number, preferred) = (window.next_number(), window.preferred[usize::from(role)]);
-        let ticket = Ticket { window: index, number };
+        let preferred = window.preferred[usize::from(role)];
+        let mut ticket = Ticket { window: index, number: window.next_number() };
         let Some(partition) = shard.or_else(|| self.partition(tag, ticket, &args)) else {
             let why = "the arguments do not fit the request".to_string();
             return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
         };
         let to = to.into();
-        let node = match to {
+        let mut node = match to {
             To::Key(route) if kind.by => self.node(role, instance_of(route as u32, instances), partition),
             To::Instance(instance) if instance < instances => self.node(role, instance, partition),
             To::Instance(instance) => {
@@ -653,6 +656,11 @@ impl<S: Sock> Client<S> {
             }
             _ => self.next_up(role, partition, now),
         };
+        if partitions > 1 && self.has_failed(node, now) {
+            node = self.detour(tag, &args, node, now).unwrap_or(node);
+            ticket.number = self.windows[index].next_number();
+        }
+        let number = ticket.number;
         self.open += 1;
         // Replicas might not recognise a later retry as a duplicate.
         let patience = timeout.min(if resend { REMEMBERED_FOR / 2 } else { FOR_EVER });

@@ -266,6 +266,9 @@ impl<O: Environment> Host<O> {
         if self.is_waiting() {
             return Err(if hello.peer_boot == 0 { Refusal::Stopping } else { Refusal::Forgotten });
         }
+        if self.barrier.is_halted() {
+            return Err(Refusal::Stopping);
+        }
         if self.is_crowded() {
             return Err(Refusal::Full);
         }
@@ -366,7 +369,8 @@ impl<O: Environment> Host<O> {
         let is_replaced = (1..extent.epoch).contains(&state.life.stable.epoch);
         // Members on different hosts are replaced one after the other, and the first one may have met the old state of the next.
         let has_state = self.config.extent.epoch > 0 && !(self.config.replaced && self.is_waiting());
-        if is_replaced && has_state && self.barrier.includes(peer) {
+        if is_replaced && has_state && self.barrier.includes(peer) && !self.barrier.policy.is_replaced_alone()
+        {
             return Err(Refusal::ReplacedAlone);
         }
         let last = self.net.peers.last_incarnation(peer, self.directory());
@@ -462,8 +466,12 @@ impl<O: Environment> Host<O> {
     pub(super) fn advance_barrier(&mut self, now: Duration) {
         if self.shutdown.is_none() && self.barrier.confirm(&mut self.net, &self.members) {
             tracing::debug!(node = %self.config.name(), "all nodes that share its fate have confirmed this start");
-            self.barrier.pass().into_iter().for_each(|peer| self.disconnect(peer, now));
+            self.pass_barrier(now);
         }
+    }
+
+    pub(super) fn pass_barrier(&mut self, now: Duration) {
+        self.barrier.pass(now).into_iter().for_each(|peer| self.disconnect(peer, now));
     }
 
     /// Adopts the changes of membership, and passes them on before anything else.
@@ -537,6 +545,10 @@ impl<O: Environment> Host<O> {
         }
         if let With::Node(peer) = link.with() {
             self.counters.broken_links += 1;
+            if self.barrier.includes(peer) {
+                // The node may have to halt.
+                self.housekeeping_at = now;
+            }
             self.net.peers.save_soon(now);
             let state = &mut self.net.peers[peer];
             state.heard_at = link.conn.last_heard;

@@ -41,6 +41,7 @@ impl<O: Environment> Host<O> {
             }
         }
         self.net.links.numbers().for_each(|number| self.heartbeat(number, now));
+        self.review_group(now);
         self.drop_clients(now);
         if self.net.peers.is_save_due(now) {
             self.save_incarnations(now);
@@ -205,7 +206,7 @@ impl<O: Environment> Host<O> {
         let done = self.net.is_flushed()
             && self.held() == 0
             && is_certain
-            && (quiet || self.has_finished() || self.is_waiting())
+            && (quiet || self.has_finished() || self.barrier.is_closed())
             && !needed;
         if !done && now.saturating_sub(since) < LAST_WAIT {
             if let Some(speculation) = &mut self.speculation {

@@ -9,7 +9,7 @@
 //! load. Handshakes are in `connect.rs`, and periodic work is in `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
-//! `durability`, `membership`, `barrier`, `trace` and `speculation`.
+//! `durability`, `membership`, `barrier`, `group`, `trace` and `speculation`.
 //!
 //! Under light load a round finds the CPU caches cold, and its cost follows the amount of code that it runs through. So
 //! what few rounds need is kept out of line, with `#[cold]`.
@@ -26,6 +26,7 @@ mod counters;
 mod durability;
 mod exit;
 mod gone;
+mod group;
 mod housekeeping;
 mod links;
 mod membership;
@@ -52,6 +53,7 @@ pub use conn::{Fill, Sock, append_by};
 pub use counters::Counters;
 pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
+pub use group::GroupPolicy;
 pub use links::STRANGERS;
 pub use membership::DEPLOYMENT;
 pub use outside::{Environment, HostObserver};
@@ -229,12 +231,12 @@ impl<O: Environment> Host<O> {
     /// Injects a bug for tests of the simulator: the node ticks without waiting for its group.
     #[doc(hidden)]
     pub fn skip_barrier(&mut self) {
-        self.barrier.pass();
+        self.barrier.pass(self.clock.now());
     }
 
     /// Whether the node runs no ticks, for now or for good.
     fn is_suspended(&self) -> bool {
-        self.members.is_retired() || self.is_waiting() || self.is_in_doubt() || self.has_finished()
+        self.members.is_retired() || self.barrier.is_closed() || self.is_in_doubt() || self.has_finished()
     }
 
     fn cluster(&self) -> Cluster<'_, O::Sock> {

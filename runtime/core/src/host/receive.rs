@@ -243,7 +243,7 @@ impl<O: Environment> Host<O> {
                 (With::Node(peer), _) if self.members.has_news_of(peer) => return Ok(true),
                 // These messages are lost with this node, like those that arrive a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
-                (With::Node(peer), Kind::Messages) if self.barrier.is_waiting() => self.barrier.skipped(peer),
+                (With::Node(peer), Kind::Messages) if self.barrier.is_closed() => self.barrier.skipped(peer),
                 (With::Node(peer), kind) => {
                     self.backpressure.heard(peer, header.pressed, header.ack, now);
                     let position = &mut self.net.peers[peer].life.stable.record;

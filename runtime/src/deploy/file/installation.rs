@@ -1,8 +1,8 @@
 //! The keys of a deployment file that concern how nodes are installed and started, and not the nodes themselves.
 
-use super::{DeployErrors, Parser, Table};
+use super::{DeployErrors, Parser, Resources, Table, table_of};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
@@ -21,6 +21,24 @@ pub struct Installation {
     pub subnet: Option<(Ipv4Addr, u32)>,
     /// `[gateway]`: the HTTP gateway that deployment targets run.
     pub gateway: Option<GatewaySettings>,
+    /// `publish` of `[compose]`.
+    pub publish: Publish,
+    /// `[resources]`: the limits of every node.
+    pub resources: Resources,
+    /// `[roles.NAME.resources]`, by role.
+    pub role_resources: BTreeMap<String, Resources>,
+}
+
+/// Where Compose publishes the nodes' ports on its host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Publish {
+    /// The target chooses.
+    #[default]
+    Default,
+    /// No port is published.
+    Off,
+    /// The first node is published at this address, and the others at the following ports.
+    From(SocketAddrV4),
 }
 
 /// The settings of the HTTP gateway. Paths are relative to the deployment file.
@@ -49,7 +67,7 @@ impl Installation {
     /// Reads these keys from the text of a deployment file; `path` is for messages.
     pub fn parse(path: &Path, text: &str) -> Result<Installation, DeployErrors> {
         let text = &anabranch_core::saved::normalize(text);
-        let mut parser = Parser { text, errors: Vec::new() };
+        let mut parser = Parser::new(text);
         let installation = parser.installation(DeTable::parse_recoverable(text).0.get_ref());
         match parser.errors.is_empty() {
             true => Ok(installation),
@@ -76,12 +94,32 @@ impl Installation {
 
 impl Parser<'_> {
     pub(super) fn installation(&mut self, top: Table<'_, '_>) -> Installation {
+        let compose = top.get("compose").and_then(|found| self.table(found));
+        compose.into_iter().for_each(|table| self.known(table, "[compose]", &["subnet", "publish"]));
+        let roles = table_of(top, "roles").into_iter().flatten();
+        let roles = roles.filter_map(|(name, role)| Some((name.get_ref(), role.get_ref().as_table()?)));
         Installation {
             name: self.installation_name(top),
             environment: self.environment(top),
-            subnet: self.subnet(top),
+            subnet: compose.and_then(|table| self.subnet(table)),
             gateway: self.gateway(top),
+            publish: compose.map_or(Publish::Default, |table| self.publish(table)),
+            resources: self.resources(top),
+            role_resources: roles.map(|(name, role)| (name.to_string(), self.resources(role))).collect(),
         }
+    }
+
+    fn publish(&mut self, compose: Table<'_, '_>) -> Publish {
+        let Some(found) = compose.get("publish") else { return Publish::Default };
+        let first = found.get_ref().as_str().and_then(|text| text.parse::<SocketAddrV4>().ok());
+        if let Some(first) = first.filter(|first| first.port() != 0) {
+            return Publish::From(first);
+        }
+        if found.get_ref().as_bool() != Some(false) {
+            let help = "write the first node's address, as in \"127.0.0.1:17000\", or `false`";
+            self.error(found.span(), "`publish` is not an IPv4 address with a port", Some(help.into()));
+        }
+        Publish::Off
     }
 
     fn gateway(&mut self, top: Table<'_, '_>) -> Option<GatewaySettings> {
@@ -141,10 +179,8 @@ impl Parser<'_> {
         variables
     }
 
-    fn subnet(&mut self, top: Table<'_, '_>) -> Option<(Ipv4Addr, u32)> {
-        let table = top.get("compose").and_then(|found| self.table(found))?;
-        self.known(table, "[compose]", &["subnet"]);
-        let found = table.get("subnet")?;
+    fn subnet(&mut self, compose: Table<'_, '_>) -> Option<(Ipv4Addr, u32)> {
+        let found = compose.get("subnet")?;
         let text = self.string(found)?;
         let parsed = text.split_once('/').and_then(|(first, bits)| first.parse().ok().zip(bits.parse().ok()));
         let subnet = parsed.filter(|(first, bits): &(Ipv4Addr, u32)| {

@@ -92,6 +92,9 @@ impl<S: Sock> Client<S> {
             window.lags = window.next_number() + super::MOST_LAG_US < time;
         }
         for node in 0..self.remotes.len() {
+            if self.has_failed(node as u32, now) {
+                self.detour_waiting(node as u32, now);
+            }
             let oldest = self.windows[self.window_of(node as u32)].first;
             let Some(remote) = &mut self.remotes[node] else { continue };
             // The node may be down for weeks, so prune completed requests.

@@ -250,11 +250,7 @@ impl<S: Sock> Client<S> {
         let (tag, asked, resend) = (pending.tag, pending.node, pending.resend);
         self.tell(ticket, HEARD);
         if !resend {
-            let window = &mut self.windows[ticket.window];
-            let pending = window.slot(ticket.number).and_then(Option::take).expect("seen above");
-            window.advance();
-            ticket.number = window.next_number();
-            window.queue(pending);
+            ticket = self.renumber(ticket);
         }
         let args = self.pending_mut(ticket).expect("queued").args.clone();
         let role = self.kinds[usize::from(tag)].as_ref().expect("a known request").role;

@@ -1,0 +1,125 @@
+//! What a group that shares fate does while a member is missing, and after a member has lost its disk.
+//!
+//! By default the other members keep working. A member *halts* instead if that would do harm:
+//! - In a group with a sequencer, no step ends without all members. Partitions would queue inputs, or keep rows that
+//!   only a step deletes, without bound.
+//! - A node that takes all requests of its instance cannot serve them without its parts. If clients can fail over, it
+//!   must not keep another instance from taking over.
+//!
+//! A halted node behaves as at the restart barrier: it runs no tick, skips messages and refuses clients. It keeps its
+//! state and sessions, so to the protocol it is only slow.
+
+use super::{Environment, Host};
+use crate::node::{Layout, NodeIndex, Protocol, TableRouting};
+use std::time::Duration;
+
+/// How long a group with a sequencer works without a member.
+const SEQUENCER_PATIENCE: Duration = Duration::from_secs(2);
+/// A node may close its connections with members when it resumes, and does not halt while they reopen.
+pub(super) const RECONNECT: Duration = Duration::from_secs(1);
+
+/// How the nodes of a role treat the other members of their group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupPolicy {
+    has_sequencer: bool,
+    /// The node takes all requests of its instance, and clients retry them at any instance.
+    fails_over: bool,
+    is_replaced_alone: bool,
+}
+
+impl GroupPolicy {
+    /// The policy of a role's nodes.
+    pub fn of(protocol: &dyn Protocol, layout: &Layout, role: u16) -> GroupPolicy {
+        let infos = protocol.role_infos();
+        let whole = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
+        if !infos[usize::from(role)].shares_fate {
+            return GroupPolicy::default();
+        }
+        let is_member = |other: &u16| infos[usize::from(*other)].shares_fate && whole(*other) == whole(role);
+        let members = Vec::from_iter((0..infos.len() as u16).filter(is_member));
+        let (messages, mut requests) = (protocol.messages(), protocol.requests());
+        // The module `steps` of the rewrite `partial` names its messages after the sequencer.
+        let has_sequencer = members.iter().any(|&member| {
+            let frozen = format!("{}_frozen", protocol.roles()[usize::from(member)]);
+            messages.iter().any(|message| message.role == member && message.name.starts_with(&frozen))
+        });
+        requests.retain(|request| request.role == role);
+        GroupPolicy {
+            has_sequencer,
+            fails_over: layout.roles[usize::from(role)].partitions == 1
+                && !requests.is_empty()
+                && requests.iter().all(|request| request.resend && request.by.is_none()),
+            is_replaced_alone: !has_sequencer && is_divided_by_key(protocol, &members),
+        }
+    }
+
+    /// Whether the other members keep their durable state when one member has lost its own.
+    pub fn is_replaced_alone(&self) -> bool {
+        self.is_replaced_alone
+    }
+}
+
+/// Whether all durable state of these roles is in one of them, and each row is in the partition of its key. No rule then
+/// joins the rows of two partitions, so the loss of one concerns only its keys.
+fn is_divided_by_key(protocol: &dyn Protocol, roles: &[u16]) -> bool {
+    let (mut durable, tables, events) = (protocol.logged(), protocol.tables(), protocol.events());
+    durable.retain(|relation| roles.contains(&relation.role));
+    let is_keyed = |tag: u16| {
+        let table = tables.iter().find(|table| table.tag == tag && table.durable);
+        table.map_or(events.iter().any(|event| event.tag == tag), |table| {
+            table.ghost || matches!(table.routing, TableRouting::By(_))
+        })
+    };
+    // `carry` moves rows between partitions with `logged` messages, whose outboxes have this column.
+    let is_outbox = |columns: &[(&str, _)]| columns.iter().any(|(name, _)| *name == "era");
+    // Rules that recover from a loss expect all of the instance's state to be gone.
+    let recovers = |&role: &u16| {
+        let begin = format!("at {} {{", protocol.roles()[usize::from(role)]);
+        let rules = protocol.text().lines().skip_while(|line| *line != begin);
+        rules.take_while(|line| *line != "}").any(|line| line.contains("replaced()"))
+    };
+    durable.iter().all(|one| one.role == durable[0].role && is_keyed(one.tag) && !is_outbox(&one.columns))
+        && !roles.iter().any(recovers)
+        && !protocol.copies().iter().any(|copy| roles.contains(&copy.role))
+}
+
+impl<O: Environment> Host<O> {
+    /// Sets how the node treats the other members of its group. By default it never halts, and rejects a member that was
+    /// replaced without it.
+    pub fn set_group_policy(&mut self, policy: GroupPolicy) {
+        self.barrier.policy = policy;
+    }
+
+    /// The members for lack of which the node has halted.
+    pub fn missing_members(&self) -> Vec<NodeIndex> {
+        Vec::from_iter(self.disconnected_members().filter(|_| self.barrier.is_halted()).map(NodeIndex))
+    }
+
+    fn disconnected_members(&self) -> impl Iterator<Item = u32> {
+        self.barrier.others().filter(|&member| self.net.links.connection(member).is_none())
+    }
+
+    /// Halts or resumes the node, according to its policy.
+    pub(super) fn review_group(&mut self, now: Duration) {
+        let (policy, roles, me) = (self.barrier.policy, &self.config.roles, self.config.me);
+        if self.is_waiting() || self.shutdown.is_some() || !policy.has_sequencer && !policy.fails_over {
+            return;
+        }
+        let can_take_over = |peer: u32| {
+            roles[peer as usize] == roles[me as usize] && self.net.links.connection(peer).is_some()
+        };
+        let yields = policy.fails_over && self.net.peers.numbers().any(can_take_over);
+        let is_overdue = |member: u32| {
+            let since = self.net.heard_at(member).max(self.clock.resumed_at());
+            self.barrier.is_halted() || now.saturating_sub(since) > SEQUENCER_PATIENCE
+        };
+        let must_halt =
+            self.disconnected_members().any(|member| yields || policy.has_sequencer && is_overdue(member));
+        if must_halt && self.barrier.halt(now) {
+            let links = Vec::from_iter(self.net.clients.iter().filter_map(|client| client.link));
+            links.into_iter().for_each(|link| self.close(link, now));
+        } else if !must_halt && self.barrier.is_halted() {
+            self.pass_barrier(now);
+        }
+    }
+}
