@@ -1,5 +1,6 @@
 //! `anabranch scale`: profiles a protocol, searches for a plan, checks and builds the result, and measures its gain.
 
+mod availability;
 mod doubt;
 mod measure;
 mod out;
@@ -21,6 +22,7 @@ use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search,
 use anabranch_rewriter::plan::{Derivation, Plan, Step};
 use anabranch_rewriter::shard::Shard;
 use anabranch_scale_worker::Verdict;
+use availability::Availability;
 use doubt::Judged;
 use measure::{Bench, Measured};
 use out::Out;
@@ -46,6 +48,7 @@ struct Scaled {
     /// See [`Judged`].
     doubts: Vec<String>,
     is_decisive: bool,
+    availability: Availability,
 }
 
 /// Runs the subcommand.
@@ -165,7 +168,10 @@ pub fn run(args: &Scale) -> Result {
             chosen.found.prediction = counts[better].clone();
             gains[1 + better..].rotate_left(1);
         }
-        break Scaled { chosen, compiled, curve, gains, doubts, is_decisive };
+        stage("Simulating failures of hosts");
+        let availability = Availability::new(original, &chosen, bench.outages(&worker, &chosen));
+        print!("{}", availability.text());
+        break Scaled { chosen, compiled, curve, gains, doubts, is_decisive, availability };
     };
 
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);

@@ -2,6 +2,7 @@
 
 mod against;
 mod alarms;
+mod availability;
 mod cli;
 mod deploy;
 mod durability;

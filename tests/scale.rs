@@ -185,6 +185,10 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     assert!(plan.contains("cohash") && plan.contains("partitions = 4"), "{plan}");
     let report = dir.read("scaled/report.html");
     assert!(report.contains("<svg") && !report.contains("<script"), "{report}");
+    assert!(
+        report.contains("Single hosts that stop it") && report.contains("This is an estimate"),
+        "{report}"
+    );
 
     // After an edit, and with more nodes, the plan stays: stored data depends on it.
     dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));

@@ -13,7 +13,7 @@ use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use anabranch_rewriter::routing::is_input;
-use anabranch_scale_worker::{Compared, Job, Measuring, Profiled, Said};
+use anabranch_scale_worker::{Availability, Compared, Job, Measuring, Outages, Profiled, Said};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -77,6 +77,12 @@ impl Bench<'_> {
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
         let job = |directory| Job::Measure(self.measuring(all, directory));
         worker.run_observed(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
+    }
+
+    /// Estimates the failures that stop the original, and those that stop the plan's deployment.
+    pub fn outages(&self, worker: &Worker, chosen: &Chosen) -> Result<Vec<Outages>> {
+        let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
+        worker.outages(|directory| Availability { availability_of: self.measuring(both, directory) })
     }
 
     /// The durability that is measured.

@@ -87,6 +87,7 @@ impl Report<'_> {
             page.list(false, observed.iter().cloned());
         }
         self.gain(&mut page);
+        self.scaled.availability.write(&mut page);
         page.heading("CPU time by role");
         page.paragraph("The busiest node of each role, in microseconds per operation of the whole deployment. The longest bar is the bottleneck.");
         page.picture(&page::bars(&[before, after].map(|gain| (gain.name.clone(), bars(gain))), "µs"));

@@ -4,13 +4,14 @@ use super::package::{PROFILE, cargo};
 use super::program::Program;
 use crate::exit::{CommandError, Result};
 use anabranch_measure::observed::Observed;
-use anabranch_scale_worker::{Job, Said};
+use anabranch_scale_worker::{Availability, Job, Outages, Said};
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
 use serde_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// A directory that is removed when this is dropped.
@@ -145,6 +146,28 @@ impl Worker {
         job: impl FnOnce(PathBuf) -> Job,
         pick: impl FnOnce(Said) -> Option<T>,
     ) -> Result<(T, Observed)> {
+        let (mut last, mut observed) = (None, Observed::default());
+        let status = self.exchange(job, |line| match serde_json::from_slice(line) {
+            Ok(said) => last = Some(said),
+            Err(_) => serde_json::from_slice(line).into_iter().for_each(|found| observed = found),
+        })?;
+        last.and_then(pick).map(|result| (result, observed)).ok_or_else(|| no_result(status))
+    }
+
+    /// Estimates the availability of deployments.
+    pub fn outages(&self, job: impl FnOnce(PathBuf) -> Availability) -> Result<Vec<Outages>> {
+        let mut outages = None;
+        let status =
+            self.exchange(job, |line| outages = serde_json::from_slice(line).ok().or(outages.take()))?;
+        outages.ok_or_else(|| no_result(status))
+    }
+
+    /// Runs a job. Shows its progress, fails if it does, and passes all other lines of its output to `take`.
+    fn exchange<J: Serialize>(
+        &self,
+        job: impl FnOnce(PathBuf) -> J,
+        mut take: impl FnMut(&[u8]),
+    ) -> Result<ExitStatus> {
         let failed = |e: std::io::Error| {
             CommandError::failure(format!("{} cannot be run: {e}", self.executable.display()))
         };
@@ -157,7 +180,7 @@ impl Worker {
             .spawn()
             .map_err(failed)?;
         child.stdin.take().map_or(Ok(()), |mut input| input.write_all(&job)).map_err(failed)?;
-        let (mut progress, mut last) = (Progress::new(), None);
+        let (mut progress, mut failure) = (Progress::new(), None);
         progress.show("running".into());
         // The user's functions may print, too.
         let lines = child
@@ -165,20 +188,18 @@ impl Worker {
             .take()
             .into_iter()
             .flat_map(|out| BufReader::new(out).split(b'\n').map_while(std::io::Result::ok));
-        let mut observed = Observed::default();
         for line in lines {
             match serde_json::from_slice(&line) {
                 Ok(Said::Progress(text)) => progress.show(text),
-                Ok(result) => last = Some(result),
-                Err(_) => observed = serde_json::from_slice(&line).unwrap_or(observed),
+                Ok(Said::Failed(message)) => failure = Some(message),
+                _ => take(&line),
             }
         }
         let status = child.wait().map_err(failed)?;
-        match last {
-            Some(Said::Failed(message)) => Err(CommandError::failure(message)),
-            last => last.and_then(pick).map(|result| (result, observed)).ok_or_else(|| {
-                CommandError::failure(format!("the measuring program gave no result ({status})"))
-            }),
-        }
+        failure.map_or(Ok(status), |message| Err(CommandError::failure(message)))
     }
+}
+
+fn no_result(status: ExitStatus) -> CommandError {
+    CommandError::failure(format!("the measuring program gave no result ({status})"))
 }

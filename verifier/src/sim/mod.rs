@@ -44,6 +44,7 @@ pub mod kv;
 
 mod host;
 mod net;
+pub mod outage;
 pub mod pace;
 pub mod plan;
 pub mod reach;

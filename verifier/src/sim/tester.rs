@@ -267,6 +267,16 @@ impl Tester {
         self.go(plan, None, None, 1, events).0
     }
 
+    /// Runs a plan, and also returns whether a node has an alarm at the end.
+    pub(super) fn run_for_alarm(&self, plan: &Plan) -> (Outcome, bool) {
+        self.with_world(plan, None, None, self.every, u64::MAX, |world| {
+            let mut nodes = world.homes.iter().filter_map(|home| home.life.as_ref());
+            let has_alarm =
+                nodes.any(|life| life.node().some_rows("alarm", 0, 1).is_some_and(|rows| !rows.is_empty()));
+            (world.outcome, has_alarm)
+        })
+    }
+
     fn go(
         &self,
         plan: &Plan,
@@ -275,6 +285,21 @@ impl Tester {
         every: u32,
         events: u64,
     ) -> (Outcome, Option<Trace>) {
+        self.with_world(plan, shadow, teller, every, events, |world| {
+            (world.outcome, world.teller.map(Teller::finish))
+        })
+    }
+
+    /// Runs a plan, and passes its final state to `end`.
+    fn with_world<T>(
+        &self,
+        plan: &Plan,
+        shadow: Option<Box<Shadow>>,
+        teller: Option<Teller>,
+        every: u32,
+        events: u64,
+        end: fn(World<'_>) -> T,
+    ) -> T {
         let own = self.checks.iter().map(|make| make()).collect();
         let properties = self.properties_for(&plan.layout);
         let names = self.shapes.requests.iter().flatten().map(|request| request.name);
@@ -330,7 +355,7 @@ impl Tester {
             world.outcome.reach.fired = std::mem::take(&mut shadow.fired);
             self.fired.borrow_mut().extend(&world.outcome.reach.fired);
         }
-        (std::mem::take(&mut world.outcome), world.teller.take().map(Teller::finish))
+        end(world)
     }
 }
 

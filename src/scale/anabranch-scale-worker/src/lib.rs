@@ -1,14 +1,16 @@
 //! The part of `anabranch scale` that is compiled with a user's protocol.
 //!
 //! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`]. The resulting program
-//! reads one [`Job`] from standard input and writes [`Said`] lines to standard output, both as JSON. It also serves as the
-//! nodes that it starts.
+//! reads one [`Job`] or [`Availability`] from standard input, and writes [`Said`] lines or its [`Outages`] to standard
+//! output, all as JSON. It also serves as the nodes that it starts.
 
+mod availability;
 mod job;
 #[doc(hidden)]
 pub mod probe;
 mod profile;
 
+pub use availability::{Availability, Fatal, Outages};
 pub use job::{Compared, Job, Measuring, Said, Verdict};
 pub use profile::{Column, NodeProfile, Profiled};
 
@@ -43,9 +45,19 @@ pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
     let job = serde_json::from_reader(std::io::stdin()).map_err(|error| {
         format!("the worker cannot read its job: {error}\n  help: use the version of `anabranch` that the crate depends on")
     });
-    let outcome = job.and_then(|job: Job| job.run(protocols));
-    say(&outcome.unwrap_or_else(Said::Failed));
+    let outcome = job.and_then(|job| match job {
+        AnyJob::Job(job) => job.run(protocols).map(|said| say(&said)),
+        AnyJob::Availability(job) => job.run(protocols).map(|outages| say(&outages)),
+    });
+    outcome.unwrap_or_else(|why| say(&Said::Failed(why)));
     ExitCode::SUCCESS
+}
+
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum AnyJob {
+    Job(Job),
+    Availability(Availability),
 }
 
 /// Writes one line of JSON to standard output. Errors are ignored, because `scale` fails if it receives no result.

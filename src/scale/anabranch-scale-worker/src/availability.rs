@@ -1,0 +1,105 @@
+//! Estimates how many failures of hosts stop a deployment, if each node has its own host.
+//!
+//! The simulator finds the instances that the original protocol cannot do without. A host's failure disables its
+//! instance: for all keys if the node shares fate or is not partitioned, and otherwise for the keys of its partition.
+
+use crate::Measuring;
+use anabranch::core::node::{Layout, NodeIndex, NodePosition, Protocol};
+use anabranch_verifier::sim::Tester;
+use anabranch_verifier::sim::outage::{Instance, REQUESTS, fatal_sets};
+use serde::{Deserialize, Serialize};
+
+/// A job that estimates the [`Outages`] of each deployment. The first is the original's.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Availability {
+    /// The deployments, and the workload.
+    pub availability_of: Measuring,
+}
+
+/// The failures that stop a deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outages {
+    /// The number of hosts.
+    pub hosts: u32,
+    /// Single hosts.
+    pub singles: Fatal,
+    /// Pairs of hosts, neither of which stops the service alone.
+    pub pairs: Fatal,
+}
+
+/// A number of sets of hosts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fatal {
+    /// All sets that stop the service.
+    pub sets: u64,
+    /// Those of them that stop it only for some keys.
+    pub partial: u64,
+}
+
+impl Availability {
+    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<Vec<Outages>, String> {
+        let measuring = &self.availability_of;
+        let (original, deployment) = measuring.parse(0, protocols)?;
+        let layout = deployment.layout();
+        let workload =
+            measuring.workload()?.workload(original, &layout).map_err(|error| error.to_string())?;
+        let requests = (0..REQUESTS as u64).map(|n| workload.nth(n)).map(|one| (one.tag, one.args.to_vec()));
+        let tester =
+            Tester::new(original, Layout::clone(&layout), deployment.params).map_err(|all| all.join("\n"))?;
+        let fatal = fatal_sets(tester, &Vec::from_iter(requests))?;
+        let count = |number| {
+            let (protocol, deployment) = measuring.parse(number, protocols)?;
+            Ok(Outages::of(original, &fatal, protocol, &deployment.layout()))
+        };
+        (0..measuring.deployments.len()).map(count).collect()
+    }
+}
+
+impl Outages {
+    /// Maps the `fatal` sets of the `original` to the nodes of a protocol that is derived from it.
+    pub fn of(
+        original: &dyn Protocol,
+        fatal: &[Vec<Instance>],
+        protocol: &dyn Protocol,
+        layout: &Layout,
+    ) -> Outages {
+        let infos = protocol.role_infos();
+        let nodes = |(role, instance): Instance| {
+            let is_of = |node: &NodePosition| {
+                let whole = infos[usize::from(node.role)].whole.unwrap_or(node.role);
+                node.instance == instance
+                    && protocol.roles()[usize::from(whole)] == original.roles()[usize::from(role)]
+            };
+            Vec::from_iter((0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))).filter(is_of))
+        };
+        let is_partial = |node: &NodePosition| {
+            let role = usize::from(node.role);
+            layout.roles[role].partitions > 1 && (protocol.is_sharded() || !infos[role].shares_fate)
+        };
+        // Partitions of different roles may have different keys.
+        let share_keys = |one: &NodePosition, other: &NodePosition| {
+            let is_comparable = is_partial(one) && (protocol.is_sharded() || one.role == other.role);
+            !is_comparable || one.partition == other.partition
+        };
+        let (mut singles, mut pairs) = (Fatal::default(), Fatal::default());
+        for set in fatal {
+            let first = nodes(set[0]);
+            let Some(&second) = set.get(1) else {
+                first.iter().for_each(|node| singles.add(is_partial(node)));
+                continue;
+            };
+            for other in nodes(second) {
+                let overlapping = first.iter().filter(|one| share_keys(one, &other));
+                overlapping.for_each(|one| pairs.add(is_partial(one) || is_partial(&other)));
+            }
+        }
+        Outages { hosts: layout.nodes(), singles, pairs }
+    }
+}
+
+impl Fatal {
+    fn add(&mut self, is_partial: bool) {
+        self.sets += 1;
+        self.partial += u64::from(is_partial);
+    }
+}
