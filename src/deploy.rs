@@ -4,7 +4,7 @@ mod warnings;
 
 use crate::Protocols;
 use crate::args::{Deploy, Format};
-use crate::deployment::{enter_environment, load, nodes as find, shared};
+use crate::deployment::{enter_environment, installation, load, nodes as find, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::target;
 use anabranch::core::node::NodeIndex;
@@ -38,7 +38,7 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
         enter_environment(&args.deployment)?;
     }
     if !args.stop {
-        for warning in warnings::of(protocol, &deployment, args.target) {
+        for warning in warnings::of(protocol, &deployment, &installation(&args.deployment)?, args.target) {
             match args.log {
                 Format::Text => eprintln!("warning: {warning}"),
                 Format::Json => eprintln!("{}", json!({ "level": "WARN", "message": warning })),

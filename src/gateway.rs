@@ -20,7 +20,6 @@ use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use serde_json::json;
-use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -40,10 +39,9 @@ pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result 
     })?;
     let address = match (args.http, &settings) {
         (Some(address), _) => address,
-        (None, Some(settings)) => (settings.listen.to_socket_addrs().ok().and_then(|mut all| all.next()))
-            .ok_or_else(|| {
-                CommandError::usage(format!("`listen` of `[gateway]`, {}, does not resolve", settings.listen))
-            })?,
+        (None, Some(settings)) => deployment.server_address(&settings.listen).ok_or_else(|| {
+            CommandError::usage(format!("`listen` of `[gateway]`, {}, does not resolve", settings.listen))
+        })?,
         (None, None) => {
             let help =
                 "pass `--http 127.0.0.1:8080`, or set `listen` under `[gateway]` in the deployment file";

@@ -2,13 +2,18 @@
 
 use crate::Protocols;
 use crate::args::{Format, Replace};
-use crate::deployment::{load, nodes, running};
+use crate::deployment::{file_of, load, nodes, read, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::member::members;
+use crate::target::CLIENT_HEADING;
 use anabranch::core::node::{NodeIndex, Protocol, fate_of, votes};
+use anabranch::deploy::Deployment;
 use anabranch::members::Survey;
-use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, replace};
+use anabranch::replace::{BRIEF_START, durable_members, has_disk, has_state, replace, replaced_together};
 use serde_json::json;
+use std::fmt::Display;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Runs the subcommand.
@@ -30,12 +35,16 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     })?;
     let reached = running(&args.deployment, protocols).map_or_else(|_| deployment.clone(), |(_, it)| it);
     let mut survey = Survey::take(protocol, &reached);
+    let name = deployment.node_name(index);
+    check_host(&args.deployment, survey.deployment(), index)?;
+    if let Some(error) = survey.certificate_error() {
+        return Err(without_certificate(&name, error));
+    }
     let began = Instant::now();
     while !survey.runs(index) && survey.survivor(index).is_some() && began.elapsed() < BRIEF_START {
         std::thread::sleep(Duration::from_millis(100));
         survey = Survey::take(protocol, &reached);
     }
-    let name = deployment.node_name(index);
     // The lock on the data directory detects only a node on this machine.
     if survey.runs(index) {
         let help = "to discard its state, stop the node and run this command on its machine; if a supervisor \
@@ -48,8 +57,15 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             "{other} is still running, and shares fate with {name}\n  help: {help}"
         )));
     }
+    let members =
+        (!args.force && !survey.is_stopped()).then(|| members(protocol, survey.deployment(), index, None));
+    if let Some(Err(why)) = &members
+        && (why.contains("client.pem") || why.contains("certificate"))
+    {
+        return Err(without_certificate(&name, why));
+    }
     if !args.force
-        && let Some((why, first)) = hindrance(protocol, &mut survey, index)
+        && let Some((why, first)) = hindrance(protocol, &mut survey, index, members.unwrap_or(Ok(None)))
     {
         return Err(CommandError::failure(format!(
             "{name} was not replaced, because {why}\n  \
@@ -57,12 +73,25 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
              data directory, or first {first}. If the data directory is definitely lost, pass `--force`"
         )));
     }
+    let (here, elsewhere) = durable_members(protocol, &deployment, seat);
+    let elsewhere: Vec<String> = elsewhere.into_iter().map(|seat| deployment.seat_name(seat)).collect();
+    let intact = here.into_iter().filter(|other| *other != seat && has_state(&deployment, *other));
+    let intact = Vec::from_iter(intact.map(|other| deployment.seat_name(other)).chain(elsewhere.clone()));
+    if !args.force && !intact.is_empty() {
+        return Err(CommandError::failure(format!(
+            "{name} was not replaced, because these members of its group would lose their intact data with it: {}\n  \
+             note: their state is consistent only with that of {name}. All other checks have passed\n  \
+             help: start {name} with its data directory. If that is definitely lost, pass `--force`",
+            intact.join(", ")
+        )));
+    }
     let kept = replace(protocol, &deployment, seat)
         .map_err(|error| CommandError::failure(format!("{name}: {error}")))?;
-    let with: Vec<String> =
-        group.filter(|other| *other != index).map(|other| deployment.node_name(other)).collect();
-    let (_, elsewhere) = durable_members(protocol, &deployment, seat);
-    let elsewhere: Vec<String> = elsewhere.into_iter().map(|seat| deployment.seat_name(seat)).collect();
+    let together = replaced_together(protocol, &deployment, index);
+    let (with, others): (Vec<_>, Vec<_>) =
+        group.filter(|other| *other != index).partition(|other| together.contains(other));
+    let [with, others] =
+        [with, others].map(|nodes| Vec::from_iter(nodes.into_iter().map(|node| deployment.node_name(node))));
     match args.format {
         Format::Json => {
             println!("{}", json!({ "node": name, "kept": kept, "with": with, "elsewhere": elsewhere }))
@@ -71,6 +100,9 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
             println!("{name} will start with empty state the next time it is started");
             if !with.is_empty() {
                 println!("so must the nodes that share fate with it: {}", with.join(", "));
+            }
+            if !others.is_empty() {
+                println!("the nodes that share fate with it keep their data: {}", others.join(", "));
             }
             if !elsewhere.is_empty() {
                 println!(
@@ -88,11 +120,45 @@ pub fn run(args: &Replace, protocols: &Protocols) -> Result {
     Ok(Exit::Ok)
 }
 
-/// Why the other nodes may be unable to restore the state of `node`, and how to fix that.
+fn without_certificate(node: &str, error: impl Display) -> CommandError {
+    CommandError::failure(format!(
+        "{node} was not replaced, because the other nodes cannot be checked: {error}\n  \
+         help: this command needs valid files `operator.pem`, `client.pem` and `authority.pem` in the `tls` directory. \
+         Copy them from where you ran `certify`, and delete the first two afterwards"
+    ))
+}
+
+/// Fails if the node's data directory is evidently not on this machine.
+fn check_host(file: &Path, deployment: &Deployment, node: NodeIndex) -> Result<()> {
+    let address = deployment.addresses().map(|all| all[node.0 as usize]);
+    // Behind address translation, a node's own host does not have its address.
+    let is_remote =
+        |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_err() && !deployment.data_dir.exists();
+    let why = match address.filter(is_remote) {
+        _ if read(&file_of(file))?.starts_with(CLIENT_HEADING) => {
+            format!("{} is for clients", file.display())
+        }
+        Some(address) => format!(
+            "this machine has neither its address, {}, nor the directory {}",
+            deployment.written_address(address),
+            deployment.data_dir.display()
+        ),
+        None => return Ok(()),
+    };
+    Err(CommandError::usage(format!(
+        "{} was not replaced, because {why}\n  \
+         help: run this command on the node's host, with the deployment file that the node runs from",
+        deployment.node_name(node)
+    )))
+}
+
+/// Why the other nodes may be unable to restore the state of `node`, and how to fix that. `members` are the voting
+/// members, if the protocol tracks them.
 fn hindrance(
     protocol: &'static dyn Protocol,
     survey: &mut Survey,
     node: NodeIndex,
+    members: std::result::Result<Option<Vec<u32>>, String>,
 ) -> Option<(String, &'static str)> {
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
     if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
@@ -109,7 +175,6 @@ fn hindrance(
         return Some((why.into(), "find out why it does not start"));
     }
     // A running node need not be a voting member, and a voting member need not have a member slot.
-    let members = members(protocol, survey.deployment(), node, None);
     if let Some(why) = survey.unhealthy_counterpart(node, members.as_ref().ok().and_then(Option::as_deref)) {
         return Some((why, "fix that"));
     }

@@ -7,7 +7,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::inspect::columns;
 use anabranch::client::ConnectError;
 use anabranch::control::{Control, QueryError};
-use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::node::{NodeIndex, Protocol, shard_of, shards};
 use anabranch::core::session::directory::Directory;
 use anabranch::deploy::{Deployment, Running, parse_duration};
 use anabranch::metrics::{DISK, NodeStats, PeerStats, REQUESTS, size, time};
@@ -111,6 +111,7 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
         if !well && start.elapsed() < wait {
             continue;
         }
+        let troubles = with_nodes_of_instances(troubles, protocol, &deployment);
         let text = match args.format {
             Format::Json => rows.iter().map(|row| row.json(&troubles)).collect(),
             Format::Text => screen(protocol.name(), &rows, &troubles),
@@ -334,6 +335,27 @@ fn troubles(rows: &[Row], down: &BTreeMap<String, String>) -> Troubles {
                 skewed(stats.clock_ms).into_iter().for_each(say);
             }
         }
+    }
+    troubles
+}
+
+/// Lists the nodes of a scaled instance in the problems that begin with its name, since rules know only instances.
+fn with_nodes_of_instances(
+    mut troubles: Troubles,
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+) -> Troubles {
+    let instances = crate::target::instances(protocol, deployment);
+    for (node, text) in &mut troubles {
+        let Some((first, rest)) = text.split_once(' ') else { continue };
+        let Some(instance) = instances.iter().find(|one| one.name == first && one.nodes.len() > 1) else {
+            continue;
+        };
+        let shards = shards(protocol, &deployment.layout());
+        let shard = deployment.find_seat(node).map(|seat| shard_of(deployment.layout().index(seat), shards));
+        let nodes = instance.nodes.iter().filter(|node| shard == Some(shard_of(**node, shards)));
+        let names = Vec::from_iter(nodes.map(|node| deployment.node_name(*node)));
+        *text = format!("{first} ({}) {rest}", names.join(", "));
     }
     troubles
 }

@@ -12,12 +12,14 @@ mod ssh;
 mod systemd;
 mod update;
 
+pub(crate) use bundle::CLIENT_HEADING;
+
 use crate::args::{Deploy, Target};
 use crate::deployment::{file_of, read};
 use crate::exit::{CommandError, Exit, Result};
 use crate::rescale::Task;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::deploy::{Deployment, Installation};
+use anabranch::deploy::{Deployment, Installation, Resources};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::net::{IpAddr, ToSocketAddrs};
@@ -29,8 +31,9 @@ const PORT: u16 = 7000;
 
 /// Writes the files of a target.
 pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment: &Deployment) -> Result {
-    if args.stop && target != Target::Ssh {
-        let message = "`--stop` works only with `--target ssh`; for other targets, stop the nodes with their service manager";
+    if (args.stop || !args.nodes.is_empty()) && target != Target::Ssh {
+        let message = "`--stop` and names of nodes work only with `--target ssh`\n  \
+            help: for other targets, use `sh update.sh stop`, or their service manager";
         return Err(CommandError::usage(message));
     }
     let site = Site::new(args, protocol, deployment, &read(&file_of(&args.deployment))?)?;
@@ -164,23 +167,23 @@ impl<'a> Site<'a> {
         nodes.iter().map(|&node| self.deployment.node_name(node)).collect()
     }
 
+    /// The limits of a role's nodes. A part inherits those of the role that it was split from.
+    fn resources(&self, role: u16) -> Resources {
+        let whole = self.protocol.role_infos()[usize::from(role)].whole;
+        let own = |role: u16| self.installation.role_resources.get(self.protocol.roles()[usize::from(role)]);
+        let chain = [Some(role), whole].into_iter().flatten().filter_map(own);
+        chain.chain([&self.installation.resources]).fold(Resources::default(), |all, next| all.or(*next))
+    }
+
+    fn role_of(&self, node: NodeIndex) -> u16 {
+        self.deployment.layout().seat(node).expect("a node of the layout").role
+    }
+
     fn hosts(&self) -> Result<Vec<Host>> {
-        let known = self.deployment.addresses().filter(|all| all.iter().all(|address| address.port() != 0));
-        let resolved = known.ok_or_else(|| {
-            let lacks = |role: &&anabranch::deploy::RoleDeployment| {
-                role.addresses.iter().all(|address| address.port() == 0)
-            };
-            let role = self
-                .deployment
-                .roles
-                .iter()
-                .find(lacks)
-                .map_or("each role".into(), |role| format!("`{}`", role.name));
-            CommandError::usage(format!(
-                "nodes on several machines need `addresses` in the deployment file\n  \
-                 help: give {role} one per node, as in \"10.0.0.1:7000\""
-            ))
-        })?;
+        if let Some(problem) = self.deployment.lacks_addresses("nodes on several machines") {
+            return Err(CommandError::usage(problem));
+        }
+        let resolved = self.deployment.addresses().unwrap_or_default();
         let roles = self.deployment.roles.iter().filter_map(|role| self.source.get("roles")?.get(&role.name));
         let mut hosts = BTreeMap::new();
         for ((node, address), name) in

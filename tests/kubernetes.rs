@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 const HOST: &str = "127.78.100.1";
 
 fn control_plane(dir: &Workdir) -> [Server; 4] {
+    dir.write("check", r#"{"status": {"phase": "Succeeded"}}"#);
     dir.write("tokens", "secret,admin,1,system:masters\n");
     dir.run(&format!(
         "kubectl config set-cluster test --server https://{HOST}:6443 --insecure-skip-tls-verify
@@ -40,6 +41,7 @@ fn control_plane(dir: &Workdir) -> [Server; 4] {
         "kubelet.sh",
         r#"while sleep 0.5; do
             pods=$(kubectl get pods --field-selector status.phase=Pending -o name)
+            case $pods in *-check) kubectl patch $pods --subresource status -p "$(cat check)" >/dev/null; continue ;; esac
             [ -z "$pods" ] || kubectl patch $pods --subresource status \
                 -p '{"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}'
         done"#,
@@ -108,6 +110,11 @@ fn installations_coexist_and_are_updated_one_instance_at_a_time() {
         order.join(" "),
         "proposer.0 proposer.1 acceptor.0 acceptor.1 acceptor.2 replica.2 replica.1 replica.0"
     );
+
+    let pods = get("pod", "one", "metadata.uid");
+    dir.fails("sed -i s/Succeeded/Failed/ check; sh out/update.sh restart", "so no node was stopped");
+    dir.run("sed -i s/Failed/Succeeded/ check");
+    assert_eq!(get("pod", "one", "metadata.uid"), pods);
 
     let volumes = dir.run("kubectl get pvc -o 'jsonpath={.items[*].metadata.uid}'");
     assert!(

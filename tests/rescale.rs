@@ -2,6 +2,8 @@
 //!
 //! It runs without libtest's harness, since this program is also the `anabranch` command of the tested protocols.
 
+#[path = "rescale/checks.rs"]
+mod checks;
 #[path = "cases/club.rs"]
 mod club;
 #[path = "cases/club_scaled.rs"]
@@ -24,6 +26,8 @@ mod load;
 mod network;
 #[path = "rescale/payer.rs"]
 mod payer;
+#[path = "rescale/shell.rs"]
+mod shell;
 #[path = "rescale/story.rs"]
 mod story;
 #[path = "cases/till.rs"]
@@ -36,8 +40,9 @@ use anabranch::core::node::Protocol;
 use anabranch_protocols::multi_paxos::{multi_paxos, multi_paxos_sharded::multi_paxos_sharded};
 use anabranch_protocols::two_pc::{two_pc, two_pc_scaled::two_pc_scaled};
 use libtest_mimic::{Arguments, Trial};
+use shell::{eventually, must, sh};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 fn protocol(name: &str) -> Option<&'static dyn Protocol> {
     let all = [
@@ -90,30 +95,4 @@ fn run_tests() -> ExitCode {
     let stories = story::TESTS.map(|story| trial(story).with_ignored_flag(true));
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     libtest_mimic::run(&arguments, convert::TESTS.map(trial).into_iter().chain(stories).collect()).exit_code()
-}
-
-/// Runs shell commands, and returns their output.
-fn sh(commands: &str) -> Result<String, String> {
-    let output = Command::new("sh").args(["-c", commands]).output().map_err(|error| error.to_string())?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    match output.status.success() {
-        true => Ok(text),
-        false => Err(format!("{commands}: {text}{}", String::from_utf8_lossy(&output.stderr))),
-    }
-}
-
-fn must(commands: &str) -> String {
-    sh(commands).unwrap_or_else(|error| panic!("{error}"))
-}
-
-/// Polls a condition. The limit only keeps a failing test from hanging.
-#[track_caller]
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..1200 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
-    panic!("this never happened: {what}");
 }

@@ -64,12 +64,59 @@ fn bad_settings_are_refused_with_a_remedy() {
         ("compose.subnet = '10.1.2.3/16'", "compose", "is not a subnet"),
         ("compose.subnet = '10.1.2.0/28'", "compose", "too small for 16 nodes"),
         ("environment.PORT = 1", "compose", "expected a string"),
+        ("compose.publish = 17000", "compose", "is not an IPv4 address with a port"),
+        ("compose.publish = '127.0.0.1:65530'", "compose", "fewer than 16 ports"),
+        ("resources.cpus = 0", "systemd", "d.toml:1:18: 0 is not a number of CPUs"),
+        ("resources.cpus = nan", "systemd", "is not a number of CPUs"),
+        ("resources.memory = 512", "compose", "memory = \"512MiB\""),
+        ("resources.memory = '1MiB'", "compose", "at least 6 MiB"),
     ] {
         dir.write("d.toml", &format!("{line}\n{PAXOS}"));
         dir.fails(&format!("anabranch deploy d.toml --target {target} --out out"), words);
     }
     dir.write("logs/main.toml", "protocol = 'log'\nroles.store.instances = 3");
     dir.fails("anabranch deploy shop.toml --target compose --out out", "deploy the log service first");
+}
+
+#[test]
+fn limits_reach_each_target_but_no_node_or_client() {
+    let dir = shop();
+    let text = dir
+        .read("shop.toml")
+        .replace("instances = 3, partitions = 2,", "instances = 3, partitions = 2, resources.cpus = 2,");
+    dir.write("shop.toml", &format!("{text}resources = {{ cpus = 0.25, memory = '1GiB' }}"));
+    // The sequencers inherit the limit of the acceptors.
+    for (target, file, special, count, common) in [
+        ("compose", "compose.yaml", "cpus: 2\n    mem_limit: 1073741824", 9, "cpus: 0.25\n"),
+        ("systemd", "install.sh", " CPUQuota=200% MemoryMax=1073741824", 9, "limit arbiter.2 "),
+        ("systemd", "shop@.service", "200%", 0, "CPUQuota=25%\nMemoryMax=1073741824\n"),
+        (
+            "kubernetes",
+            "kubernetes.yaml",
+            "limits: {cpu: 2000m, memory: 1073741824}",
+            4,
+            "requests: {cpu: 250m,",
+        ),
+    ] {
+        dir.run(&format!("umask 077; anabranch deploy shop.toml --target {target} --out {target}"));
+        let text = dir.read(&format!("{target}/{file}"));
+        assert!(text.matches(special).count() == count && text.contains(common), "{text}");
+        assert_eq!(
+            dir.run(&format!("cd {target}; ! grep resources *.toml; stat -c %a deployment.toml tls/a*y.pem")),
+            "644\n644\n"
+        );
+    }
+    dir.fails("anabranch deploy shop.toml --target ssh --ssh false", "`resources` are not applied");
+}
+
+#[test]
+fn a_role_without_addresses_is_named() {
+    let dir = shop();
+    dir.run("sed -i /roles.arbiter/d shop.toml");
+    for command in ["node shop.toml replica.0", "deploy shop.toml replica.0", "deploy shop.toml --target ssh"]
+    {
+        dir.fails(&format!("anabranch {command}"), "which has none for `arbiter`");
+    }
 }
 
 #[test]
@@ -84,9 +131,7 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
     );
 
     // Stub programs record the order of the script's commands.
-    dir.write("bin/docker", "#!/bin/sh\nif [ $1 = ps ]; then cat ../installed; else echo \"$@\"; fi\n");
-    dir.write("bin/chown", "#!/bin/sh\n");
-    dir.write("out/anabranch", "#!/bin/sh\necho $1\n");
+    dir.write("bin/docker", "#!/bin/sh\ncase $* in ps*) cat ../installed ;; *status*) echo status ;; *--version) echo check ;; *) echo \"$@\" ;; esac\n");
     dir.run("chmod +x bin/*");
     let update = |installed: &str| {
         dir.write("installed", installed);
@@ -111,9 +156,7 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
     {
         let said = update(&incompatible);
         assert!(
-            said.ends_with(
-                "compose build\ncompose down --remove-orphans\ncompose up -d --no-build\nstatus\n"
-            ),
+            said.ends_with("check\ncompose down --remove-orphans\ncompose up -d --no-build\nstatus\n"),
             "{said}"
         );
     }

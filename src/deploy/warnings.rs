@@ -1,17 +1,37 @@
-//! Warnings about valid placements that tolerate fewer failures than the operator may expect.
+//! Warnings about valid deployments that tolerate fewer failures, or apply fewer settings, than the operator may expect.
 
 use crate::args::Target;
 use crate::target::{Instance, instances};
 use anabranch::core::node::{Protocol, fate_groups, votes};
-use anabranch::deploy::Deployment;
-use anabranch::replace::has_disk;
+use anabranch::deploy::{Deployment, Installation, Resources};
+use anabranch::replace::{has_disk, replaced_together};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The warnings for a deployment, each with its remedy.
-pub(super) fn of(protocol: &dyn Protocol, deployment: &Deployment, target: Option<Target>) -> Vec<String> {
+pub(super) fn of(
+    protocol: &dyn Protocol,
+    deployment: &Deployment,
+    installation: &Installation,
+    target: Option<Target>,
+) -> Vec<String> {
     let mut present = instances(protocol, deployment);
     present.retain(|instance| !deployment.is_spare(instance.nodes[0]));
     let mut warnings = Vec::new();
+    // Containers get other addresses.
+    if !matches!(target, Some(Target::Compose | Target::Kubernetes)) {
+        warnings.extend(deployment.unresolved_hosts().iter().map(|host| {
+            format!(
+                "the name `{host}` does not resolve, so its nodes are unreachable until it does\n  \
+                 help: check `addresses` and the name service"
+            )
+        }));
+    }
+    let mut limits = installation.role_resources.values().chain([&installation.resources]);
+    if matches!(target, None | Some(Target::Ssh)) && limits.any(|limits| *limits != Resources::default()) {
+        warnings.push(
+            "the limits under `resources` are not applied\n  help: use `--target systemd`, `compose` or `kubernetes`".into(),
+        );
+    }
     for role in present.chunk_by(|one, other| one.role == other.role) {
         warnings.extend(unreplicated_group(protocol, deployment, role));
         warnings.extend(shared_hosts(protocol, deployment, role, target));
@@ -31,9 +51,13 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
     // Several instances may also be shards, which cannot restore each other.
     let is_replicated =
         role.len() > 1 && (votes(protocol, first.role) || protocol.text().contains("replaced()"));
+    let loss = match replaced_together(protocol, deployment, group[0]).len() {
+        1 => "the state of its partition",
+        _ => "the state of all of them",
+    };
     (is_durable && !is_replicated).then(|| {
         format!(
-            "{} nodes of {} share fate and have no replica: one lost disk discards the state of all of them\n  \
+            "{} nodes of {} share fate and have no replica: one lost disk discards {loss}\n  \
              help: keep their data in the replicated log, with `storage = \"log://FILE\"`",
             group.len(),
             first.name

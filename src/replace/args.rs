@@ -13,7 +13,7 @@ pub struct Replace {
     /// The node to replace, such as `acceptor.1`; it must be stopped
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// Skip the check that the other nodes can restore the state, for example while one is down
+    /// Skip the check that the other nodes can restore the state, for example while one is down; and discard intact data of its group
     #[arg(long)]
     pub force: bool,
     /// Output format

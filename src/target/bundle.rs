@@ -6,22 +6,26 @@ use crate::deployment::read;
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::NodeIndex;
 use anabranch::deploy::Deployment;
+use std::fs::Permissions;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 /// The deployment file of the log service, and the directory with the certificates for it.
-const STORAGE: &str = "storage.toml";
+pub(super) const STORAGE: &str = "storage.toml";
 pub(super) const STORAGE_TLS: &str = "storage-tls";
+
+/// The first line of a deployment file for clients.
+pub(crate) const CLIENT_HEADING: &str = "# For clients and tools. The nodes have another deployment file.\n";
 
 /// The files of an installation, by their paths relative to its deployment file.
 pub(super) struct Bundle {
     /// The configuration of every node.
     pub texts: Vec<(&'static str, String)>,
     /// The deployment file for clients and operators.
-    pub client: String,
+    pub client: Table,
     /// Where the certificates of the deployment and of its log service are on this machine.
     pub tls: Option<PathBuf>,
     pub storage_tls: Option<PathBuf>,
@@ -39,13 +43,8 @@ impl Bundle {
     /// The bundle for nodes in containers, each with its own host name or IP address.
     pub fn for_containers(site: &Site<'_>, hosts: &[String]) -> Result<Bundle> {
         let placed = |hosts: &[String]| {
-            let (mut table, mut rest) = (site.source.clone(), hosts.iter());
-            for role in &site.deployment.roles {
-                let own = rest.by_ref().take((role.instances * role.partitions) as usize);
-                let own: Vec<String> = own.map(|host| format!("{host}:{PORT}")).collect();
-                // A part of another role may have been left out.
-                inner(inner(&mut table, "roles"), &role.name).insert("addresses".into(), own.into());
-            }
+            let mut table = site.source.clone();
+            set_addresses(site, &mut table, hosts.iter().map(|host| format!("{host}:{PORT}")));
             inner(&mut table, "monitor").insert("listen".into(), "0.0.0.0:9100".into());
             table
         };
@@ -73,8 +72,10 @@ impl Bundle {
         table.insert("name".into(), site.deployment.name.as_str().into());
         change(&mut table, "storage", &format!("log://{STORAGE}"));
         change(&mut table, "tls", "tls");
-        let (client, gateway) = (for_clients(table.clone()).to_string(), Gateway::of(site, &table)?);
+        let (client, gateway) = (for_clients(table.clone()), Gateway::of(site, &table)?);
         table.remove("gateway");
+        table.get_mut("compose").and_then(Value::as_table_mut).map(|compose| compose.remove("publish"));
+        remove_resources(&mut table);
         table.insert("data_dir".into(), data.into());
         change(&mut table, "events_dir", &format!("{data}/events"));
         change(&mut table, "tls", tls);
@@ -141,7 +142,7 @@ impl Bundle {
     /// Writes all files to the output directory.
     pub fn write(&self, site: &Site<'_>) -> Result<()> {
         self.texts.iter().try_for_each(|(name, text)| site.put(name, text))?;
-        site.put("client.toml", &self.client)?;
+        site.put("client.toml", &format!("{CLIENT_HEADING}{}", self.client))?;
         self.gateway.iter().try_for_each(|gateway| site.put(gateway::FILE, &gateway.text))?;
         let (found, missing): (Vec<_>, Vec<_>) = self
             .certificates_of(site.deployment.certificate_holders())
@@ -150,6 +151,13 @@ impl Bundle {
             .partition(|(_, from)| from.exists());
         for (name, from) in found {
             copy(&from, &site.out().join(&name), if is_private(&name) { 0o600 } else { 0o644 })?;
+        }
+        // Containers mount these directories, and run as another user.
+        for directory in
+            ["gateway", STORAGE_TLS].map(|name| site.out().join(name)).iter().filter(|it| it.is_dir())
+        {
+            std::fs::set_permissions(directory, Permissions::from_mode(0o755))
+                .map_err(unwritten(directory))?;
         }
         if let Some((_, first)) = missing.first() {
             let help = "run `anabranch certify`, and then this command again";
@@ -167,7 +175,24 @@ pub(super) fn is_private(name: &str) -> bool {
 /// Removes the settings that concern only nodes from a deployment file.
 pub(super) fn for_clients(mut table: Table) -> Table {
     table.retain(|key, _| !["environment", "data_dir", "events_dir", "compose", "gateway"].contains(&key));
+    remove_resources(&mut table);
     table
+}
+
+/// Only targets read these settings, and programs of earlier releases would refuse them.
+fn remove_resources(table: &mut Table) {
+    table.remove("resources");
+    let roles = table.get_mut("roles").and_then(Value::as_table_mut).into_iter().flatten();
+    roles.filter_map(|(_, role)| role.as_table_mut()).for_each(|role| drop(role.remove("resources")));
+}
+
+/// Gives the nodes of a deployment file these addresses, in order.
+pub(super) fn set_addresses(site: &Site<'_>, table: &mut Table, mut addresses: impl Iterator<Item = String>) {
+    for role in &site.deployment.roles {
+        let own = Vec::from_iter(addresses.by_ref().take((role.instances * role.partitions) as usize));
+        // A part of another role may have been left out.
+        inner(inner(table, "roles"), &role.name).insert("addresses".into(), own.into());
+    }
 }
 
 /// The hosts in the `addresses` of a role's table, as they are written.
@@ -211,7 +236,14 @@ pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     let write = || {
         std::fs::create_dir_all(path.with_file_name(""))?;
         let _ = std::fs::remove_file(path);
-        std::fs::File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(bytes)
+        let mut file = std::fs::File::options().write(true).create_new(true).mode(mode).open(path)?;
+        // The umask must not hide the file from the user that nodes run as.
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(bytes)
     };
-    write().map_err(|error| CommandError::failure(format!("{} cannot be written: {error}", path.display())))
+    write().map_err(unwritten(path))
+}
+
+fn unwritten(path: &Path) -> impl Fn(std::io::Error) -> CommandError {
+    move |error| CommandError::failure(format!("{} cannot be written: {error}", path.display()))
 }

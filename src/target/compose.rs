@@ -4,33 +4,47 @@ mod rescale;
 
 pub(super) use rescale::rescale;
 
-use super::bundle::{Bundle, is_private};
-use super::{Instance, Site, shell_word, update, yaml_string};
+use super::bundle::{Bundle, is_private, set_addresses};
+use super::{Instance, PORT, Site, shell_word, update, yaml_string};
 use crate::exit::{CommandError, Result};
 use anabranch::core::data::StableHasher;
-use std::net::Ipv4Addr;
+use anabranch::core::node::NodeIndex;
+use anabranch::deploy::{Publish, Resources};
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Nodes take `PER_BLOCK` of each 256 addresses, starting at `FIRST`. The lower ones are left to the engine.
 const PER_BLOCK: u32 = 200;
 const FIRST: u32 = 10;
 
+const BUILD: &str = "build: {context: ., args: {BASE: \"${BASE_IMAGE:-debian:stable-slim}\"}}";
+
 /// Writes the files, and returns the name of the image.
 pub(super) fn write(site: &Site<'_>) -> Result<String> {
     // Use IP addresses, because a container's name does not resolve while it is down.
     let (subnet, hosts) = network(site)?;
-    let bundle = Bundle::for_containers(site, &hosts)?;
+    let (mut bundle, ports) = (Bundle::for_containers(site, &hosts)?, published(site)?);
+    if !ports.is_empty() {
+        let reachable = |at: &SocketAddrV4| match at.ip().is_unspecified() {
+            true => format!("{}:{}", Ipv4Addr::LOCALHOST, at.port()),
+            false => at.to_string(),
+        };
+        set_addresses(site, &mut bundle.client, ports.iter().map(reachable));
+    }
     bundle.write(site)?;
     let (tag, revision) = site.put_image(&bundle)?;
     let (image, stamp, names) = (yaml_string(&tag), update::stamp(site), site.node_names(&site.nodes()));
     let mut text = site.fill(include_str!("compose.head.yaml"), &[("subnet", &subnet)]);
     for ((node, name), host) in site.nodes().into_iter().zip(&names).zip(&hosts) {
         // Parallel builds of one tag fail.
-        let source = if node.0 == 0 { "build: ." } else { "pull_policy: never" };
+        let source = if node.0 == 0 { BUILD } else { "pull_policy: never" };
+        let port = ports.get(node.0 as usize).map(|at| format!("\n    ports:\n      - \"{at}:{PORT}\""));
+        let more = limits(site.resources(site.role_of(node))) + &port.unwrap_or_default();
         let values = [
             ("node", &**name),
             ("host", host),
             ("image", &image),
             ("source", source),
+            ("more", &more),
             ("revision", &revision),
             ("stamp", &stamp),
         ];
@@ -67,7 +81,8 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         .map(|(file, _)| file)
         .filter(|file| is_private(file));
     let keys = keys.collect::<Vec<_>>().join(" ");
-    let values = [("program", &*shell_word(&site.program_name())), ("keys", &keys)];
+    let tls = if bundle.tls.is_some() { r#"--volume "$PWD/tls:/tls:ro" "# } else { "" };
+    let values = [("image", &*shell_word(&tag)), ("keys", &keys), ("tls", tls)];
     let step = |instance: &Instance| {
         let nodes = site.node_names(&instance.nodes).join(" ");
         let commands = ["stop", "up -d --no-build"].map(|verb| format!("docker compose {verb} {nodes}"));
@@ -78,6 +93,34 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     steps.extend(bundle.gateway.is_some().then(gateway));
     update::put_script(site, &bundle, &site.fill(include_str!("compose.sh.in"), &values), &steps)?;
     Ok(tag)
+}
+
+fn limits(Resources { millicpus, memory, .. }: Resources) -> String {
+    let cpus = millicpus.map(|millicpus| format!("\n    cpus: {}", millicpus as f64 / 1000.0));
+    let memory = memory.map(|bytes| format!("\n    mem_limit: {bytes}\n    memswap_limit: {bytes}"));
+    cpus.into_iter().chain(memory).collect()
+}
+
+/// The address of each node on the host, if any. The ports are consecutive, which lets clients follow a rescale.
+fn published(site: &Site<'_>) -> Result<Vec<SocketAddrV4>> {
+    let first = match site.installation.publish {
+        Publish::From(first) => first,
+        // `member add` passes the address in the clients' file on to the nodes.
+        Publish::Default if site.deployment.roles.iter().all(|role| role.spare == 0) => {
+            let block = StableHasher::of_text(1, &site.name()) % 50;
+            SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10_000 + block as u16 * PER_BLOCK as u16)
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let address = |node: NodeIndex| {
+        Some(SocketAddrV4::new(*first.ip(), u16::try_from(u32::from(first.port()) + node.0).ok()?))
+    };
+    site.nodes().into_iter().map(address).collect::<Option<_>>().ok_or_else(|| {
+        CommandError::usage(format!(
+            "there are fewer than {} ports from {first} on\n  help: set a lower port in `publish` under `[compose]`",
+            site.nodes().len()
+        ))
+    })
 }
 
 /// The subnet, and the address of each node in it.

@@ -41,6 +41,7 @@ spec:
           ports:
             - name: http
               containerPort: {port}
+          resources:{resources}
           readinessProbe:
             tcpSocket:
               port: http

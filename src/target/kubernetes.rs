@@ -4,6 +4,7 @@ use super::bundle::{Bundle, STORAGE_TLS};
 use super::{Instance, Site, shell_word, update, yaml_string};
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::NodeIndex;
+use anabranch::deploy::Resources;
 
 /// A StatefulSet with a longer name gets no pods: the name of its revision would not fit a label.
 const MAX_SET_NAME: usize = 52;
@@ -13,11 +14,12 @@ const MAX_SET_NAME: usize = 52;
 struct Set {
     /// The role, or the original role if this is a part.
     whole: u16,
+    resources: Resources,
     prefix: String,
     name: String,
     size: u32,
     /// Whether Kubernetes may update the pods one by one. It cannot keep the parts of an instance together, and it
-    /// would wait forever for a spare node to become ready.
+    /// would wait forever for a spare node of an earlier release to become ready.
     rolls: bool,
 }
 
@@ -51,15 +53,28 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         ];
         text.extend(family.iter().map(|set| stateful_set(site, &bundle, set, &common)));
     }
+    let (quoted, least) = (yaml_string(&image), resources(Resources::default()));
     if let Some(gateway) = &bundle.gateway {
-        let values =
-            [("image", &*yaml_string(&image)), ("revision", &revision), ("port", &gateway.port.to_string())];
+        let port = gateway.port.to_string();
+        let values = [("image", &*quoted), ("revision", &revision), ("port", &port), ("resources", &least)];
         text += &site.fill(include_str!("kubernetes.gateway.yaml"), &values);
     }
     site.put("kubernetes.yaml", &text)?;
+    let values = [("image", &*quoted), ("resources", &least)];
+    site.put("check.yaml", &site.fill(include_str!("kubernetes.check.yaml"), &values))?;
     let out = shell_word(&site.out().to_string_lossy());
     println!("docker build -t {} {out}    # then push it to the cluster's registry", shell_word(&image));
     put_script(site, &bundle, &sets, &pods)
+}
+
+/// A container's requests and limits. Without requests, its pod would be evicted before all others.
+fn resources(Resources { millicpus, memory, .. }: Resources) -> String {
+    let (cpu, memory) =
+        (millicpus.map(|cpu| format!("cpu: {cpu}m")), memory.map(|bytes| format!("memory: {bytes}")));
+    let requests =
+        [cpu.as_deref().unwrap_or("cpu: 50m"), memory.as_deref().unwrap_or("memory: 128Mi")].join(", ");
+    let limits = Vec::from_iter(cpu.into_iter().chain(memory)).join(", ");
+    format!(" {{requests: {{{requests}}}, limits: {{{limits}}}}}")
 }
 
 /// The instances of each original role.
@@ -82,7 +97,9 @@ fn sets(site: &Site<'_>) -> Result<Vec<Set>> {
         let whole = info.whole.unwrap_or(number);
         let rolls =
             role.spare == 0 && site.instances.iter().any(|one| one.role == whole && one.nodes.len() == 1);
-        let set = |prefix: String, size| Set { whole, name: object(site, &prefix), prefix, size, rolls };
+        let resources = site.resources(number);
+        let set =
+            |prefix: String, size| Set { whole, resources, name: object(site, &prefix), prefix, size, rolls };
         match role.partitions {
             1 => sets.push(set(role.name.clone(), role.instances)),
             n => sets.extend((0..role.instances).map(|instance| set(format!("{}.{instance}", role.name), n))),
@@ -132,6 +149,7 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set, common: &[(&str, &s
         ("size", &size),
         ("prefix", &set.prefix),
         ("strategy", strategy),
+        ("resources", &resources(set.resources)),
         ("mounts", &mounts),
         ("volumes", &volumes),
     ];
@@ -171,7 +189,7 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
             Some(set) => steps.push((format!("each {}", set.prefix), vec![format!("roll {}", set.name)])),
             None => {
                 steps.extend(role.iter().map(|one| {
-                    (one.name.clone(), vec![format!("kubectl delete pod {}", pods_of(&one.nodes))])
+                    (one.name.clone(), vec![format!("recreate {}", pods_of(&one.nodes))])
                 }))
             }
         }

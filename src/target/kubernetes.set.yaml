@@ -79,6 +79,7 @@ spec:
               containerPort: 7000
             - name: http
               containerPort: 9100
+          resources:{resources}
           livenessProbe:
             httpGet:
               path: /live
@@ -86,7 +87,7 @@ spec:
             periodSeconds: 5
           readinessProbe:
             httpGet:
-              path: /ready
+              path: /ready?spare
               port: http
             periodSeconds: 2
           volumeMounts:

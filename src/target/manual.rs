@@ -50,14 +50,16 @@ fn systemd_steps(site: &Site<'_>, task: &Task<'_>) -> Result<[String; 3]> {
     let each = |line: &dyn Fn(&str) -> String| {
         Vec::from_iter(hosts.iter().map(|host| line(&shell_word(&host.name)))).join("\n")
     };
+    let rsync = "rsync -a --delete -e \"$SSH\" --rsync-path \"$SUDO rsync\"";
+    let fetch = each(&|host| {
+        format!(
+            "$SSH {host} $SUDO mkdir -p {data} && {rsync} --mkpath --exclude /rescaling {host}:{data}/ volumes/{host}/"
+        )
+    });
     Ok([
-        each(&|host| {
-            format!(
-                "ssh -l root {host} mkdir -p {data} && rsync -a --mkpath --delete --exclude /rescaling root@{host}:{data}/ volumes/{host}/"
-            )
-        }),
-        each(&|host| format!("ssh -l root {host} install -d -m 777 {data}/rescaling")),
-        each(&|host| format!("rsync -a --delete --chown anabranch: volumes/{host}/ root@{host}:{data}/")),
+        format!("export SSH=\"${{SSH:-ssh -l root}}\" SUDO='$(test $(id -u) = 0 || echo sudo -n)'\n{fetch}"),
+        each(&|host| format!("$SSH {host} $SUDO install -d -m 777 {data}/rescaling")),
+        each(&|host| format!("{rsync} --chown anabranch:anabranch volumes/{host}/ {host}:{data}/")),
     ])
 }
 

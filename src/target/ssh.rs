@@ -24,20 +24,34 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts the nodes on their hosts, or stops them.
 pub(super) fn run(site: &Site<'_>) -> Result<()> {
     let mut hosts: Vec<Remote<'_>> = site.hosts()?.into_iter().map(|host| Remote::new(site, host)).collect();
+    let (chosen, is_all) = (chosen(site)?, site.args.nodes.is_empty());
+    hosts.retain(|remote| is_all || chosen.iter().any(|instance| !remote.host.share(instance).is_empty()));
     if site.args.stop {
-        return stop_all(site, &hosts);
+        return stop(site, &hosts, (!is_all).then_some(&chosen));
     }
     let bundle = Bundle::for_hosts(site, "data")?;
     write_for_clients(site, &bundle)?;
-    // Nothing is stopped before every host has the new files.
+    let mut unreachable = Vec::new();
+    hosts.retain(|host| host.reach().map_err(|error| unreachable.push(error.message)).is_ok());
+    // Nothing is stopped before every host has the new files, and has run the new program.
     hosts.iter_mut().try_for_each(|host| host.upload(&bundle, "rm -rf previous"))?;
-    if !hosts.iter().all(|host| runs_compatible_version(site, host)) {
+    let is_compatible = hosts.iter().all(|host| runs_compatible_version(site, host));
+    if !unreachable.is_empty() {
+        return Err(start_stopped(if is_compatible { &hosts } else { &[] }, &chosen, &unreachable));
+    }
+    if !is_compatible && !is_all {
+        let help = "name no nodes, which restarts all of them, or use the running version";
+        return Err(CommandError::usage(format!(
+            "the running version is not compatible with this one\n  help: {help}"
+        )));
+    }
+    if !is_compatible {
         println!("the running version is not compatible with this one: stopping all nodes first");
-        stop_all(site, &hosts)?;
+        stop(site, &hosts, None)?;
     }
     // Restart the instances that are down first: that costs no availability, and the others may be waiting for them.
     let (up, down): (Vec<&Instance>, Vec<&Instance>) =
-        site.instances.iter().partition(|instance| instance.nodes.iter().all(|&node| is_ready(site, node)));
+        chosen.iter().partition(|instance| instance.nodes.iter().all(|&node| is_ready(site, node)));
     // A spare node is not ready until it has joined.
     let is_awaited =
         |node: &NodeIndex| !site.deployment.is_spare(*node) || up.iter().any(|one| one.nodes.contains(node));
@@ -56,7 +70,38 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
             }
         }
     }
-    hosts.iter().try_for_each(restart_gateway)
+    hosts.iter().filter(|_| is_all).try_for_each(restart_gateway)
+}
+
+/// The instances that the command line names, directly or by one of their nodes. All of them by default.
+fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Instance>> {
+    let mut nodes = Vec::new();
+    for name in &site.args.nodes {
+        match site.instances.iter().find(|instance| instance.name == *name) {
+            Some(instance) => nodes.extend(&instance.nodes),
+            None => nodes.extend(crate::deployment::nodes(site.deployment, Some(name))?),
+        }
+    }
+    let is_chosen = |one: &&Instance| nodes.is_empty() || one.nodes.iter().any(|node| nodes.contains(node));
+    Ok(site.instances.iter().filter(is_chosen).collect())
+}
+
+/// Starts what is not running on `hosts`, because other hosts are `unreachable`: a restart could then cost a majority.
+/// Returns the error that says so.
+fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> CommandError {
+    let mut problems = unreachable.to_vec();
+    for remote in hosts.iter().filter(|remote| !remote.stamps.contains(&None)) {
+        let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.share(one).is_empty()));
+        let gateway = || if remote.had_gateway { Ok(()) } else { restart_gateway(remote) };
+        problems.extend(remote.start(&here).and_then(|()| gateway()).err().map(|error| error.message));
+    }
+    let started =
+        if hosts.is_empty() { "" } else { "; those that were stopped on the other hosts were started" };
+    CommandError::failure(format!(
+        "not all hosts can be reached, so no running node was updated{started}\n  {}\n  \
+         help: run this command again once they are back, or `member move` their nodes",
+        problems.join("\n  ")
+    ))
 }
 
 /// Stops a host's gateway, and starts the new one if it belongs there.
@@ -70,12 +115,28 @@ fn restart_gateway(remote: &Remote<'_>) -> Result<()> {
     Ok(())
 }
 
-fn stop_all(site: &Site<'_>, hosts: &[Remote<'_>]) -> Result<()> {
+/// Stops some instances, or everything, on all hosts that can be reached.
+fn stop(site: &Site<'_>, hosts: &[Remote<'_>], only: Option<&Vec<&Instance>>) -> Result<()> {
+    let mut problems = Vec::new();
     for remote in hosts {
-        remote.stop_all()?;
-        println!("{}: {} stopped", remote.host.name, site.node_names(&remote.host.nodes).join(", "));
+        let (stopped, nodes) = match only {
+            None => (remote.stop_all(), remote.host.nodes.clone()),
+            Some(some) => {
+                (remote.stop_some(some), some.iter().flat_map(|one| remote.host.share(one)).collect())
+            }
+        };
+        match stopped {
+            Ok(()) => println!("{}: {} stopped", remote.host.name, site.node_names(&nodes).join(", ")),
+            Err(error) => problems.push(error.message),
+        }
     }
-    Ok(())
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(CommandError::failure(format!(
+            "nodes may still run on these hosts:\n  {}",
+            problems.join("\n  ")
+        ))),
+    }
 }
 
 /// Writes the bundle to `--out`, or else only the file for clients, beside the deployment file.
@@ -86,7 +147,7 @@ fn write_for_clients(site: &Site<'_>, bundle: &Bundle) -> Result<()> {
     let (mut table, path) =
         (bundle::for_clients(site.source.clone()), site.args.deployment.with_extension("client.toml"));
     table.insert("name".into(), site.deployment.name.as_str().into());
-    match bundle::replace(&path, table.to_string().as_bytes(), 0o644) {
+    match bundle::replace(&path, format!("{}{table}", bundle::CLIENT_HEADING).as_bytes(), 0o644) {
         Ok(()) => eprintln!("written: {}", path.display()),
         Err(error) => eprintln!("warning: {}\n  help: choose a directory with `--out`", error.message),
     }

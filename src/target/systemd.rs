@@ -5,8 +5,16 @@ use super::gateway::Gateway;
 use super::{Host, Instance, Site, shell_word, update};
 use crate::exit::Result;
 use anabranch::core::node::NodeIndex;
+use anabranch::deploy::Resources;
 
 const GATEWAY: &str = "{path} gateway /etc/anabranch/{name}/gateway/deployment.toml";
+
+/// The lines of a unit that apply limits.
+fn limits(Resources { millicpus, memory, .. }: Resources) -> String {
+    let cpus = millicpus.map(|millicpus| format!("CPUQuota={}%\n", millicpus as f64 / 10.0));
+    let memory = memory.map(|bytes| format!("MemoryMax={bytes}\nMemorySwapMax=0\n"));
+    cpus.into_iter().chain(memory).collect()
+}
 
 pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let (hosts, name, program) = (site.hosts()?, site.name(), site.program_name());
@@ -20,13 +28,17 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     };
     let (path, program, unit) = (shell_word(&path), shell_word(&program), format!("{name}@.service"));
     let node = site.deployment.node_name(NodeIndex(0));
-    site.put(&unit, &site.fill(include_str!("systemd.service"), &[("node", &node), ("path", &path)]))?;
+    let common = limits(site.installation.resources);
+    let values = [("node", &*node), ("path", &path), ("limits", &common)];
+    site.put(&unit, &site.fill(include_str!("systemd.service"), &values))?;
     if bundle.gateway.is_some() {
         // A unit file with an instance in its name replaces the template for that instance.
         let template = include_str!("systemd.service")
             .replace("{path} node /etc/anabranch/{name}/deployment.toml %i", GATEWAY);
-        let text = site
-            .fill(&template.replace("A node of", "The gateway of"), &[("node", "gateway"), ("path", &path)]);
+        let text = site.fill(
+            &template.replace("A node of", "The gateway of"),
+            &[("node", "gateway"), ("path", &path), ("limits", "")],
+        );
         site.put(&format!("{name}@gateway.service"), &text)?;
     }
     site.put("stamp", &update::stamp(site))?;
@@ -44,7 +56,13 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         let gateway = if host.has_gateway { format!(" {name}@gateway") } else { String::new() };
         format!("{}{gateway}", units(&host.nodes)).trim_start().to_string()
     };
-    let install = site.fill(include_str!("systemd.install.sh.in"), &[("program", &program), ("path", &path)]);
+    let drop_in = |node: NodeIndex| {
+        let own = Some(limits(site.resources(site.role_of(node)))).filter(|own| *own != common)?;
+        Some(format!("limit {} {}\n", site.deployment.node_name(node), own.trim_end().replace('\n', " ")))
+    };
+    let drop_ins = String::from_iter(site.nodes().into_iter().filter_map(drop_in));
+    let values = [("program", &*program), ("path", &path), ("limits", &drop_ins)];
+    let install = site.fill(include_str!("systemd.install.sh.in"), &values);
     site.put("install.sh", &install)?;
     let by_hand = hosts.iter().filter(|_| !site.is_rescale);
     site.tell(&format!("by hand: as root, from a copy of {},", site.out().display()));
@@ -56,7 +74,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
             all_units(host)
         );
     }
-    site.tell("or from here, over SSH as root (set SSH to change the command):");
+    site.tell("or from here, over SSH as root (for a login with sudo, set SSH='ssh -l USER'):");
 
     let each = |line: &dyn Fn(&Host, String) -> String, between: &str| {
         Vec::from_iter(hosts.iter().map(|host| line(host, shell_word(&host.name)))).join(between)

@@ -64,7 +64,8 @@ pub fn rescaling(rows: u64) {
         assert!(done.drain(..).all(|put| put.outcome.is_ok()));
     }
     for (old, new) in [("one", "four"), ("four", "eight")] {
-        let load = Load::start(|_, _, rng| ("has", json!({ "key": rng.below(1000) })));
+        let load =
+            Load::start(&[crate::hosts::GATEWAY], |_, _, rng| ("has", json!({ "key": rng.below(1000) })));
         load.is_served();
         let (is_over, began) = (AtomicBool::new(false), Instant::now());
         let (said, memory) = std::thread::scope(|scope| {

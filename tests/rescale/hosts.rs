@@ -1,5 +1,6 @@
 //! Emulated hosts for `--target ssh`: a network namespace and a home directory for each node, and one for the gateway.
 
+use crate::load::TOKEN;
 use crate::{must, network, program, protocol, sh};
 use anabranch::deploy::Deployment;
 use std::collections::BTreeMap;
@@ -10,7 +11,6 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 pub const GATEWAY: &str = "10.90.0.2:8080";
-pub const TOKEN: &str = "the-token";
 
 /// Stands in for `ssh HOST COMMAND`. It links the program instead of copying it to each host.
 const SSH: &str = r#"#!/bin/sh

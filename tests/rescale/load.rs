@@ -1,6 +1,5 @@
 //! HTTP clients that record what the gateway tells them.
 
-use crate::hosts::{GATEWAY, TOKEN};
 use anabranch_verifier::random::Rng;
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -11,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 pub const CLIENTS: usize = 8;
+pub const TOKEN: &str = "the-token";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
@@ -28,12 +28,12 @@ pub struct Operation {
     pub ended: Instant,
 }
 
-pub fn post(client: usize, name: &str, arguments: Value) -> Operation {
+pub fn post(gateway: &str, client: usize, name: &str, arguments: Value) -> Operation {
     let (began, body) = (Instant::now(), arguments.to_string());
     let exchange = |mut socket: TcpStream| {
         let head =
             format!("Authorization: Bearer {TOKEN}\r\nConnection: close\r\nContent-Length: {}", body.len());
-        write!(socket, "POST /{name} HTTP/1.1\r\nHost: {GATEWAY}\r\n{head}\r\n\r\n{body}").ok()?;
+        write!(socket, "POST /{name} HTTP/1.1\r\nHost: {gateway}\r\n{head}\r\n\r\n{body}").ok()?;
         let mut response = String::new();
         socket.read_to_string(&mut response).ok()?;
         let (head, body) = response.split_once("\r\n\r\n")?;
@@ -44,9 +44,16 @@ pub fn post(client: usize, name: &str, arguments: Value) -> Operation {
             _ => panic!("{name} {arguments}: {response}"),
         }
     };
-    let outcome = TcpStream::connect(GATEWAY)
+    let outcome = TcpStream::connect(gateway)
         .map_or(Outcome::NotSent, |socket| exchange(socket).unwrap_or(Outcome::Unknown));
     Operation { client, arguments, outcome, began, ended: Instant::now() }
+}
+
+/// A request that must get a response, once the load has ended.
+pub fn insist(gateway: &str, name: &str, arguments: Value) -> Operation {
+    let operation = post(gateway, 0, name, arguments);
+    assert!(matches!(operation.outcome, Outcome::Response(_)), "{operation:?}");
+    operation
 }
 
 /// Given a client, the number of its request and its generator, returns the request.
@@ -60,15 +67,17 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(workload: Workload) -> Load {
+    /// The clients are divided among the gateways.
+    pub fn start(gateways: &[&'static str], workload: Workload) -> Load {
         let (operations, is_over) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let client = |client: usize| {
             let (operations, is_over, mut rng) =
                 (operations.clone(), is_over.clone(), Rng::part(1, client as u64));
+            let gateway = gateways[client % gateways.len()];
             std::thread::spawn(move || {
                 for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
                     let (name, arguments) = workload(client, number, &mut rng);
-                    let operation = post(client, name, arguments);
+                    let operation = post(gateway, client, name, arguments);
                     operations.lock().unwrap().push(operation);
                     std::thread::sleep(Duration::from_millis(rng.below(30) as u64));
                 }
@@ -93,6 +102,14 @@ impl Load {
     pub fn finish(self) -> Vec<Operation> {
         self.is_over.store(true, Relaxed);
         self.clients.into_iter().for_each(|client| client.join().unwrap());
-        std::mem::take(&mut self.operations.lock().unwrap())
+        let operations = std::mem::take(&mut *self.operations.lock().unwrap());
+        let count = |outcome: Outcome| operations.iter().filter(|one| one.outcome == outcome).count();
+        println!(
+            "{} requests: {} not sent, {} unknown",
+            operations.len(),
+            count(Outcome::NotSent),
+            count(Outcome::Unknown)
+        );
+        operations
     }
 }

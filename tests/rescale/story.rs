@@ -3,18 +3,16 @@
 //! Each node has its own host, with TLS and group commit, and clients use the gateway. The command is killed at each of
 //! its steps, in the second rescale together with its agents. The test needs root.
 
-use crate::hosts::Hosts;
-use crate::load::{CLIENTS, Load, Operation, Outcome, Workload, post};
+use crate::checks::{self, Access};
+use crate::hosts::{GATEWAY, Hosts};
+use crate::load::{CLIENTS, Load, Operation, Outcome, Workload, insist};
 use crate::{eventually, must, network, protocol};
 use anabranch::control::Control;
 use anabranch::core::node::NodeIndex;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
-use anabranch_verifier::check::{Model, Verdict, commit::atomic_commit, linear};
-use anabranch_verifier::history::{History, Recorder};
 use anabranch_verifier::random::Rng;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub const TESTS: [(&str, fn()); 3] =
@@ -51,7 +49,7 @@ impl Story {
             hosts.file(name, protocol, self.roles, partitions, self.settings);
         }
         hosts.run("one", "deploy one.toml --target ssh").unwrap();
-        let (load, mut rng) = (Load::start(self.workload), Rng::part(2, 0));
+        let (load, mut rng) = (Load::start(&[GATEWAY], self.workload), Rng::part(2, 0));
         for (old, new) in [("one", "two"), ("two", "four")] {
             let rescale = format!("rescale {old}.toml --to {new}.toml --target ssh");
             load.is_served();
@@ -75,15 +73,7 @@ impl Story {
             assert!(said.contains("has started with the new data"), "{said}");
         }
         load.is_served();
-        let operations = load.finish();
-        let count = |outcome: Outcome| operations.iter().filter(|one| one.outcome == outcome).count();
-        println!(
-            "{} requests: {} not sent, {} unknown",
-            operations.len(),
-            count(Outcome::NotSent),
-            count(Outcome::Unknown)
-        );
-        Some((operations, hosts))
+        Some((load.finish(), hosts))
     }
 }
 
@@ -111,12 +101,7 @@ fn two_pc() {
         protocols: ["two_pc", "two_pc_scaled"],
         roles: &[("coordinator", 1), ("participant", 2)],
         settings: "params.patience = '10min'",
-        workload: |client, number, rng| {
-            (
-                "commit",
-                json!({ "payload": format!("{}-{client}-{number}", if rng.percent(10) { "no" } else { "yes" }) }),
-            )
-        },
+        workload: checks::commits,
         before: leave_in_doubt,
     };
     let Some((operations, hosts)) = story.run() else { return };
@@ -129,137 +114,21 @@ fn two_pc() {
             "cat {}/*/anabranch/one/data/events/participant.{participant}.*",
             hosts.dir.display()
         ));
-        BTreeSet::from_iter(events.lines().filter_map(|line| line.rsplit('"').nth(1)).map(String::from))
+        checks::payloads(&events)
     });
-    // The checker does not depend on times.
-    let mut history = Recorder::new(1);
-    let mut record = |name: &str, args: Value, outcome: Option<bool>| {
-        history.invoke(0, 0, name, args);
-        match outcome {
-            Some(committed) => history.ok(0, 0, Value::Bool(committed)),
-            None => history.info(0, 0, "no response"),
-        }
-    };
-    for (number, operation) in (0..).zip(&operations) {
-        let payload = operation.arguments["payload"].as_str().unwrap();
-        let outcome = match &operation.outcome {
-            Outcome::Response(reply) => reply["committed"].as_bool(),
-            Outcome::NotSent => Some(false),
-            Outcome::Unknown => None,
-        };
-        record("commit", Value::Int(number), outcome);
-        for (participant, payloads) in (0..).zip(&applied) {
-            let args = Value::tuple([Value::Int(number), Value::Int(participant)]);
-            record("vote", args.clone(), Some(!payload.starts_with("no")));
-            record("decide", args, Some(payloads.contains(payload)));
-        }
-    }
-    assert!(
-        applied[0].len() > 100 && applied[0] == applied[1],
-        "{:?}",
-        applied[0].symmetric_difference(&applied[1])
-    );
-    assert_eq!(atomic_commit(&history.finish()), Verdict::Ok);
-}
-
-/// Independent integer registers. An operation has a register and an operand, and returns the earlier value or nothing.
-struct Registers;
-
-impl Model for Registers {
-    type State = i128;
-
-    fn initial(&self) -> i128 {
-        0
-    }
-    fn key(&self, _: &str, args: &Value) -> Option<Value> {
-        args.columns().first().cloned()
-    }
-    fn apply(&self, state: &i128, name: &str, args: &Value) -> Option<(i128, Value)> {
-        let [_, Value::Int(operand)] = args.columns() else { return None };
-        Some(match name {
-            "swap" => (*operand, Value::Int(*state)),
-            "add" => (state + operand, Value::Unit),
-            _ => (*state, Value::Int(*state)),
-        })
-    }
-}
-
-/// An operation on a register, and its result from a response. A result of `None` means that it was not executed.
-type Access = (&'static str, String, i128, fn(&serde_json::Value) -> Option<Value>);
-
-fn history(operations: &[Operation], access: impl Fn(&Operation) -> Option<Access>) -> History {
-    let mut events = Vec::new();
-    for (operation, access) in operations.iter().filter_map(|operation| Some((operation, access(operation)?)))
-    {
-        events.extend([
-            (operation.began, true, operation, access.clone()),
-            (operation.ended, false, operation, access),
-        ]);
-    }
-    events.sort_by_key(|(at, ..)| *at);
-    let (mut recorder, start) = (Recorder::new(CLIENTS), events[0].0);
-    for (at, is_invocation, operation, (name, register, operand, result)) in events {
-        let (client, time) = (operation.client, (at - start).as_micros() as u64);
-        match &operation.outcome {
-            _ if is_invocation => recorder.invoke(
-                client,
-                time,
-                name,
-                Value::tuple([Value::str(&register), Value::Int(operand)]),
-            ),
-            Outcome::Response(reply) if result(reply).is_some() => {
-                recorder.ok(client, time, result(reply).unwrap())
-            }
-            Outcome::Unknown => recorder.info(client, time, "unknown"),
-            _ => recorder.fail(client, time, "not executed"),
-        }
-    }
-    recorder.finish()
-}
-
-/// A request that must get a response, once the load has ended.
-fn insist(name: &'static str, arguments: serde_json::Value) -> Operation {
-    let operation = post(0, name, arguments);
-    assert!(matches!(operation.outcome, Outcome::Response(_)), "{operation:?}");
-    operation
+    checks::check_commits(&operations, &applied);
 }
 
 fn multi_paxos() {
-    const KEYS: usize = 24;
     let story = Story {
         protocols: ["multi_paxos", "multi_paxos_sharded"],
         roles: &[("proposer", 1), ("acceptor", 3), ("replica", 1)],
         settings: "",
-        workload: |client, number, rng| {
-            let (key, value) =
-                (format!("key {}", rng.below(KEYS)), (1 + client + number * CLIENTS).to_string());
-            (
-                "submit",
-                json!({ "command": if rng.percent(50) { json!({ "Get": key }) } else { json!({ "Put": [key, value] }) } }),
-            )
-        },
+        workload: checks::commands,
         before: |_, _| {},
     };
-    let Some((mut operations, _hosts)) = story.run() else { return };
-    operations
-        .extend((0..KEYS).map(|key| insist("submit", json!({ "command": { "Get": format!("key {key}") } }))));
-    let access = |operation: &Operation| -> Option<Access> {
-        let earlier = |reply: &serde_json::Value| {
-            let text = reply["outcome"]["Value"].as_str().map_or("0", |text| text.trim_matches(['b', '"']));
-            Some(Value::Int(text.parse().unwrap()))
-        };
-        let command = &operation.arguments["command"];
-        Some(match command["Get"].as_str() {
-            Some(key) => ("read", key.into(), 0, earlier),
-            None => (
-                "swap",
-                command["Put"][0].as_str()?.into(),
-                command["Put"][1].as_str()?.parse().ok()?,
-                earlier,
-            ),
-        })
-    };
-    assert_eq!(linear::check(&Registers, &history(&operations, access)), Verdict::Ok);
+    let Some((operations, _hosts)) = story.run() else { return };
+    checks::check_commands(operations, GATEWAY);
 }
 
 /// Even clients have two accounts of their own, whose history is checked. The others contend for four accounts.
@@ -285,8 +154,9 @@ fn bank() {
         .step_by(2)
         .map(|client| vec![format!("first of {client}"), format!("second of {client}")]);
     for accounts in own.chain([Vec::from_iter((0..4).map(|n| format!("shared {n}")))]) {
-        let balances =
-            Vec::from_iter(accounts.iter().map(|account| insist("balance", json!({ "account": account }))));
+        let balances = Vec::from_iter(
+            accounts.iter().map(|account| insist(GATEWAY, "balance", json!({ "account": account }))),
+        );
         let amount = |read: &Operation| {
             if let Outcome::Response(reply) = &read.outcome { reply["amount"].as_i64() } else { None }
         };
@@ -316,5 +186,5 @@ fn bank() {
             _ => None,
         }
     };
-    assert_eq!(linear::check(&Registers, &history(&operations, access)), Verdict::Ok);
+    checks::assert_linearizable(&operations, access);
 }

@@ -63,6 +63,8 @@ fn parts() -> Vec<Part> {
     for pair in catalog::paper().map(|program| program.pair) {
         parts.push(Part::new("curves", pair.name, move |context| curves::run(context, &pair)));
     }
+    let [paxos, _] = catalog::sharded();
+    parts.push(Part::new("curves", "multi_paxos_sharded", move |context| curves::run(context, &paxos)));
     for pair in catalog::micro() {
         parts.push(Part::new("micro", pair.name, move |context| rewrites::micro(context, &pair)));
     }

@@ -60,8 +60,9 @@ impl Pair {
     /// The original, then the scaled protocol with each of [`PARTITIONS`].
     pub fn series(&self) -> Result<Vec<Setup>> {
         let mut series = vec![self.original()?];
+        let unit = if self.scaled.protocol.is_sharded() { "shard" } else { "partition" };
         for partitions in PARTITIONS {
-            let label = format!("{partitions} partition{}", if partitions == 1 { "" } else { "s" });
+            let label = anabranch::core::count(partitions as usize, unit);
             let mut setup = self.planned(&label, self.scaled)?;
             for role in setup.deployment.roles.iter_mut().filter(|role| role.partitions > 1) {
                 role.partitions = partitions;

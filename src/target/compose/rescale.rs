@@ -5,6 +5,7 @@
 
 use crate::exit::{CommandError, Result};
 use crate::rescale::Task;
+use crate::target::bundle::{STORAGE, STORAGE_TLS};
 use crate::target::{Site, update};
 use anabranch::rescale::{Host, Link, Service};
 use std::collections::BTreeSet;
@@ -63,7 +64,9 @@ fn agents<'a>(
     let out = absolute(site.out()).map_err(|error| error.to_string())?;
     let mut command = Command::new("docker");
     command.args(["run", "--rm", "--interactive", "--log-driver=none"]).args(mounts);
-    command.arg(format!("--volume={}:/etc/anabranch:ro", out.display()));
+    for file in ["deployment.toml", STORAGE, STORAGE_TLS].into_iter().filter(|file| out.join(file).exists()) {
+        command.arg(format!("--volume={}:/etc/anabranch/{file}:ro", out.join(file).display()));
+    }
     command.args([image, "rescale", "/etc/anabranch/deployment.toml", "--agent"]);
     let link = Arc::new(Mutex::new(Link::spawn("docker", &mut command).map_err(|error| error.to_string())?));
     let host = |(node, path): (String, String)| {

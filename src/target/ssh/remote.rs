@@ -41,8 +41,9 @@ while :; do
 done
 "#;
 
-/// Moves the uploaded files into place.
-const INSTALL: &str = r#"for new in *.new tls/*.new storage-tls/*.new gateway/*.new; do if [ -e "$new" ]; then mv "$new" "${new%.new}"; fi; done"#;
+/// Moves the uploaded files into place, and keeps the program that they replace.
+const INSTALL: &str = r#"if [ -e program.new ] && [ -e program ] && ! cmp -s program program.new; then ln -f program program.previous; fi
+for new in *.new tls/*.new storage-tls/*.new gateway/*.new; do if [ -e "$new" ]; then mv "$new" "${new%.new}"; fi; done"#;
 
 pub(super) struct Remote<'a> {
     pub site: &'a Site<'a>,
@@ -72,8 +73,13 @@ impl<'a> Remote<'a> {
         }
     }
 
-    /// Uploads the files under temporary names, runs the script `then`, and reads the stamps of the running
-    /// supervisors.
+    /// Fails if no command can be run on the host.
+    pub fn reach(&self) -> Result<()> {
+        self.run("sh", Input::Text("")).map(drop)
+    }
+
+    /// Uploads the files under temporary names, checks that the program runs there, runs the script `then`, and reads
+    /// the stamps of the running supervisors.
     pub fn upload(&mut self, bundle: &Bundle, then: &str) -> Result<()> {
         let directory = &self.directory;
         self.run(
@@ -90,6 +96,14 @@ impl<'a> Remote<'a> {
             )
         };
         put("program", Input::File(&self.site.program))?;
+        self.script("chmod 700 program.new\n./program.new --version || { rm program.new; exit 1; }")
+            .map_err(|_| {
+                CommandError::failure(format!(
+                    "the program does not run on {}, so no node was stopped; see above\n  \
+                 help: build it for that host's processor and C library",
+                    self.host.name
+                ))
+            })?;
         put("guard.sh", Input::Text(&format!("{FUNCTIONS}{GUARD}")))?;
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
@@ -103,8 +117,7 @@ impl<'a> Remote<'a> {
             own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
         }
         let said = self.script(&format!(
-            r#"chmod 700 program.new
-            {then}
+            r#"{then}
             if running pid.gateway; then echo gateway; fi
             for file in pid pid.*.*; do
                 if running "$file" && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
@@ -120,6 +133,19 @@ impl<'a> Remote<'a> {
 
     pub fn stop_all(&self) -> Result<()> {
         self.script("stop pid pid.*").map(drop)
+    }
+
+    /// Stops the supervisors of `instances`. Fails if a single supervisor of an earlier release runs all nodes.
+    pub fn stop_some(&self, instances: &[&Instance]) -> Result<()> {
+        let files = String::from_iter(instances.iter().map(|one| format!(" pid.{}", one.name)));
+        self.script(&format!(
+            r#"if running pid && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
+                echo 'one supervisor runs all nodes of this host: update them first, or stop all of them' >&2
+                exit 1
+            fi
+            stop{files}"#
+        ))
+        .map(drop)
     }
 
     /// Stops the supervisors of `instances`, including instances that have moved away. Returns the instances to start
