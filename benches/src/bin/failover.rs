@@ -5,6 +5,8 @@
 //! from one second after the fault, and the number of elections. `--node none` injects no fault, and only counts
 //! elections.
 //!
+//! `--node proxy` runs `multi_paxos_scaled` with two partitions, and picks a proxy of the leader.
+//!
 //! `--fault hang` gives each node its own file system and freezes that, which requires root.
 
 use anabranch::client::{CallError, LoadClient, LoadOptions};
@@ -14,7 +16,7 @@ use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions, child};
 use anabranch_benches::measure::{Shape, Workload};
-use anabranch_multi_paxos::multi_paxos;
+use anabranch_multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -25,11 +27,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const USAGE: &str = "usage: failover [--node leader|none|NAME] [--fault kill|stop|hang] [--rounds N] [--clients N] [--seconds S]";
+const USAGE: &str = "usage: failover [--node leader|proxy|none|NAME] [--fault kill|stop|hang] [--rounds N] [--clients N] [--seconds S]";
 const PROPOSERS: u32 = 2;
 
-fn protocol() -> Arc<dyn Protocol> {
-    Arc::new(multi_paxos::protocol())
+fn protocol(is_scaled: bool) -> Arc<dyn Protocol> {
+    if is_scaled { Arc::new(multi_paxos_scaled::protocol()) } else { Arc::new(multi_paxos::protocol()) }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -69,6 +71,7 @@ struct Run {
     /// Dropped before `cluster`, because a process that waits for a frozen disk cannot be killed.
     disks: Vec<Disk>,
     cluster: Cluster,
+    protocol: Arc<dyn Protocol>,
     client: LoadClient,
     workload: Workload,
     clients: usize,
@@ -79,7 +82,7 @@ struct Run {
 
 fn main() -> Result<()> {
     if std::env::args().nth(1).is_some_and(|arg| arg == "node") {
-        std::process::exit(child(|name| (name == "multi_paxos").then(protocol)));
+        std::process::exit(child(|name| Some(protocol(name == "multi_paxos_scaled"))));
     }
     let (mut node, mut rounds, mut clients, mut seconds, mut fault) =
         ("leader".to_owned(), 20, 32, 2.0, Fault::Kill);
@@ -102,8 +105,11 @@ fn main() -> Result<()> {
         return Err(Error::other(format!("it takes a round of more than a second; {USAGE}")));
     }
     let folder = std::env::temp_dir().join(format!("failover-{}", std::process::id()));
-    let protocol = protocol();
-    let deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&folder);
+    let protocol = protocol(node == "proxy");
+    let mut deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(&folder);
+    if node == "proxy" {
+        deployment = deployment.with_partitions("proxy", 2).with_partitions("acceptor", 2);
+    }
     let mount = |node| Disk::mount(folder.join(deployment.node_name(NodeIndex(node))));
     let nodes = (0..deployment.layout().nodes()).filter(|_| fault == Fault::Hang);
     let disks = nodes.map(mount).collect::<Result<_>>()?;
@@ -113,7 +119,7 @@ fn main() -> Result<()> {
     let client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default());
     let workload = Workload::new(protocol.as_ref(), &cluster.deployment().layout(), &[], &Shape::default());
     let (client, workload) = (client.map_err(Error::other)?, workload.map_err(Error::other)?);
-    let mut run = Run { disks, cluster, client, workload, clients, next: 0, failed: 0 };
+    let mut run = Run { disks, cluster, protocol, client, workload, clients, next: 0, failed: 0 };
     let length = Duration::from_secs_f64(seconds);
     run.load(Duration::from_secs(1))?;
     println!("round  node          before/s  after/s  silent ms  at 80% after ms  elections");
@@ -192,15 +198,19 @@ impl Run {
 
     fn rows(&self, node: u32, table: &str) -> Result<Vec<Value>> {
         let mut control =
-            Control::connect(multi_paxos::protocol(), self.cluster.deployment(), NodeIndex(node))
+            Control::connect(self.protocol.as_ref(), self.cluster.deployment(), NodeIndex(node))
                 .map_err(Error::other)?;
         control.rows(table).map_err(Error::other)
     }
 
-    /// Finds a node by name. `leader` means the current leader.
+    /// Finds a node by name. `leader` means the current leader, and `proxy` one of its proxies.
     fn find(&mut self, name: &str) -> Result<Option<NodeIndex>> {
         if name == "none" {
             return Ok(None);
+        }
+        if name == "proxy" {
+            let leader = self.find("leader")?.map_or(0, |leader| leader.0);
+            return self.find(&format!("proxy.{leader}.0"));
         }
         loop {
             for node in 0..self.cluster.deployment().layout().nodes() {
