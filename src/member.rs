@@ -89,6 +89,7 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
             .map_err(|error| failed(one, error, if is_begun { HALF_GONE } else { "" }))?;
         steps.push((one, change, outcome(&survey, one, change)));
     }
+    check_one_network(&deployment, &steps)?;
     let (wanted, mut uncounted, mut note) = (change_of(node)?, false, "");
     let mut members = None;
     if wanted == Change::Remove {
@@ -150,6 +151,25 @@ pub fn run(args: &Member, protocols: &Protocols) -> Result {
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Refuses to add some nodes of an instance at loopback addresses, and others elsewhere. The published ports in a
+/// client's file would give such a mix, and the nodes could not reach each other.
+fn check_one_network(deployment: &Deployment, steps: &[(NodeIndex, Change, String)]) -> Result<()> {
+    let added = |is_loopback: bool| {
+        steps.iter().find_map(|(node, change, _)| match change {
+            Change::Add(at) if at.ip().is_loopback() == is_loopback => {
+                Some(format!("{} at {at}", deployment.node_name(*node)))
+            }
+            _ => None,
+        })
+    };
+    let (Some(local), Some(other)) = (added(true), added(false)) else { return Ok(()) };
+    Err(CommandError::usage(format!(
+        "{other} could not reach {local}, which joins with it\n  \
+         help: write the addresses at which the nodes reach each other into the deployment file; under Compose, set \
+         `publish = false`"
+    )))
 }
 
 /// Makes an instance that has its member slots a voting member, if the protocol tracks voting members. Waits until all

@@ -137,6 +137,9 @@ fn operators_change_members_and_replace_disks() {
     }
     assert!(links >= 2 * 7 * 6, "{status}");
 
+    cluster
+        .dir
+        .fails("anabranch member add d.toml acceptor.3.0 0.0.0.0:7000", "could not reach acceptor.3.1");
     cluster.dir.run(&format!("anabranch member add d.toml acceptor.3; {READY}"));
     cluster.dir.run(&format!("anabranch member remove d.toml acceptor.0; {READY}"));
     for shard in 0..SHARDS {

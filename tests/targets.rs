@@ -67,6 +67,7 @@ fn bad_settings_are_refused_with_a_remedy() {
         ("compose.publish = 17000", "compose", "is not an IPv4 address with a port"),
         ("compose.publish = '127.0.0.1:65530'", "compose", "fewer than 16 ports"),
         ("resources.cpus = 0", "systemd", "d.toml:1:18: 0 is not a number of CPUs"),
+        ("resources.cpus = -1", "systemd", "-1 is not a number of CPUs"),
         ("resources.cpus = nan", "systemd", "is not a number of CPUs"),
         ("resources.memory = 512", "compose", "memory = \"512MiB\""),
         ("resources.memory = '1MiB'", "compose", "at least 6 MiB"),

@@ -187,8 +187,7 @@ pub(crate) fn driver(
 ) -> Result<Driver, StartError> {
     // From here on, untrusted input can choose table keys, so seed the hashes with a secret.
     anabranch_core::store::seed_hashes(RandomState::new().hash_one(0));
-    let layout = deployment.layout();
-    let name = deployment.seat_name(seat);
+    let (layout, name) = (deployment.layout(), deployment.seat_name(seat));
     let security = security(deployment, layout.index(seat))?;
     let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(seat).0 as usize]);
     // A supervisor may have read the file while the node's name did not resolve, or had another address.
@@ -293,8 +292,7 @@ pub(crate) fn driver(
         Exit::Io(error) => StartError::Io(error),
         other => StartError::Process { node: name.clone(), reason: other.to_string() },
     })?;
-    let set = loop_to_wake.set(driver.remote());
-    assert!(set.is_ok(), "one loop per log");
+    loop_to_wake.get_or_init(|| driver.remote());
     Ok(driver)
 }
 

@@ -187,11 +187,9 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
     for role in roles(site) {
         match sets.iter().find(|set| set.whole == role[0].role && set.rolls) {
             Some(set) => steps.push((format!("each {}", set.prefix), vec![format!("roll {}", set.name)])),
-            None => {
-                steps.extend(role.iter().map(|one| {
-                    (one.name.clone(), vec![format!("recreate {}", pods_of(&one.nodes))])
-                }))
-            }
+            None => steps.extend(
+                role.iter().map(|one| (one.name.clone(), vec![format!("recreate {}", pods_of(&one.nodes))])),
+            ),
         }
     }
     update::put_script(site, bundle, &site.fill(include_str!("kubernetes.sh.in"), &values), &steps)

@@ -237,6 +237,22 @@ fn story(case: Case) -> (Vec<Operation>, Project) {
             .unwrap_err();
     assert!(said.contains("so no node was stopped") && starts() == first_starts, "{said}");
 
+    // Nor does a port that is taken.
+    let taken = gateways[1];
+    project.run(&format!("cp two.toml taken.toml; echo \"[compose]\npublish = '{taken}'\" >>taken.toml"));
+    let said =
+        sh(&project.shell("./scaled deploy taken.toml --target compose --out taken; sh taken/update.sh"))
+            .unwrap_err();
+    assert!(said.contains("A port cannot be published") && starts() == first_starts, "{said}");
+
+    // Nor do more CPUs than the host has.
+    project.run("sed 's/^cpus = .*/cpus = 9999/' two.toml >large.toml");
+    let said =
+        sh(&project
+            .shell("./scaled deploy large.toml --target compose --out large; sh large/update.sh restart"))
+        .unwrap_err();
+    assert!(said.contains("A CPU limit cannot be applied") && starts() == first_starts, "{said}");
+
     project.write("two", "scaled", &scaled, after);
     let said = project.run("./scaled deploy two.toml --target compose --out two; sh two/update.sh");
     assert!(said.contains("\nupdating the gateway"), "the update is not a rolling one: {said}");

@@ -198,7 +198,7 @@ fn without_name(error: &StartError, name: &str) -> String {
 }
 
 fn one_line(text: &str) -> String {
-    text.lines().collect::<Vec<_>>().join("; ")
+    text.lines().map(str::trim).collect::<Vec<_>>().join("; ")
 }
 
 fn say(line: &str) {

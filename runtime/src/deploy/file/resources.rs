@@ -42,7 +42,7 @@ impl Parser<'_> {
         let cpus = match found.get_ref() {
             DeValue::Float(number) => number.as_str().parse().ok(),
             DeValue::Integer(number) => {
-                u32::from_str_radix(number.as_str(), number.radix()).ok().map(f64::from)
+                i32::from_str_radix(number.as_str(), number.radix()).ok().map(f64::from)
             }
             _ => None,
         };
