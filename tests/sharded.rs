@@ -116,7 +116,7 @@ fn a_shard_without_a_majority_delays_only_its_own_keys() {
 #[test]
 fn operators_change_members_and_replace_disks() {
     let roles = [("proposer", 1), ("acceptor", 4), ("replica", 3)];
-    let settings = "params.acceptors = 3\nroles.acceptor.spare = 1";
+    let settings = "insecure = true\nparams.acceptors = 3\nroles.acceptor.spare = 1";
     let mut cluster = Cluster::new(2, "multi_paxos_sharded", &roles, settings).started();
     let keys = paxos_keys().map(|key| String::from_utf8(key.to_vec()).unwrap());
     let submit = |command: String| format!("anabranch call d.toml submit '{command}' --timeout 1min");

@@ -94,9 +94,9 @@ fn limits_reach_each_target_but_no_node_or_client() {
         (
             "kubernetes",
             "kubernetes.yaml",
-            "limits: {cpu: 2000m, memory: 1073741824}",
+            "limits:\n              cpu: 2000m\n              memory: 1073741824",
             4,
-            "requests: {cpu: 250m,",
+            "requests:\n              cpu: 250m\n",
         ),
     ] {
         dir.run(&format!("umask 077; anabranch deploy shop.toml --target {target} --out {target}"));

@@ -53,28 +53,29 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         ];
         text.extend(family.iter().map(|set| stateful_set(site, &bundle, set, &common)));
     }
-    let (quoted, least) = (yaml_string(&image), resources(Resources::default()));
+    let (quoted, least) = (yaml_string(&image), |indent| resources(Resources::default(), indent));
     if let Some(gateway) = &bundle.gateway {
         let port = gateway.port.to_string();
-        let values = [("image", &*quoted), ("revision", &revision), ("port", &port), ("resources", &least)];
+        let values =
+            [("image", &*quoted), ("revision", &revision), ("port", &port), ("resources", &least(12))];
         text += &site.fill(include_str!("kubernetes.gateway.yaml"), &values);
     }
     site.put("kubernetes.yaml", &text)?;
-    let values = [("image", &*quoted), ("resources", &least)];
+    let values = [("image", &*quoted), ("resources", &least(8))];
     site.put("check.yaml", &site.fill(include_str!("kubernetes.check.yaml"), &values))?;
     let out = shell_word(&site.out().to_string_lossy());
     println!("docker build -t {} {out}    # then push it to the cluster's registry", shell_word(&image));
     put_script(site, &bundle, &sets, &pods)
 }
 
-/// A container's requests and limits. Without requests, its pod would be evicted before all others.
-fn resources(Resources { millicpus, memory, .. }: Resources) -> String {
+/// A container's requests and limits, as lines of YAML at `indent`. Without requests, its pod would be evicted first.
+fn resources(Resources { millicpus, memory, .. }: Resources, indent: usize) -> String {
     let (cpu, memory) =
-        (millicpus.map(|cpu| format!("cpu: {cpu}m")), memory.map(|bytes| format!("memory: {bytes}")));
-    let requests =
-        [cpu.as_deref().unwrap_or("cpu: 50m"), memory.as_deref().unwrap_or("memory: 128Mi")].join(", ");
-    let limits = Vec::from_iter(cpu.into_iter().chain(memory)).join(", ");
-    format!(" {{requests: {{{requests}}}, limits: {{{limits}}}}}")
+        (millicpus.map(|cpu| format!("  cpu: {cpu}m")), memory.map(|bytes| format!("  memory: {bytes}")));
+    let (cpu, memory) = (cpu.as_deref(), memory.as_deref());
+    let requests = ["requests:", cpu.unwrap_or("  cpu: 50m"), memory.unwrap_or("  memory: 128Mi")];
+    let limits = [cpu.or(memory).map(|_| "limits:"), cpu, memory].into_iter().flatten();
+    requests.into_iter().chain(limits).map(|line| format!("\n{:indent$}{line}", "")).collect()
 }
 
 /// The instances of each original role.
@@ -149,7 +150,7 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set, common: &[(&str, &s
         ("size", &size),
         ("prefix", &set.prefix),
         ("strategy", strategy),
-        ("resources", &resources(set.resources)),
+        ("resources", &resources(set.resources, 12)),
         ("mounts", &mounts),
         ("volumes", &volumes),
     ];
