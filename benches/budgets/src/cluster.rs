@@ -1,203 +1,201 @@
-//! Real hosts and a real client in one thread, with buffers for sockets and a virtual clock, so that a run repeats
-//! exactly. There is no durability.
+//! Real hosts and a real client in one thread, with a virtual clock, so that a run repeats exactly.
 
-use crate::Result;
-use anabranch::core::host::client::Client;
-use anabranch::core::host::{Config, Environment, Host, Sock};
-use anabranch::core::node::{Batch, Ids, Layout, Node, NodeIndex, Protocol, Setup};
-use anabranch_measure::{Shape, Workload};
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::io::{self, IoSlice, Read};
-use std::rc::Rc;
+use crate::wal::Wal;
+use crate::world::{Pipe, World};
+use crate::{Result, counted};
+use anabranch::core::host::client::{Client, To};
+use anabranch::core::host::{Config, Counters, Environment, Host, SpeculationConfig};
+use anabranch::core::log::Catalog;
+use anabranch::core::node::{Ids, Layout, NodeIndex, NodePosition, Protocol, Setup};
+use anabranch::deploy::{Durability, Syncs};
+use anabranch_measure::{Workload, WorkloadFile};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Clocks start here, so that times and request numbers have their usual lengths.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+/// The shortest time that a message takes.
 const TURN: Duration = Duration::from_micros(50);
+/// The time after which elections have ended.
+const SETTLED: Duration = Duration::from_secs(5);
 
-/// The connections of a node or client that have something to read.
-type Readable = Rc<RefCell<Vec<usize>>>;
-
-/// One direction of a connection.
-#[derive(Default)]
-struct Buffer {
-    bytes: VecDeque<u8>,
-    reader: Option<(Readable, usize)>,
-}
-
-#[derive(Default)]
-struct Pipe {
-    incoming: Rc<RefCell<Buffer>>,
-    outgoing: Rc<RefCell<Buffer>>,
-}
-
-impl Pipe {
-    fn other_end(&self) -> Pipe {
-        Pipe { incoming: self.outgoing.clone(), outgoing: self.incoming.clone() }
-    }
-
-    fn registered(self, readable: &Readable, link: usize) -> Pipe {
-        self.incoming.borrow_mut().reader = Some((readable.clone(), link));
-        readable.borrow_mut().push(link);
-        self
-    }
-}
-
-impl Sock for Pipe {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let bytes = &mut self.incoming.borrow_mut().bytes;
-        // A short read must mean that the socket is empty.
-        if bytes.make_contiguous().is_empty() {
-            Err(io::ErrorKind::WouldBlock.into())
-        } else {
-            bytes.read(into)
-        }
-    }
-    fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut buffer = self.outgoing.borrow_mut();
-        buffer.reader.iter().for_each(|(readable, link)| readable.borrow_mut().push(*link));
-        io::Write::write_vectored(&mut buffer.bytes, from)
-    }
-    fn connected(&mut self) -> io::Result<bool> {
-        Ok(true)
-    }
-}
-
-#[derive(Default)]
-struct Network {
-    readable: Readable,
-    dialled: Vec<(u32, Pipe)>,
-}
-
-impl Environment for Network {
-    type Sock = Pipe;
-    type Error = io::Error;
-
-    fn dial(&mut self, node: u32, link: usize) -> io::Result<Pipe> {
-        let pipe = Pipe::default().registered(&self.readable, link);
-        self.dialled.push((node, pipe.other_end()));
-        Ok(pipe)
-    }
-    fn forgets(&self) -> bool {
-        true
-    }
-    fn append(&mut self, _: &mut Vec<u8>) -> u64 {
-        0
-    }
-    fn stable(&mut self) -> io::Result<u64> {
-        Ok(0)
-    }
-    fn unstable_bytes(&self) -> usize {
-        0
-    }
-    fn wants_snapshot(&self, _: u64) -> bool {
-        false
-    }
-    fn snapshot(&mut self, _: &dyn Node, _: u64) {}
-    fn listens(&self) -> bool {
-        false
-    }
-    fn tell(&mut self, _: &Batch) -> io::Result<()> {
-        Ok(())
-    }
-    fn call(&mut self, _: &Batch) {}
+struct Member {
+    host: Host<World>,
+    role: u16,
+    /// The time of the next round if no input arrives.
+    due: Duration,
 }
 
 pub struct Cluster {
-    /// Each host, with the time of its next round if no input arrives.
-    hosts: Vec<(Host<Network>, Duration)>,
+    members: Vec<Member>,
     client: Client<Pipe>,
     /// The client's side of the network.
-    network: Network,
+    world: World,
     workload: Workload,
+    submitted: u64,
     now: Duration,
+    turn: Duration,
+    /// The node whose rounds are [`counted`].
+    counted: Option<usize>,
+    /// The role that runs no rounds.
+    paused_role: Option<u16>,
+}
+
+fn start(
+    protocol: &dyn Protocol,
+    layout: &Arc<Layout>,
+    names: &Arc<[String]>,
+    seat: NodePosition,
+    durability: Durability,
+) -> Result<Host<World>> {
+    let index = layout.index(seat).0;
+    let (params, ids) = (Default::default(), Ids::Counted { name: index as u16 + 1 });
+    let mut node =
+        protocol.node(Setup { layout: layout.clone(), seat, params, incarnation: 1, replaced: false, ids });
+    let mut config = Config::new(protocol, layout, seat, names.clone(), 1, u64::from(index) + 1);
+    let mut world = World::default();
+    if durability == Durability::Off {
+        node.without_log();
+    } else {
+        let (recovered, wal) = Wal::create(protocol, seat.role, &names[index as usize])?;
+        world.wal = Some(wal);
+        config.stateless = Catalog::of(protocol, seat.role).is_empty();
+        if durability == Durability::Speculative {
+            let (_, past) = recovered.rebuild_past(protocol, seat.role, &mut *node)?;
+            config.speculates = Some(SpeculationConfig {
+                nodes: vec![true; names.len()],
+                ends: Vec::new(),
+                past: Some(past),
+                every: Syncs::default().every,
+                cut_off: None,
+                breach: None,
+            });
+        }
+    }
+    node.begin();
+    Ok(Host::new(config, node, world, Duration::ZERO)?)
 }
 
 impl Cluster {
-    pub fn new(protocol: &dyn Protocol, instances: &[u32]) -> Result<Cluster> {
-        let (layout, now) = (Arc::new(Layout::of(instances)), Duration::ZERO);
+    /// `workload` is the text of a workload file.
+    pub fn new(protocol: &dyn Protocol, workload: &str, durability: Durability) -> Result<Cluster> {
+        let file = WorkloadFile::parse(workload)?;
+        let instances = protocol.roles().iter().map(|role| file.instances().get(*role).copied().unwrap_or(1));
+        let (layout, now) = (Arc::new(Layout::of(&Vec::from_iter(instances))), Duration::ZERO);
         let names: Arc<[String]> = (0..layout.nodes()).map(|node| format!("node {node}")).collect();
-        let mut hosts = Vec::new();
-        for (name, seat) in (1..).zip((0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node)))) {
-            let (params, ids) = (Default::default(), Ids::Counted { name });
-            let mut node = protocol.node(Setup {
-                layout: layout.clone(),
-                seat,
-                params,
-                incarnation: 1,
-                replaced: false,
-                ids,
-            });
-            node.without_log();
-            node.begin();
-            let config = Config::new(protocol, &layout, seat, names.clone(), 1, name.into());
-            hosts.push((Host::new(config, node, Network::default(), now)?, now));
+        let mut members = Vec::new();
+        for seat in (0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))) {
+            let host = start(protocol, &layout, &names, seat, durability)?;
+            members.push(Member { host, role: seat.role, due: now });
         }
-        let workload = Workload::new(protocol, &layout, &[], &Shape::default())?;
+        let workload = file.workload(protocol, &layout)?;
         let mut client = Client::new(protocol, layout, &names, 0, 16 << 20, u64::MAX / 3, now);
         client.number_by_time(EPOCH);
-        Ok(Cluster { hosts, client, network: Network::default(), workload, now })
+        let world = World::default();
+        let (submitted, turn) = (0, TURN);
+        let mut cluster = Cluster {
+            members,
+            client,
+            world,
+            workload,
+            submitted,
+            now,
+            turn,
+            counted: None,
+            paused_role: None,
+        };
+        while cluster.now < SETTLED {
+            cluster.turn()?;
+        }
+        Ok(cluster)
+    }
+
+    /// From now on, runs the busiest node of a role inside [`counted`].
+    pub fn count_role(&mut self, role: u16) {
+        let nodes = (0..self.members.len()).filter(|node| self.members[*node].role == role);
+        self.counted = nodes.max_by_key(|node| self.members[*node].host.counted().messages_out);
     }
 
     /// Completes `requests` requests from `clients` closed-loop clients.
     pub fn serve(&mut self, clients: usize, requests: u64) -> Result<()> {
-        let mut numbers = 0..requests;
-        while !numbers.is_empty() || self.client.open() > 0 {
-            while self.client.open() < clients
-                && !self.client.is_far_ahead()
-                && let Some(number) = numbers.next()
-            {
-                let request = self.workload.nth(number as _);
-                self.client.submit(
-                    request.tag,
-                    &request.args,
-                    request.route,
-                    number,
-                    Duration::from_secs(30),
-                    self.now,
-                );
+        let end = self.submitted + requests;
+        // Larger batches take longer, so that periodic work such as trimming keeps its share.
+        self.turn = TURN * (clients as u32 / 32).max(1);
+        while self.submitted < end || self.client.open() > 0 {
+            while self.client.open() < clients && !self.client.is_far_ahead() && self.submitted < end {
+                self.submit();
             }
             self.turn()?;
-            for completion in self.client.done.drain(..) {
-                completion.outcome?;
-            }
         }
         Ok(())
+    }
+
+    /// Completes `requests` requests, which arrive one at a time. `role` runs only after each `backlog` of them.
+    pub fn serve_backlogs(&mut self, role: u16, backlog: usize, requests: u64) -> Result<()> {
+        for _ in 0..requests / backlog as u64 {
+            self.paused_role = Some(role);
+            for _ in 0..backlog {
+                self.submit();
+                self.turn()?;
+            }
+            self.paused_role = None;
+            self.serve(0, 0)?;
+        }
+        Ok(())
+    }
+
+    /// A counter, summed over all nodes.
+    pub fn total(&self, counter: fn(&Counters) -> u64) -> u64 {
+        self.members.iter().map(|member| counter(&member.host.counted())).sum()
+    }
+
+    fn submit(&mut self) {
+        let (request, timeout) = (self.workload.nth(self.submitted), Duration::from_secs(30));
+        let to = request.route.map_or(To::Leader, To::Key);
+        self.client.submit(request.tag, &request.args, to, self.submitted, timeout, self.now);
+        self.submitted += 1;
     }
 
     fn turn(&mut self) -> Result<()> {
-        self.now += TURN;
+        self.now += self.turn;
         let (now, clock_ms) = (self.now, (EPOCH + self.now).as_millis() as u64);
         for node in self.client.dials(now) {
-            self.client.dialled(node, self.network.dial(node as u32, node), now);
+            self.client.dialled(node, self.world.dial(node as u32, node), now);
         }
         self.client.flush(now);
-        for (host, due) in &mut self.hosts {
-            while let Some(link) = next(&host.outside.readable) {
+        for (node, Member { host, role, due }) in self.members.iter_mut().enumerate() {
+            if self.paused_role == Some(*role) {
+                continue;
+            }
+            if host.outside.wal.as_mut().is_some_and(|wal| wal.advance(now)) {
+                *due = now;
+            }
+            while let Some(link) = host.outside.next_readable() {
                 host.ready(link, true, now);
                 *due = now;
             }
-            if *due <= now {
+            if *due > now {
+                continue;
+            }
+            let mut round = || {
                 host.round(now, clock_ms, &mut ()).map_err(|exit| exit.to_string())?;
                 *due = now + host.idle(now, clock_ms);
-                self.network.dialled.append(&mut host.outside.dialled);
-            }
+                Ok(())
+            };
+            if self.counted == Some(node) { counted(&mut round) } else { round() }?;
+            self.world.dialled.append(&mut host.outside.dialled);
         }
-        for (node, pipe) in self.network.dialled.drain(..) {
-            self.hosts[node as usize]
-                .0
-                .accept(now, |network, link| Ok(pipe.registered(&network.readable, link)))?;
+        for (node, pipe) in self.world.dialled.drain(..) {
+            let host = &mut self.members[node as usize].host;
+            host.accept(now, |world, link| Ok(pipe.registered(&world.readable, link)))?;
         }
-        while let Some(node) = next(&self.network.readable) {
+        while let Some(node) = self.world.next_readable() {
             self.client.ready(node, now);
         }
         self.client.alarms(now);
+        for completion in self.client.done.drain(..) {
+            completion.outcome?;
+        }
         Ok(())
     }
-}
-
-fn next(readable: &Readable) -> Option<usize> {
-    readable.borrow_mut().pop()
 }
