@@ -4,7 +4,8 @@ use super::context::{Cx, slot};
 use super::storage::{
     AccessPath, Kind, Physical, Shape, chain_field, event_field, field, group_columns, tuple,
 };
-use anabranch_lang::plan::{Access, Class, Col, IndexIx, RelIx, Variable, Version, ViewKind};
+use super::texts::holds_text;
+use anabranch_lang::plan::{Access, Class, Col, IndexIx, PExpr, RelIx, Variable, Version, ViewKind};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
@@ -370,7 +371,7 @@ impl Cx<'_> {
             .enumerate()
             .filter_map(|(c, col)| match col {
                 Col::Check(e) => {
-                    let (before, value) = self.reference(vars, e);
+                    let (before, value) = self.reference(vars, e, self.is_text(access.rel, c));
                     prelude.extend(before);
                     Some((c, value))
                 }
@@ -385,7 +386,7 @@ impl Cx<'_> {
         }
         let others: Vec<(usize, &Col)> =
             access.cols.iter().enumerate().filter(|(_, c)| !matches!(c, Col::Check(_))).collect();
-        let bound = self.bind(vars, &others, &rows.columns, inner);
+        let bound = self.bind(vars, &others, &rows.columns, &|c| self.is_text(access.rel, c), inner);
         let looped = rows.open(rows.filtered(&known, bound));
         quote!({ #prelude #looped })
     }
@@ -400,16 +401,27 @@ impl Cx<'_> {
         quote!(#label: { #looped false })
     }
 
-    /// Wraps `inner` in code that binds and compares columns, from left to right.
+    /// Wraps `inner` in code that binds and compares columns, from left to right. `is_text` says which of them are
+    /// `Text`s.
     pub fn bind(
         &self,
         vars: &[Variable],
         cols: &[(usize, &Col)],
         columns: &[TokenStream],
+        is_text: &dyn Fn(usize) -> bool,
         inner: TokenStream,
     ) -> TokenStream {
         cols.iter().rev().fold(inner, |inner, &(c, col)| {
             let value = &columns[c];
+            let needs_string = match col {
+                Col::Bind(s) => !holds_text(vars, *s),
+                other => matches!(other, Col::Match(..)),
+            };
+            if is_text(c) && needs_string {
+                let view = self.fresh("view");
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&*#view)], &|_| false, inner);
+                return quote!(let #view = __Text::view(#value); #bound);
+            }
             match col {
                 Col::Skip => inner,
                 Col::Bind(s) => {
@@ -417,7 +429,7 @@ impl Cx<'_> {
                     quote!(let #name = #value; #inner)
                 }
                 Col::Check(e) => {
-                    let (before, with) = self.reference(vars, e);
+                    let (before, with) = self.reference(vars, e, matches!(e, PExpr::Var(s) if holds_text(vars, *s)));
                     quote!({ #before if *(#value) == *(#with) { #inner } })
                 }
                 Col::Same(s) => {

@@ -1,10 +1,12 @@
 //! Generates the code for aggregates: accumulators, contributions and results.
 
 use super::context::{ARGUMENT, Cx};
-use super::pipeline::slot_values;
 use super::storage::{field, tuple};
-use anabranch_lang::ir::AggregateFn as F;
-use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Class, RelIx, Slot, ViewKind};
+use super::texts::{holds_text, is_text, text_ty};
+use anabranch_lang::ir::{self, AggregateFn as F};
+use anabranch_lang::plan::{
+    AggregateColumn, AggregateSpec, Class, PExpr, RelIx, Relation, Slot, Variable, ViewKind,
+};
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, format_ident, quote};
 use std::collections::BTreeSet;
@@ -12,11 +14,44 @@ use std::collections::BTreeSet;
 impl Cx<'_> {
     /// The aggregate of an event or view.
     pub fn aggregate(&self, rel: RelIx) -> &AggregateSpec {
-        match &self.rel(rel).class {
-            Class::Event { aggregate: Some(spec) } => spec,
-            Class::View { kind: ViewKind::Aggregate(spec), .. } => spec,
-            _ => unreachable!("only aggregated relations take contributions"),
+        spec_of(self.rel(rel)).expect("only aggregated relations take contributions")
+    }
+    /// The variables of an aggregated head: those of the group, then the results. Only `Text`s have a type.
+    pub fn head_vars(&self, spec: &AggregateSpec) -> Vec<Variable> {
+        let group = spec.group.iter().map(|(_, ty)| ty.as_ref().is_some_and(|ty| is_text(&ty.0)));
+        let results = spec.functions.iter().map(|f| match f.function {
+            F::Min | F::Max | F::MinBy | F::MaxBy | F::Choose => {
+                f.args.last().and_then(Option::as_ref).is_some_and(|ty| is_text(&ty.0))
+            }
+            _ => false,
+        });
+        let variable = |is_text: bool| Variable {
+            name: String::new(),
+            place: ir::Place(proc_macro2::Span::call_site()),
+            ty: is_text.then(|| ir::Tokens(text_ty())),
+            sure: false,
+        };
+        group.chain(results).map(variable).collect()
+    }
+    /// A clone of a variable, for a place of type `ty`.
+    pub fn slot_as(&self, vars: &[Variable], s: Slot, ty: Option<&ir::Tokens>) -> TokenStream {
+        match ty.map(|ty| self.stored_ty(ty)).filter(|ty| is_text(ty) || holds_text(vars, s)) {
+            Some(ty) => self.value_as(vars, &PExpr::Var(s), &ty),
+            None => super::texts::user_value(vars, s),
         }
+    }
+    /// The sort key of a contribution, with one element for each `index` in the head.
+    pub fn enumerated(&self, vars: &[Variable], spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
+        tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
+            F::Index => {
+                Some(nested(binding.iter().map(|s| self.slot_as(vars, *s, vars[s.index()].ty.as_ref()))))
+            }
+            F::IndexBy => {
+                let name = format_ident!("__arg{j}_0");
+                Some(quote!((::core::clone::Clone::clone(&#name),)))
+            }
+            _ => None,
+        }))
     }
     fn argument(&self, function: &AggregateColumn, i: usize) -> TokenStream {
         self.known(function.args.get(i).and_then(|t| t.as_ref()), ARGUMENT)
@@ -187,7 +222,7 @@ impl Cx<'_> {
         let emit = self.emit_row(rel, quote!(__row), spec.rule.0, super::heads::Mode::Step);
         if !spec.enumerates {
             let body = self.attempt(|| {
-                let (results, row) = (results(), self.row(&[], rel, &spec.head));
+                let (results, row) = (results(), self.row(&self.head_vars(spec), rel, &spec.head));
                 quote! {
                     #(#group_binds)* #results
                     let __row: #row_ty = #row;
@@ -244,7 +279,7 @@ impl Cx<'_> {
                 }
             }
             _ => self.attempt(|| {
-                let (results, row) = (results(), self.row(&[], rel, &spec.head));
+                let (results, row) = (results(), self.row(&self.head_vars(spec), rel, &spec.head));
                 quote! {
                     #(#group_binds)* #results
                     #(let _ = #unused;)*
@@ -291,14 +326,12 @@ pub fn nested(items: impl IntoIterator<Item = TokenStream>) -> TokenStream {
     tuple(items)
 }
 
-/// The sort key of a contribution, with one element for each `index` in the head.
-pub fn enumerated(spec: &AggregateSpec, binding: &[Slot]) -> TokenStream {
-    tuple(spec.functions.iter().enumerate().filter_map(|(j, f)| match f.function {
-        F::Index => Some(nested(slot_values(binding))),
-        F::IndexBy => {
-            let name = format_ident!("__arg{j}_0");
-            Some(quote!((::core::clone::Clone::clone(&#name),)))
+/// The aggregate of a relation, if it has one.
+pub fn spec_of(relation: &Relation) -> Option<&AggregateSpec> {
+    match &relation.class {
+        Class::Event { aggregate: Some(spec) } | Class::View { kind: ViewKind::Aggregate(spec), .. } => {
+            Some(spec)
         }
         _ => None,
-    }))
+    }
 }

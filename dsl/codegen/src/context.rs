@@ -1,6 +1,7 @@
 //! The context and helpers that all parts of the generator share while generating one role.
 
 use super::storage::{Shape, Stored, tuple};
+use super::texts::{is_string, is_text, text_ty};
 use super::uses::Uses;
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir;
@@ -55,6 +56,8 @@ pub struct Cx<'a> {
     pub hoisted: RefCell<TokenStream>,
     /// Present if the code is generated with probes.
     pub probes: Option<&'a super::probes::Written>,
+    /// Whether the plan is [retyped](super::texts::retyped).
+    pub has_texts: bool,
     /// The row views of attached timers, whose handles are stored in table rows.
     attached_views: BTreeSet<RelIx>,
     next: Cell<usize>,
@@ -92,6 +95,7 @@ impl<'a> Cx<'a> {
             buffered: RefCell::default(),
             hoisted: RefCell::default(),
             probes: None,
+            has_texts: false,
             next: Cell::new(0),
         }
     }
@@ -181,6 +185,14 @@ impl<'a> Cx<'a> {
         let what =
             if column.name.starts_with("__result") { ARGUMENT.into() } else { format!("`{}`", column.name) };
         self.known(column.ty.as_ref(), &what)
+    }
+    /// The type in which the node stores values of a declared type.
+    pub fn stored_ty(&self, ty: &ir::Tokens) -> TokenStream {
+        if self.has_texts && is_string(self.protocol, ty) { text_ty() } else { ty.0.clone() }
+    }
+    /// Whether a column is stored as a `Text`.
+    pub fn is_text(&self, rel: RelIx, column: usize) -> bool {
+        self.rel(rel).columns[column].ty.as_ref().is_some_and(|ty| is_text(&ty.0))
     }
     /// Returns the type that lowering inferred, or reports an error if there is none.
     pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {
@@ -352,15 +364,15 @@ pub fn ident(name: &str) -> Ident {
 
 /// Whether a type is an integer type, after resolving the protocol's aliases.
 fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
+    anabranch_lang::resolve::types::INTEGERS.contains(&&*resolved(protocol, ty))
+}
+
+/// The text of a type, or of the type that it is an alias of.
+pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
     let mut text = ty.0.to_string();
-    for _ in 0..8 {
-        if ["u8", "u16", "u32", "u64", "u128", "i8", "i16", "i32", "i64", "i128"].contains(&&*text) {
-            return true;
-        }
-        match protocol.aliases.iter().find(|a| a.name == text) {
-            Some(alias) => text = alias.ty.0.to_string(),
-            None => return false,
-        }
+    for _ in &protocol.aliases {
+        let Some(alias) = protocol.aliases.iter().find(|alias| alias.name == text) else { break };
+        text = alias.ty.0.to_string();
     }
-    false
+    text
 }

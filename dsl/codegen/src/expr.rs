@@ -5,6 +5,7 @@
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot, slot_span};
 use super::storage::tuple;
+use super::texts::{holds_text, is_text, user_clone, user_ty, user_value};
 use anabranch_lang::expr::may_fail;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Hole, IndexIx, PExpr, RelIx, RustExpr, Slot, Variable, Version};
@@ -14,16 +15,19 @@ use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote, quote_spanned};
 
 impl Cx<'_> {
-    /// The value of an expression, owned.
+    /// The value of an expression, owned, and of the type that users' code sees.
     pub fn value(&self, vars: &[Variable], expr: &PExpr) -> TokenStream {
         match expr {
             PExpr::Var(s) => {
                 let (name, span) = (slot(*s), slot_span(vars, *s));
-                quote_spanned!(span=> ::core::clone::Clone::clone(#name))
+                match holds_text(vars, *s) {
+                    true => quote_spanned!(span=> __Text::to_owned_string(#name)),
+                    false => quote_spanned!(span=> ::core::clone::Clone::clone(#name)),
+                }
             }
             PExpr::Rust(rust) => self.rust(vars, rust, false),
             PExpr::Found(_, slots) => {
-                let value = self.found(slots);
+                let value = self.found(vars, slots);
                 quote!(::core::option::Option::Some(#value))
             }
             PExpr::Missing(rel) => {
@@ -40,39 +44,44 @@ impl Cx<'_> {
             }
         }
     }
-    fn found(&self, slots: &[Slot]) -> TokenStream {
-        let values = slots.iter().map(|s| {
-            let name = slot(*s);
-            quote!(::core::clone::Clone::clone(#name))
-        });
+    fn found(&self, vars: &[Variable], slots: &[Slot]) -> TokenStream {
+        let values = slots.iter().map(|s| user_value(vars, *s));
         if slots.len() == 1 { quote!(#(#values)*) } else { quote!((#(#values),*)) }
     }
     /// The type `V` of a lookup's result `Option<V>`.
     pub fn value_ty(&self, rel: RelIx) -> TokenStream {
         let relation = self.rel(rel);
         let key = relation.key.or(relation.checked_key).expect("look-ups are keyed");
-        let types: Vec<_> = relation.columns[key..].iter().map(|c| self.ty(c)).collect();
+        let types: Vec<_> = relation.columns[key..].iter().map(|c| user_ty(self.ty(c))).collect();
         if let [one] = &types[..] { one.clone() } else { quote!((#(#types),*)) }
     }
-    /// Returns the statements that evaluate an expression, and a reference to its value.
-    pub fn reference(&self, vars: &[Variable], expr: &PExpr) -> (TokenStream, TokenStream) {
-        match expr {
-            PExpr::Var(s) => {
+    /// Returns the statements that evaluate an expression, and a reference to its value. That is a `Text` if `as_text`.
+    pub fn reference(&self, vars: &[Variable], expr: &PExpr, as_text: bool) -> (TokenStream, TokenStream) {
+        let value = match expr {
+            PExpr::Var(s) if holds_text(vars, *s) == as_text => {
                 let name = slot(*s);
-                (quote!(), quote!(#name))
+                return (quote!(), quote!(#name));
             }
-            _ => {
-                let (name, value) = (self.fresh("c"), self.value(vars, expr));
-                (quote!(let #name = #value;), quote!(&#name))
-            }
-        }
+            _ if as_text => self.value_as(vars, expr, &super::texts::text_ty()),
+            _ => self.value(vars, expr),
+        };
+        let name = self.fresh("c");
+        (quote!(let #name = #value;), quote!(&#name))
     }
     /// The value of an expression that must have a given type.
     pub fn value_as(&self, vars: &[Variable], expr: &PExpr, ty: &TokenStream) -> TokenStream {
         match expr {
             PExpr::Var(s) => {
                 let (name, span) = (slot(*s), slot_span(vars, *s));
-                quote_spanned!(span=> <#ty as ::core::clone::Clone>::clone(#name))
+                match (holds_text(vars, *s), is_text(ty)) {
+                    (true, false) => self.value(vars, expr),
+                    (false, true) => quote_spanned!(span=> __Text::copy_of(#name)),
+                    _ => quote_spanned!(span=> <#ty as ::core::clone::Clone>::clone(#name)),
+                }
+            }
+            _ if is_text(ty) => {
+                let value = self.value(vars, expr);
+                quote!({ let __string: ::std::string::String = #value; __Text::new(__string) })
             }
             _ => self.value(vars, expr),
         }
@@ -93,15 +102,19 @@ impl Cx<'_> {
         if slots.is_empty() && holes.is_empty() && params.is_empty() && !may_fail(&tokens) {
             return tokens;
         }
+        let mut views = Vec::new();
         let binds = expr.vars.iter().zip(slots).map(|(name, s)| {
-            let local = slot(*s);
-            if let Some(borrowed) = borrowed(&tokens, name) {
-                tokens = borrowed;
-                let name = ident(name);
-                return quote!(let #name = #local;);
+            let (mut local, variable) = (slot(*s), ident(name));
+            let Some(borrowed) = borrowed(&tokens, name) else {
+                let value = user_value(vars, *s);
+                return quote!(let #variable = #value;);
+            };
+            tokens = borrowed;
+            if holds_text(vars, *s) {
+                let view = self.fresh("view");
+                views.push((std::mem::replace(&mut local, view.clone()), view));
             }
-            let name = ident(name);
-            quote!(let #name = ::core::clone::Clone::clone(#local);)
+            quote!(let #variable = #local;)
         });
         let binds: Vec<_> = binds.collect();
         let holes = holes.iter().enumerate().map(|(i, hole)| {
@@ -119,10 +132,15 @@ impl Cx<'_> {
             let tokens = if collect { arith::collected(tokens) } else { tokens };
             block(quote!(#(#holes)* #params #(#binds)* #tokens), place)
         };
-        match guarded {
+        let value = match guarded {
             None => value(tokens),
             Some(tokens) => arith::watched(value(tokens), place, &lost),
-        }
+        };
+        // A `match` keeps each view alive until the end of the statement, since the items of a `for` may borrow it.
+        views.iter().fold(
+            value,
+            |value, (text, view)| quote_spanned!(place=> (match &*__Text::view(#text) { #view => #value })),
+        )
     }
 
     fn hole(&self, vars: &[Variable], expr: &ir::Expr, number: usize, hole: &Hole) -> TokenStream {
@@ -135,10 +153,7 @@ impl Cx<'_> {
             quote!(|__h: &mut __core::data::StableHasher| { #(#feeds)* let _ = __h; })
         };
         match hole {
-            Hole::Slot(s) => {
-                let name = slot(*s);
-                quote!(::core::clone::Clone::clone(#name))
-            }
+            Hole::Slot(s) => user_value(vars, *s),
             Hole::NowMs => quote!(__args.now_ms),
             Hole::Random { binding } => {
                 let feed = feed(binding);
@@ -174,18 +189,14 @@ impl Cx<'_> {
             .iter()
             .enumerate()
             .map(|(column, expr)| {
-                let (before, reference) = self.reference(vars, expr);
+                let (before, reference) = self.reference(vars, expr, self.is_text(rel, column));
                 prelude.extend(before);
                 (column, reference)
             })
             .collect();
         let rows = self.candidates(rel, Version::Now, index, &known);
-        let values: Vec<_> = (n..relation.columns.len())
-            .map(|c| {
-                let reference = &rows.columns[c];
-                quote!(::core::clone::Clone::clone(#reference))
-            })
-            .collect();
+        let values: Vec<_> =
+            (n..relation.columns.len()).map(|c| user_clone(&rows.columns[c], self.is_text(rel, c))).collect();
         let value = if let [one] = &values[..] { one.clone() } else { quote!((#(#values),*)) };
         let found = quote!(break #label Some(#value););
         let filtered = rows.filtered(&known, found);

@@ -4,9 +4,9 @@
 //! buffered, as all scheduled changes are.
 
 use super::context::Cx;
-use super::pipeline::slot_values;
 use super::routing::{row_columns, sent_columns};
 use super::storage::{Accumulator, Shape, event_field, field, tuple};
+use super::texts::{holds_text, text_ty};
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, Dedup, Emit, PExpr, RelIx, Tail, Variable};
 use proc_macro2::TokenStream;
@@ -93,7 +93,7 @@ impl Cx<'_> {
                 let ir::RelationKind::Request(request) = &self.protocol.relation(*rel).kind else {
                     unreachable!("only requests are answered")
                 };
-                let types: Vec<_> = request.reply.iter().map(|c| c.ty.0.clone()).collect();
+                let types: Vec<_> = request.reply.iter().map(|c| self.stored_ty(&c.ty)).collect();
                 let values: Vec<_> =
                     args.iter().zip(&types).map(|(a, ty)| self.value_as(vars, a, ty)).collect();
                 let tag = super::descriptor::request_tag(self.protocol, *rel);
@@ -115,7 +115,7 @@ impl Cx<'_> {
                 let ir::RelationKind::Request(request) = &self.protocol.relation(*rel).kind else {
                     unreachable!("only requests are answered")
                 };
-                let ty = request.error.as_ref().map_or_else(|| quote!(()), |t| t.0.clone());
+                let ty = request.error.as_ref().map_or_else(|| quote!(()), |t| self.stored_ty(t));
                 let tag = super::descriptor::request_tag(self.protocol, *rel);
                 let req = self.value_as(vars, req, &quote!(__core::id::Req));
                 let error = self.value_as(vars, error, &ty);
@@ -221,7 +221,8 @@ impl Cx<'_> {
     ) -> TokenStream {
         let spec = self.aggregate(rel);
         let groups = field("g", rel);
-        let group = tuple(slot_values(group));
+        let group =
+            tuple(group.iter().zip(&spec.group).map(|(s, (_, ty))| self.slot_as(vars, *s, ty.as_ref())));
         let weight = if mode == Mode::Delta { quote!(__w) } else { quote!(1i64) };
         let mut values = Vec::new();
         let mut adds = Vec::new();
@@ -241,7 +242,7 @@ impl Cx<'_> {
             Class::View { .. } => quote!(let __acc = self.#groups.change(#group, #weight);),
             _ if spec.enumerates => {
                 let list = field("en", rel);
-                let keys = super::aggregate::enumerated(spec, binding);
+                let keys = self.enumerated(vars, spec, binding);
                 let acc = if super::aggregate::only_numbers(spec) {
                     quote!(())
                 } else {
@@ -264,10 +265,10 @@ impl Cx<'_> {
         let tag = super::descriptor::message_tag(self.protocol, rel);
         let to = self.value_as(vars, to, &quote!(#address));
         if self.compared(rel) {
-            let types: Vec<_> = message.columns.iter().map(|c| c.ty.0.clone()).collect();
+            let types: Vec<_> = message.columns.iter().map(|c| self.stored_ty(&c.ty)).collect();
             let row = tuple(args.iter().zip(&types).map(|(a, ty)| self.value_as(vars, a, ty)));
             let fields = (0..args.len()).map(syn::Index::from);
-            let (hash, send, by) = self.one(rel, &row_columns(args.len()));
+            let (hash, send, by) = self.one(rel, &row_columns(&types));
             let (seen, row_ty) = (format_ident!("__sent{}", rel.0), tuple(types));
             self.add_field(&seen, quote!(__core::store::EventSet<(u32, #row_ty)>));
             return quote! {{
@@ -283,7 +284,7 @@ impl Cx<'_> {
             }};
         }
         let (before, encode) = self.encode_args(vars, rel, args);
-        let (hash, send, by) = self.one(rel, &sent_columns(args));
+        let (hash, send, by) = self.one(rel, &sent_columns(vars, args));
         quote! {{
             let __to: #address = #to;
             #before
@@ -306,7 +307,7 @@ impl Cx<'_> {
         let route = format_ident!("__route_{}", role.index());
         let tag = super::descriptor::message_tag(self.protocol, rel);
         let (before, encode) = self.encode_args(vars, rel, args);
-        let (hash, broadcast, by) = self.every(rel, &sent_columns(args));
+        let (hash, broadcast, by) = self.every(rel, &sent_columns(vars, args));
         quote! {{
             #before
             #hash
@@ -326,6 +327,7 @@ impl Cx<'_> {
             match arg {
                 PExpr::Var(s) => {
                     let (name, span) = (super::context::slot(*s), super::context::slot_span(vars, *s));
+                    let ty = if holds_text(vars, *s) { &text_ty() } else { ty };
                     encode.extend(
                         quote::quote_spanned!(span=> <#ty as __core::data::Data>::encode(#name, __b);),
                     );

@@ -28,6 +28,7 @@ mod sole;
 mod state;
 mod steps;
 mod storage;
+mod texts;
 mod uses;
 
 use anabranch_lang::diag::Diagnostic;
@@ -76,8 +77,9 @@ fn expand_with(
     let mut nodes = quote!();
     let mut errors = Vec::new();
     for plan in plans {
-        let mut cx = Cx::new(protocol, plan);
-        cx.probes = probes;
+        let retyped = texts::retyped(protocol, plan);
+        let mut cx = Cx::new(protocol, retyped.as_ref().unwrap_or(plan));
+        (cx.probes, cx.has_texts) = (probes, retyped.is_some());
         nodes.extend(cx.node());
         errors.extend(cx.errors.into_inner());
     }
@@ -120,6 +122,7 @@ fn expand_with(
             #leaves
             mod __nodes {
                 use super::*;
+                use super::__core::store::Text as __Text;
                 #nodes
             }
         }

@@ -4,6 +4,7 @@ use super::access::field_ref;
 use super::context::{Cx, begin, slot, slot_span, sure_type};
 use super::heads::Mode;
 use super::storage::{AccessPath, Accumulator, Kind, Shape, event_field, field};
+use super::texts::{holds_text, text_ty};
 use anabranch_lang::plan::lower::is_event;
 use anabranch_lang::plan::{
     Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Tail,
@@ -105,8 +106,9 @@ impl Cx<'_> {
                 // Bind variables first, because the comparisons may use them.
                 let (checks, binds): (Vec<_>, Vec<_>) =
                     cols.into_iter().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
-                let body = self.bind(&p.vars, &checks, &columns, body);
-                let body = self.bind(&p.vars, &binds, &columns, body);
+                let is_text = &|c| self.is_text(*rel, c);
+                let body = self.bind(&p.vars, &checks, &columns, is_text, body);
+                let body = self.bind(&p.vars, &binds, &columns, is_text, body);
                 self.rows(p, *rel, *source, &start, body)
             }
         }
@@ -115,7 +117,7 @@ impl Cx<'_> {
     /// Generates a prefetch pass over the start rows. It looks up the keys that the pipeline will insert or probe in
     /// large tables. The cache misses of many rows then overlap, which they rarely do when whole rules run.
     fn warm(&self, p: &Pipeline, row: &Ident, list: &TokenStream) -> TokenStream {
-        let Start::Rows { cols, .. } = &p.start else { return quote!() };
+        let Start::Rows { rel: start, cols, .. } = &p.start else { return quote!() };
         let column =
             |s: &anabranch_lang::plan::Slot| cols.iter().position(|c| matches!(c, Col::Bind(x) if x == s));
         let mut fields = std::collections::BTreeSet::new();
@@ -123,7 +125,9 @@ impl Cx<'_> {
         let mut look = |rel: RelIx, values: &[(usize, usize)]| {
             let Shape::State { indexes, .. } = &self.store(rel).shape else { return };
             let Some(first) = indexes.first() else { return };
-            let place = |c: &usize| values.iter().find(|v| v.0 == *c).map(|v| field_ref(row, v.1));
+            let is_alike = |v: &&(usize, usize)| self.is_text(rel, v.0) == self.is_text(*start, v.1);
+            let place =
+                |c: &usize| values.iter().find(|v| v.0 == *c).filter(is_alike).map(|v| field_ref(row, v.1));
             let Some(key) = first.prefix.iter().map(place).collect::<Option<Vec<_>>>() else { return };
             if first.kind == Kind::One || key.is_empty() || !fields.insert(first.whole().to_string()) {
                 return;
@@ -320,11 +324,13 @@ impl Cx<'_> {
             // Patterns match by reference, so nothing is copied for them.
             Op::Let(col, PExpr::Var(s)) if !matches!(col, Col::Bind(_)) => {
                 let name = slot(*s);
-                self.bind(vars, &[(0, col)], &[quote!(#name)], inner)
+                self.bind(vars, &[(0, col)], &[quote!(#name)], &|_| holds_text(vars, *s), inner)
             }
             Op::Let(col, e) => {
-                let (name, value) = (self.fresh("x"), self.value(vars, e));
-                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
+                let is_text = matches!(col, Col::Bind(s) if holds_text(vars, *s));
+                let value = if is_text { self.value_as(vars, e, &text_ty()) } else { self.value(vars, e) };
+                let name = self.fresh("x");
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| is_text, inner);
                 let ty = match col {
                     Col::Bind(s) => sure_type(vars, *s).map(|ty| quote!(: #ty)),
                     _ => None,
@@ -340,7 +346,7 @@ impl Cx<'_> {
                     PExpr::Found(..) | PExpr::Missing(_) | PExpr::Sound(_) => name.span(),
                 };
                 name.set_span(place);
-                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], inner);
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| false, inner);
                 let typed = match col {
                     Col::Bind(s) => {
                         sure_type(vars, *s).map(|ty| quote_spanned!(place=> let _: &#ty = &#name;))
@@ -434,15 +440,4 @@ pub fn slots(e: &PExpr) -> Vec<anabranch_lang::plan::Slot> {
             r.vars.iter().copied().chain(holes).collect()
         }
     }
-}
-
-/// Expressions that clone the values of `slots`, for building a tuple of a binding.
-pub fn slot_values(slots: &[anabranch_lang::plan::Slot]) -> Vec<TokenStream> {
-    slots
-        .iter()
-        .map(|s| {
-            let name = slot(*s);
-            quote!(::core::clone::Clone::clone(#name))
-        })
-        .collect()
 }

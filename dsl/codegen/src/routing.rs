@@ -2,9 +2,10 @@
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot};
+use super::texts::{holds_text, is_text, text_ty};
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::{RelId, Relation, Routing};
-use anabranch_lang::plan::PExpr;
+use anabranch_lang::plan::{PExpr, Variable};
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, format_ident, quote};
 use std::collections::BTreeSet;
@@ -12,28 +13,30 @@ use std::collections::BTreeSet;
 /// The parts of a send: the statements before the call, the function to call, and its extra argument.
 type Call = (TokenStream, Ident, TokenStream);
 
-/// References to the columns of `__row`.
-pub fn row_columns(n: usize) -> Vec<TokenStream> {
-    (0..n)
-        .map(|i| {
-            let i = syn::Index::from(i);
-            quote!((&__row.#i))
-        })
-        .collect()
+/// A reference to a column, and whether it is a `Text`.
+type Column = (TokenStream, bool);
+
+/// The columns of `__row`, which has these types.
+pub fn row_columns(types: &[TokenStream]) -> Vec<Column> {
+    let column = |(i, ty)| {
+        let i = syn::Index::from(i);
+        (quote!((&__row.#i)), is_text(ty))
+    };
+    types.iter().enumerate().map(column).collect()
 }
 
-/// References to the columns of a message that is encoded without building a row.
-pub fn sent_columns(args: &[PExpr]) -> Vec<TokenStream> {
+/// The columns of a message that is encoded without building a row.
+pub fn sent_columns(vars: &[Variable], args: &[PExpr]) -> Vec<Column> {
     args.iter()
         .enumerate()
         .map(|(i, arg)| match arg {
             PExpr::Var(s) => {
                 let name = slot(*s);
-                quote!(#name)
+                (quote!(#name), holds_text(vars, *s))
             }
             _ => {
                 let name = format_ident!("__a{i}");
-                quote!((&#name))
+                (quote!((&#name)), false)
             }
         })
         .collect()
@@ -41,14 +44,14 @@ pub fn sent_columns(args: &[PExpr]) -> Vec<TokenStream> {
 
 impl Cx<'_> {
     /// The call that sends a message to one instance.
-    pub fn one(&self, rel: RelId, columns: &[TokenStream]) -> Call {
+    pub fn one(&self, rel: RelId, columns: &[Column]) -> Call {
         self.call(rel, columns, ["send", "send_routed", "send_every"])
     }
     /// The call that sends a message to all instances.
-    pub fn every(&self, rel: RelId, columns: &[TokenStream]) -> Call {
+    pub fn every(&self, rel: RelId, columns: &[Column]) -> Call {
         self.call(rel, columns, ["broadcast", "broadcast_routed", "broadcast_every"])
     }
-    fn call(&self, rel: RelId, columns: &[TokenStream], [plain, routed, every]: [&str; 3]) -> Call {
+    fn call(&self, rel: RelId, columns: &[Column], [plain, routed, every]: [&str; 3]) -> Call {
         let message = self.protocol.relation(rel);
         match &message.routing {
             None if self.protocol.is_sharded() => {
@@ -65,12 +68,7 @@ impl Cx<'_> {
 }
 
 /// The routing value of a row as `u64`, given references to its columns. `check` may inspect a computed key, `__value`.
-fn value(
-    routing: &Routing,
-    relation: &Relation,
-    columns: &[TokenStream],
-    check: &TokenStream,
-) -> TokenStream {
+fn value(routing: &Routing, relation: &Relation, columns: &[Column], check: &TokenStream) -> TokenStream {
     let (e, number) = match routing {
         Routing::By(e) => (e, false),
         Routing::To(e) => (e, true),
@@ -78,14 +76,19 @@ fn value(
     };
     let of = |name: &String| relation.columns.iter().position(|c| c.name == *name);
     if let (Some(column), false) = (e.var.as_ref().and_then(of), number) {
-        let (column, ty) = (&columns[column], &relation.columns[column].ty.0);
+        let ((column, is_text), ty) = (&columns[column], &relation.columns[column].ty.0);
+        let ty = if *is_text { &text_ty() } else { ty };
         return quote!(u64::from(<#ty as __core::data::Data>::route(#column)));
     }
-    let binds =
-        relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name)).map(|(c, at)| {
+    let binds = relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name)).map(
+        |(c, (at, is_text))| {
             let (name, ty) = (ident(&c.name), &c.ty.0);
-            quote!(let #name: #ty = <#ty as ::core::clone::Clone>::clone(#at);)
-        });
+            match is_text {
+                true => quote!(let #name: #ty = __Text::to_owned_string(#at);),
+                false => quote!(let #name: #ty = <#ty as ::core::clone::Clone>::clone(#at);),
+            }
+        },
+    );
     // An arithmetic error routes by 0, wherever the routing is computed.
     let lost = quote!(break '__by 0;);
     let tokens = match arith::guarded(&e.tokens.0, &lost) {
@@ -133,7 +136,7 @@ pub fn request(relation: &Relation, is_sharded: bool) -> TokenStream {
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
     let types = relation.columns.iter().map(|c| &c.ty.0).skip(1);
     let (first, rest) = names.split_first().expect("a request has its `req`");
-    let columns: Vec<_> = names.iter().map(|name| quote!((&#name))).collect();
+    let columns: Vec<_> = names.iter().map(|name| (quote!((&#name)), false)).collect();
     let check = is_sharded.then(|| {
         quote! {{
             #[allow(unused_imports)]
@@ -160,7 +163,8 @@ pub fn table(relation: &Relation) -> TokenStream {
     };
     let names: Vec<_> = (0..relation.columns.len()).map(|i| format_ident!("__c{i}")).collect();
     let types = relation.columns.iter().map(|c| &c.ty.0);
-    let (columns, at): (Vec<_>, Vec<_>) = names.iter().enumerate().map(|(i, n)| (quote!((&#n)), i)).unzip();
+    let (columns, at): (Vec<_>, Vec<_>) =
+        names.iter().enumerate().map(|(i, n)| ((quote!((&#n)), false), i)).unzip();
     let (value, n) = (value(routing, relation, &columns, &quote!()), names.len());
     quote!(__core::node::TableRouting::By({
         fn __route(__row: &__core::value::Value) -> Option<u64> {

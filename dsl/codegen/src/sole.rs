@@ -57,6 +57,10 @@ impl Cx<'_> {
             _ => None,
         });
         let from = from.collect::<Option<Vec<_>>>()?;
+        if columns.iter().zip(&from).any(|(c, from)| self.is_text(*table, *c) != self.is_text(*event, *from))
+        {
+            return None;
+        }
         let at_once = self.whole_rows(*table, &columns) || self.delete_groups(*table, &columns).is_some();
         at_once.then_some(LateDeletion { event: *event, from, table: *table, by: (index.0, columns) })
     }

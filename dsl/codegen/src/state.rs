@@ -771,7 +771,7 @@ impl Cx<'_> {
             }
         });
         let unused = (0..len + spec.functions.len()).map(|i| format_ident!("__v{i}"));
-        let row = self.row(&[], rel, &spec.head);
+        let row = self.row(&self.head_vars(spec), rel, &spec.head);
         quote!({ #(#binds)* #(let _ = #unused;)* #row })
     }
 

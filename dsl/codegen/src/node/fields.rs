@@ -5,6 +5,7 @@ use crate::heads::Mode;
 use crate::storage::{
     Accumulator, Kind, Physical, Shape, chain_field, event_field, field, inbox_field, tuple,
 };
+use crate::texts::user_ty;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, Emit, InputKind, RelIx};
 use proc_macro2::{Ident, TokenStream};
@@ -200,7 +201,7 @@ impl Cx<'_> {
         tuple(spec.functions.iter().filter_map(|f| match f.function {
             ir::AggregateFn::Index => Some(crate::aggregate::nested(binding.iter().map(|s| {
                 let var = &p.vars[s.index()];
-                self.known(var.ty.as_ref(), &format!("`{}`", var.name))
+                self.stored_ty(&ir::Tokens(self.known(var.ty.as_ref(), &format!("`{}`", var.name))))
             }))),
             ir::AggregateFn::IndexBy => {
                 let x = self.known(f.args.first().and_then(|t| t.as_ref()), crate::context::ARGUMENT);
@@ -268,7 +269,17 @@ impl Cx<'_> {
             None => tuple(relation.columns.iter().map(|_| quote!(::core::default::Default::default()))),
             Some(value) => {
                 let value = self.value(&[], value);
-                if relation.columns.len() == 1 { quote!((#value,)) } else { value }
+                let row = if relation.columns.len() == 1 { quote!((#value,)) } else { value };
+                let types = tuple(relation.columns.iter().map(|c| user_ty(self.ty(c))));
+                let columns = tuple((0..relation.columns.len()).map(|c| {
+                    let field = syn::Index::from(c);
+                    if self.is_text(rel, c) {
+                        quote!(__Text::new(__first.#field))
+                    } else {
+                        quote!(__first.#field)
+                    }
+                }));
+                quote!({ let __first: #types = #row; #columns })
             }
         };
         let (row_ty, add) = (self.row_ty(rel), format_ident!("__add{}", rel.0));

@@ -38,6 +38,7 @@ mod positions;
 pub mod range;
 #[doc(hidden)]
 pub mod ring;
+mod text;
 #[doc(hidden)]
 pub mod timer;
 mod words;
@@ -69,6 +70,8 @@ pub use pending::Pending;
 pub use range::{RangeSet, Ranges};
 #[doc(hidden)]
 pub use ring::Ring;
+#[doc(hidden)]
+pub use text::Text;
 pub use words::seed_hashes;
 
 /// A few rows, without an allocation up to two.

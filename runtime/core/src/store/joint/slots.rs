@@ -104,7 +104,8 @@ impl Words for Chooser {
     }
     #[inline(always)]
     fn hash(&self) -> u64 {
-        self.0 ^ self.0 >> 16 ^ self.0 >> 32
+        let folded = self.0 ^ self.0 >> 32;
+        folded ^ folded >> 16
     }
 }
 
