@@ -1,10 +1,10 @@
 //! Generates the code that reads rows: loops over an index, filters and variable bindings.
 
 use super::context::{Cx, slot};
+use super::shared::{holds_shared, shared_var};
 use super::storage::{
     AccessPath, Kind, Physical, Shape, chain_field, event_field, field, group_columns, tuple,
 };
-use super::texts::holds_text;
 use anabranch_lang::plan::{Access, Class, Col, IndexIx, PExpr, RelIx, Variable, Version, ViewKind};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
@@ -149,7 +149,7 @@ impl Cx<'_> {
             (0..arity)
                 .map(|c| match p.prefix.iter().position(|&x| x == c) {
                     Some(i) => field_ref(prefix, i),
-                    None => field_ref(rest, p.rest.iter().position(|&x| x == c).expect("every column")),
+                    None => p.in_rest(rest, c),
                 })
                 .collect()
         };
@@ -174,6 +174,7 @@ impl Cx<'_> {
         match door {
             AccessPath::Index(p) => {
                 let (key, storage) = (key_of(known, &p.prefix), name(p));
+                self.lazy_reads.borrow_mut().extend(p.is_lazy.then(|| p.field.clone()));
                 let prelude = quote!(let #k = #key;);
                 let columns = place(p, &k, &s);
                 let covered = p.prefix.clone();
@@ -185,7 +186,7 @@ impl Cx<'_> {
                     }
                     // All columns are known, so one lookup replaces the loop.
                     Kind::Multi | Kind::Ranges if p.rest.iter().all(|c| known.iter().any(|x| x.0 == *c)) => {
-                        let rest = key_of(known, &p.rest);
+                        let rest = p.rest_of(|c| known_column(known, c).clone());
                         return Candidates {
                             kind: Loop::If {
                                 prelude: quote!(#prelude let #s = #rest;),
@@ -371,7 +372,7 @@ impl Cx<'_> {
             .enumerate()
             .filter_map(|(c, col)| match col {
                 Col::Check(e) => {
-                    let (before, value) = self.reference(vars, e, self.is_text(access.rel, c));
+                    let (before, value) = self.reference(vars, e, self.shared_column(access.rel, c));
                     prelude.extend(before);
                     Some((c, value))
                 }
@@ -386,7 +387,7 @@ impl Cx<'_> {
         }
         let others: Vec<(usize, &Col)> =
             access.cols.iter().enumerate().filter(|(_, c)| !matches!(c, Col::Check(_))).collect();
-        let bound = self.bind(vars, &others, &rows.columns, &|c| self.is_text(access.rel, c), inner);
+        let bound = self.bind(vars, &others, &rows.columns, &|c| self.is_shared(access.rel, c), inner);
         let looped = rows.open(rows.filtered(&known, bound));
         quote!({ #prelude #looped })
     }
@@ -401,26 +402,26 @@ impl Cx<'_> {
         quote!(#label: { #looped false })
     }
 
-    /// Wraps `inner` in code that binds and compares columns, from left to right. `is_text` says which of them are
-    /// `Text`s.
+    /// Wraps `inner` in code that binds and compares columns, from left to right. `is_shared` says which of them are
+    /// shared.
     pub fn bind(
         &self,
         vars: &[Variable],
         cols: &[(usize, &Col)],
         columns: &[TokenStream],
-        is_text: &dyn Fn(usize) -> bool,
+        is_shared: &dyn Fn(usize) -> bool,
         inner: TokenStream,
     ) -> TokenStream {
         cols.iter().rev().fold(inner, |inner, &(c, col)| {
             let value = &columns[c];
-            let needs_string = match col {
-                Col::Bind(s) => !holds_text(vars, *s),
+            let is_for_user = match col {
+                Col::Bind(s) => !holds_shared(vars, *s),
                 other => matches!(other, Col::Match(..)),
             };
-            if is_text(c) && needs_string {
+            if is_shared(c) && is_for_user {
                 let view = self.fresh("view");
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&*#view)], &|_| false, inner);
-                return quote!(let #view = __Text::view(#value); #bound);
+                return quote!(let #view = __Stored::view(#value); #bound);
             }
             match col {
                 Col::Skip => inner,
@@ -429,7 +430,8 @@ impl Cx<'_> {
                     quote!(let #name = #value; #inner)
                 }
                 Col::Check(e) => {
-                    let (before, with) = self.reference(vars, e, matches!(e, PExpr::Var(s) if holds_text(vars, *s)));
+                    let shared = if let PExpr::Var(s) = e { shared_var(vars, *s) } else { None };
+                    let (before, with) = self.reference(vars, e, shared);
                     quote!({ #before if *(#value) == *(#with) { #inner } })
                 }
                 Col::Same(s) => {
@@ -470,7 +472,11 @@ pub fn field_ref(name: &Ident, position: usize) -> TokenStream {
 /// Builds a key tuple from the known columns.
 fn key_of(known: &[(usize, TokenStream)], columns: &[usize]) -> TokenStream {
     tuple(columns.iter().map(|c| {
-        let value = &known.iter().find(|k| k.0 == *c).expect("every column of a prefix is known").1;
+        let value = known_column(known, *c);
         quote!(::core::clone::Clone::clone(#value))
     }))
+}
+
+fn known_column(known: &[(usize, TokenStream)], column: usize) -> &TokenStream {
+    &known.iter().find(|k| k.0 == column).expect("every column of a prefix is known").1
 }

@@ -1,8 +1,8 @@
 //! Generates the code for aggregates: accumulators, contributions and results.
 
 use super::context::{ARGUMENT, Cx};
+use super::shared::{holds_shared, is_shared};
 use super::storage::{field, tuple};
-use super::texts::{holds_text, is_text, text_ty};
 use anabranch_lang::ir::{self, AggregateFn as F};
 use anabranch_lang::plan::{
     AggregateColumn, AggregateSpec, Class, PExpr, RelIx, Relation, Slot, Variable, ViewKind,
@@ -16,28 +16,26 @@ impl Cx<'_> {
     pub fn aggregate(&self, rel: RelIx) -> &AggregateSpec {
         spec_of(self.rel(rel)).expect("only aggregated relations take contributions")
     }
-    /// The variables of an aggregated head: those of the group, then the results. Only `Text`s have a type.
-    pub fn head_vars(&self, spec: &AggregateSpec) -> Vec<Variable> {
-        let group = spec.group.iter().map(|(_, ty)| ty.as_ref().is_some_and(|ty| is_text(&ty.0)));
-        let results = spec.functions.iter().map(|f| match f.function {
-            F::Min | F::Max | F::MinBy | F::MaxBy | F::Choose => {
-                f.args.last().and_then(Option::as_ref).is_some_and(|ty| is_text(&ty.0))
-            }
-            _ => false,
+    /// The variables of an aggregated head: those of the group, then the results. Only shared ones have a type.
+    pub fn head_vars(&self, rel: RelIx) -> Vec<Variable> {
+        let spec = self.aggregate(rel);
+        let group = spec.group.iter().map(|(_, ty)| ty.clone());
+        let results = spec.functions.iter().enumerate().map(|(j, f)| {
+            self.shared_list(rel, j).map(|ty| ir::Tokens(ty.clone())).or_else(|| chosen_ty(f).cloned())
         });
-        let variable = |is_text: bool| Variable {
+        let variable = |ty: Option<ir::Tokens>| Variable {
             name: String::new(),
             place: ir::Place(proc_macro2::Span::call_site()),
-            ty: is_text.then(|| ir::Tokens(text_ty())),
+            ty: ty.filter(|ty| is_shared(&ty.0)),
             sure: false,
         };
         group.chain(results).map(variable).collect()
     }
     /// A clone of a variable, for a place of type `ty`.
     pub fn slot_as(&self, vars: &[Variable], s: Slot, ty: Option<&ir::Tokens>) -> TokenStream {
-        match ty.map(|ty| self.stored_ty(ty)).filter(|ty| is_text(ty) || holds_text(vars, s)) {
+        match ty.map(|ty| self.stored_ty(ty)).filter(|ty| is_shared(ty) || holds_shared(vars, s)) {
             Some(ty) => self.value_as(vars, &PExpr::Var(s), &ty),
-            None => super::texts::user_value(vars, s),
+            None => super::shared::user_value(vars, s),
         }
     }
     /// The sort key of a contribution, with one element for each `index` in the head.
@@ -60,6 +58,7 @@ impl Cx<'_> {
     pub fn aggregate_types(&self, rel: RelIx) -> (TokenStream, TokenStream) {
         let spec = self.aggregate(rel);
         let group = tuple(spec.group.iter().map(|(name, ty)| self.known(ty.as_ref(), &format!("`{name}`"))));
+        let is_event = matches!(self.rel(rel).class, Class::Event { .. }) && !spec.enumerates;
         let accumulators = tuple(spec.functions.iter().map(|f| {
             let arg = |i| self.argument(f, i);
             match f.function {
@@ -89,6 +88,10 @@ impl Cx<'_> {
                 F::Min | F::Max if spec.group.is_empty() && arg(0).to_string() == "u64" => {
                     quote!(__core::store::fold::Ends)
                 }
+                F::Collect if is_event => {
+                    let x = arg(0);
+                    quote!(__core::store::fold::Gathered<#x>)
+                }
                 F::Min | F::Max | F::Collect | F::Choose => {
                     let x = arg(0);
                     quote!(__core::store::fold::Bag<#x>)
@@ -102,14 +105,22 @@ impl Cx<'_> {
         }));
         (group, accumulators)
     }
-    /// The type of an aggregate's result.
-    pub fn result_ty(&self, f: &AggregateColumn) -> TokenStream {
+    /// If aggregate `j` of a view collects a list that is read as a shared column: the type of that column.
+    pub fn shared_list(&self, rel: RelIx, j: usize) -> Option<&TokenStream> {
+        let spec = self.aggregate(rel);
+        let column = spec.plain.as_ref()?.iter().position(|slot| *slot == spec.group.len() + j)?;
+        let is_view = matches!(self.rel(rel).class, Class::View { .. });
+        self.shared_column(rel, column).filter(|_| is_view && spec.functions[j].function == F::Collect)
+    }
+    /// The type of the result of aggregate `j`.
+    pub fn result_ty(&self, rel: RelIx, j: usize) -> TokenStream {
+        let f = &self.aggregate(rel).functions[j];
         match f.function {
             F::Count | F::CountDistinct | F::Index | F::IndexBy => quote!(u64),
             F::MinBy | F::MaxBy => self.argument(f, 1),
             F::Collect => {
                 let x = self.argument(f, 0);
-                quote!(::std::vec::Vec<#x>)
+                self.shared_list(rel, j).cloned().unwrap_or_else(|| quote!(::std::vec::Vec<#x>))
             }
             _ => self.argument(f, 0),
         }
@@ -187,6 +198,27 @@ impl Cx<'_> {
         }
     }
 
+    /// The head's row for a group of an event. A collected list that is a column of its own is moved there.
+    fn finished_row(&self, rel: RelIx, spec: &AggregateSpec) -> TokenStream {
+        let vars = self.head_vars(rel);
+        tuple(spec.head.iter().zip(&self.rel(rel).columns).map(|(e, column)| {
+            let ty = self.ty(column);
+            let uses = |s: &Slot| spec.head.iter().filter(|e| super::pipeline::slots(e).contains(s)).count();
+            let result = match e {
+                PExpr::Var(s) if uses(s) == 1 => s.index().checked_sub(spec.group.len()),
+                _ => None,
+            };
+            match result
+                .filter(|j| spec.functions[*j].function == F::Collect)
+                .map(|j| format_ident!("__result{j}"))
+            {
+                Some(list) if is_shared(&ty) => quote!(<#ty as __Stored>::from_user(#list)),
+                Some(list) => quote!(#list),
+                None => self.value_as(&vars, e, &ty),
+            }
+        }))
+    }
+
     /// Appends the rows of an aggregated event.
     pub fn finish(&self, rel: RelIx) -> TokenStream {
         self.blamed.set(Some(self.aggregate(rel).rule));
@@ -213,7 +245,8 @@ impl Cx<'_> {
                     quote!()
                 };
                 let value = self.result_of(f, j, &lost);
-                quote!(let #name = &{ #value };)
+                let owned = format_ident!("__result{j}");
+                quote!(let #owned = #value; let #name = &#owned;)
             });
             quote!(#(#binds)*)
         };
@@ -222,15 +255,15 @@ impl Cx<'_> {
         let emit = self.emit_row(rel, quote!(__row), spec.rule.0, super::heads::Mode::Step);
         if !spec.enumerates {
             let body = self.attempt(|| {
-                let (results, row) = (results(), self.row(&self.head_vars(spec), rel, &spec.head));
+                let (results, row) = (results(), self.finished_row(rel, spec));
                 quote! {
                     #(#group_binds)* #results
-                    let __row: #row_ty = #row;
                     #(let _ = #unused;)*
+                    let __row: #row_ty = #row;
                     #emit
                 }
             });
-            return quote!(for (__group, __acc) in self.#groups.iter() { #body });
+            return quote!(for (__group, __acc) in self.#groups.iter_mut() { #body });
         }
         // `index()` numbers all bindings of the tick, across all groups.
         let list = field("en", rel);
@@ -279,7 +312,7 @@ impl Cx<'_> {
                 }
             }
             _ => self.attempt(|| {
-                let (results, row) = (results(), self.row(&self.head_vars(spec), rel, &spec.head));
+                let (results, row) = (results(), self.row(&self.head_vars(rel), rel, &spec.head));
                 quote! {
                     #(#group_binds)* #results
                     #(let _ = #unused;)*
@@ -334,4 +367,10 @@ pub fn spec_of(relation: &Relation) -> Option<&AggregateSpec> {
         }
         _ => None,
     }
+}
+
+/// The type of an aggregate's result, if that is one of its arguments.
+pub fn chosen_ty(f: &AggregateColumn) -> Option<&ir::Tokens> {
+    let chooses = matches!(f.function, F::Min | F::Max | F::MinBy | F::MaxBy | F::Choose);
+    f.args.last()?.as_ref().filter(|_| chooses)
 }

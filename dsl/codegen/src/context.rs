@@ -1,12 +1,13 @@
 //! The context and helpers that all parts of the generator share while generating one role.
 
+use super::shared::{Family, is_shared, shared_ty};
 use super::storage::{Shape, Stored, tuple};
-use super::texts::{is_string, is_text, text_ty};
 use super::uses::Uses;
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir;
 use anabranch_lang::ir::query::body_vars;
 use anabranch_lang::plan::{Column, IndexIx, RelIx, Relation, RolePlan, Slot, Variable};
+use anabranch_lang::resolve::types::INTEGERS;
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use quote::{format_ident, quote};
 use std::cell::{Cell, RefCell};
@@ -36,6 +37,8 @@ pub struct Cx<'a> {
     pub joints: Vec<Vec<RelIx>>,
     /// The event indexes (chains) that the current function probes.
     pub chains: RefCell<BTreeSet<(RelIx, IndexIx)>>,
+    /// The fields of the lazy indexes that the current code reads.
+    pub lazy_reads: RefCell<BTreeSet<Ident>>,
     /// Errors that are only detected during code generation.
     pub errors: RefCell<Vec<Diagnostic>>,
     /// Additional fields of the node struct, as name and type.
@@ -56,8 +59,8 @@ pub struct Cx<'a> {
     pub hoisted: RefCell<TokenStream>,
     /// Present if the code is generated with probes.
     pub probes: Option<&'a super::probes::Written>,
-    /// Whether the plan is [retyped](super::texts::retyped).
-    pub has_texts: bool,
+    /// The types that the plan has [in their shared form](super::shared::retyped).
+    pub families: Vec<Family>,
     /// The row views of attached timers, whose handles are stored in table rows.
     attached_views: BTreeSet<RelIx>,
     next: Cell<usize>,
@@ -70,8 +73,10 @@ impl<'a> Cx<'a> {
         let uses = Uses::of(plan);
         let mut stored: Vec<Stored> =
             (0..plan.relations.len()).map(|i| Stored::of(plan, &uses, RelIx(i as u32), &integer)).collect();
+        super::indexes::skip_payloads(protocol, plan, &mut stored);
         super::storage::attach(plan, &mut stored);
         let joints = super::joint::join(plan, &mut stored);
+        super::indexes::make_lazy(plan, &mut stored);
         let first_indexes = stored.iter().filter_map(|stored| match &stored.shape {
             Shape::State { indexes, .. } => indexes.first(),
             _ => None,
@@ -85,6 +90,7 @@ impl<'a> Cx<'a> {
             stored,
             joints,
             chains: RefCell::default(),
+            lazy_reads: RefCell::default(),
             errors: RefCell::default(),
             fields: RefCell::default(),
             direct: Cell::new(false),
@@ -95,7 +101,7 @@ impl<'a> Cx<'a> {
             buffered: RefCell::default(),
             hoisted: RefCell::default(),
             probes: None,
-            has_texts: false,
+            families: Vec::new(),
             next: Cell::new(0),
         }
     }
@@ -188,11 +194,20 @@ impl<'a> Cx<'a> {
     }
     /// The type in which the node stores values of a declared type.
     pub fn stored_ty(&self, ty: &ir::Tokens) -> TokenStream {
-        if self.has_texts && is_string(self.protocol, ty) { text_ty() } else { ty.0.clone() }
+        let family = Family::of(self.protocol, ty);
+        if family.is_some_and(|family| self.families.contains(&family)) {
+            shared_ty(ty)
+        } else {
+            ty.0.clone()
+        }
     }
-    /// Whether a column is stored as a `Text`.
-    pub fn is_text(&self, rel: RelIx, column: usize) -> bool {
-        self.rel(rel).columns[column].ty.as_ref().is_some_and(|ty| is_text(&ty.0))
+    /// The type of a column, if it is [shared](super::shared).
+    pub fn shared_column(&self, rel: RelIx, column: usize) -> Option<&'a TokenStream> {
+        self.rel(rel).columns[column].ty.as_ref().map(|ty| &ty.0).filter(|ty| is_shared(ty))
+    }
+    /// Whether a column is [shared](super::shared).
+    pub fn is_shared(&self, rel: RelIx, column: usize) -> bool {
+        self.shared_column(rel, column).is_some()
     }
     /// Returns the type that lowering inferred, or reports an error if there is none.
     pub fn known(&self, ty: Option<&ir::Tokens>, what: &str) -> TokenStream {
@@ -364,7 +379,7 @@ pub fn ident(name: &str) -> Ident {
 
 /// Whether a type is an integer type, after resolving the protocol's aliases.
 fn is_integer(protocol: &ir::Protocol, ty: &ir::Tokens) -> bool {
-    anabranch_lang::resolve::types::INTEGERS.contains(&&*resolved(protocol, ty))
+    INTEGERS.contains(&&*resolved(protocol, ty))
 }
 
 /// The text of a type, or of the type that it is an alias of.
@@ -375,4 +390,18 @@ pub fn resolved(protocol: &ir::Protocol, ty: &ir::Tokens) -> String {
         text = alias.ty.0.to_string();
     }
     text
+}
+
+/// Whether a type is made only of built-in types that own no memory, and of the types named `also`.
+pub fn consists_of_scalars(protocol: &ir::Protocol, ty: &ir::Tokens, also: &[&str]) -> bool {
+    const SCALARS: [&str; 6] = ["bool", "Id", "Req", "Duration", "Option", "Result"];
+    let mut names = BTreeSet::new();
+    anabranch_lang::expr::idents(&ty.0, &mut names);
+    names.iter().all(|name| match protocol.aliases.iter().find(|alias| alias.name == *name) {
+        Some(alias) => consists_of_scalars(protocol, &alias.ty, also),
+        None => {
+            [INTEGERS, &SCALARS, also].iter().any(|known| known.contains(&name.as_str()))
+                || protocol.roles.iter().any(|role| role.name == *name)
+        }
+    })
 }

@@ -4,8 +4,8 @@
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot, slot_span};
+use super::shared::{holds_shared, is_shared, user_clone, user_ty, user_value};
 use super::storage::tuple;
-use super::texts::{holds_text, is_text, user_clone, user_ty, user_value};
 use anabranch_lang::expr::may_fail;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Hole, IndexIx, PExpr, RelIx, RustExpr, Slot, Variable, Version};
@@ -20,8 +20,8 @@ impl Cx<'_> {
         match expr {
             PExpr::Var(s) => {
                 let (name, span) = (slot(*s), slot_span(vars, *s));
-                match holds_text(vars, *s) {
-                    true => quote_spanned!(span=> __Text::to_owned_string(#name)),
+                match holds_shared(vars, *s) {
+                    true => quote_spanned!(span=> __Stored::to_user(#name)),
                     false => quote_spanned!(span=> ::core::clone::Clone::clone(#name)),
                 }
             }
@@ -55,15 +55,21 @@ impl Cx<'_> {
         let types: Vec<_> = relation.columns[key..].iter().map(|c| user_ty(self.ty(c))).collect();
         if let [one] = &types[..] { one.clone() } else { quote!((#(#types),*)) }
     }
-    /// Returns the statements that evaluate an expression, and a reference to its value. That is a `Text` if `as_text`.
-    pub fn reference(&self, vars: &[Variable], expr: &PExpr, as_text: bool) -> (TokenStream, TokenStream) {
-        let value = match expr {
-            PExpr::Var(s) if holds_text(vars, *s) == as_text => {
+    /// Returns the statements that evaluate an expression, and a reference to its value. It has the type `shared`, if
+    /// there is one, or else the type that users' code sees.
+    pub fn reference(
+        &self,
+        vars: &[Variable],
+        expr: &PExpr,
+        shared: Option<&TokenStream>,
+    ) -> (TokenStream, TokenStream) {
+        let value = match (expr, shared) {
+            (PExpr::Var(s), _) if holds_shared(vars, *s) == shared.is_some() => {
                 let name = slot(*s);
                 return (quote!(), quote!(#name));
             }
-            _ if as_text => self.value_as(vars, expr, &super::texts::text_ty()),
-            _ => self.value(vars, expr),
+            (_, Some(ty)) => self.value_as(vars, expr, ty),
+            (_, None) => self.value(vars, expr),
         };
         let name = self.fresh("c");
         (quote!(let #name = #value;), quote!(&#name))
@@ -73,15 +79,15 @@ impl Cx<'_> {
         match expr {
             PExpr::Var(s) => {
                 let (name, span) = (slot(*s), slot_span(vars, *s));
-                match (holds_text(vars, *s), is_text(ty)) {
+                match (holds_shared(vars, *s), is_shared(ty)) {
                     (true, false) => self.value(vars, expr),
-                    (false, true) => quote_spanned!(span=> __Text::copy_of(#name)),
+                    (false, true) => quote_spanned!(span=> <#ty as __Stored>::copy_of(#name)),
                     _ => quote_spanned!(span=> <#ty as ::core::clone::Clone>::clone(#name)),
                 }
             }
-            _ if is_text(ty) => {
-                let value = self.value(vars, expr);
-                quote!({ let __string: ::std::string::String = #value; __Text::new(__string) })
+            _ if is_shared(ty) => {
+                let (value, declared) = (self.value(vars, expr), user_ty(ty.clone()));
+                quote!({ let __value: #declared = #value; <#ty as __Stored>::from_user(__value) })
             }
             _ => self.value(vars, expr),
         }
@@ -110,7 +116,7 @@ impl Cx<'_> {
                 return quote!(let #variable = #value;);
             };
             tokens = borrowed;
-            if holds_text(vars, *s) {
+            if holds_shared(vars, *s) {
                 let view = self.fresh("view");
                 views.push((std::mem::replace(&mut local, view.clone()), view));
             }
@@ -139,7 +145,7 @@ impl Cx<'_> {
         // A `match` keeps each view alive until the end of the statement, since the items of a `for` may borrow it.
         views.iter().fold(
             value,
-            |value, (text, view)| quote_spanned!(place=> (match &*__Text::view(#text) { #view => #value })),
+            |value, (shared, view)| quote_spanned!(place=> (match &*__Stored::view(#shared) { #view => #value })),
         )
     }
 
@@ -189,14 +195,15 @@ impl Cx<'_> {
             .iter()
             .enumerate()
             .map(|(column, expr)| {
-                let (before, reference) = self.reference(vars, expr, self.is_text(rel, column));
+                let (before, reference) = self.reference(vars, expr, self.shared_column(rel, column));
                 prelude.extend(before);
                 (column, reference)
             })
             .collect();
         let rows = self.candidates(rel, Version::Now, index, &known);
-        let values: Vec<_> =
-            (n..relation.columns.len()).map(|c| user_clone(&rows.columns[c], self.is_text(rel, c))).collect();
+        let values: Vec<_> = (n..relation.columns.len())
+            .map(|c| user_clone(&rows.columns[c], self.is_shared(rel, c)))
+            .collect();
         let value = if let [one] = &values[..] { one.clone() } else { quote!((#(#values),*)) };
         let found = quote!(break #label Some(#value););
         let filtered = rows.filtered(&known, found);

@@ -5,8 +5,8 @@
 
 use super::context::Cx;
 use super::routing::{row_columns, sent_columns};
+use super::shared::shared_var;
 use super::storage::{Accumulator, Shape, event_field, field, tuple};
-use super::texts::{holds_text, text_ty};
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, Dedup, Emit, PExpr, RelIx, Tail, Variable};
 use proc_macro2::TokenStream;
@@ -205,7 +205,12 @@ impl Cx<'_> {
             _ => {
                 self.buffered.borrow_mut().insert(rel);
                 let buffer = field("b", rel);
-                quote!(self.#buffer.push((#row, #rule));)
+                let push = quote!(self.#buffer.push((#row, #rule)););
+                if relation.ghost && mode == Mode::Step {
+                    quote!(if self.__trace || self.__ghosts { #push })
+                } else {
+                    push
+                }
             }
         }
     }
@@ -327,7 +332,7 @@ impl Cx<'_> {
             match arg {
                 PExpr::Var(s) => {
                     let (name, span) = (super::context::slot(*s), super::context::slot_span(vars, *s));
-                    let ty = if holds_text(vars, *s) { &text_ty() } else { ty };
+                    let ty = shared_var(vars, *s).unwrap_or(ty);
                     encode.extend(
                         quote::quote_spanned!(span=> <#ty as __core::data::Data>::encode(#name, __b);),
                     );

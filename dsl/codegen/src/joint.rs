@@ -275,7 +275,7 @@ impl Cx<'_> {
                 quote!(__core::store::Pairs<#tail, #value>)
             }
             Kind::Multi => {
-                let rest = self.columns_ty(rel, &p.rest);
+                let rest = self.rest_ty(rel, p);
                 quote!(__core::store::Group<#rest>)
             }
             Kind::Ranges => {

@@ -18,17 +18,19 @@ mod durability;
 mod entry;
 mod expr;
 mod heads;
+mod indexes;
 mod joint;
 mod leaves;
 mod node;
 mod pipeline;
 mod probes;
 mod routing;
+mod shared;
 mod sole;
 mod state;
 mod steps;
 mod storage;
-mod texts;
+
 mod uses;
 
 use anabranch_lang::diag::Diagnostic;
@@ -77,9 +79,10 @@ fn expand_with(
     let mut nodes = quote!();
     let mut errors = Vec::new();
     for plan in plans {
-        let retyped = texts::retyped(protocol, plan);
-        let mut cx = Cx::new(protocol, retyped.as_ref().unwrap_or(plan));
-        (cx.probes, cx.has_texts) = (probes, retyped.is_some());
+        let families = shared::Family::shared_in(protocol, plan);
+        let plan = shared::retyped(protocol, plan, &families);
+        let mut cx = Cx::new(protocol, &plan);
+        (cx.probes, cx.families) = (probes, families);
         nodes.extend(cx.node());
         errors.extend(cx.errors.into_inner());
     }
@@ -122,7 +125,7 @@ fn expand_with(
             #leaves
             mod __nodes {
                 use super::*;
-                use super::__core::store::Text as __Text;
+                use super::__core::store::shared::{Shared as __Shared, Stored as __Stored};
                 #nodes
             }
         }

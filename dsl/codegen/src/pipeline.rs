@@ -3,8 +3,8 @@
 use super::access::field_ref;
 use super::context::{Cx, begin, slot, slot_span, sure_type};
 use super::heads::Mode;
+use super::shared::{holds_shared, shared_var};
 use super::storage::{AccessPath, Accumulator, Kind, Shape, event_field, field};
-use super::texts::{holds_text, text_ty};
 use anabranch_lang::plan::lower::is_event;
 use anabranch_lang::plan::{
     Access, Class, Col, Emit, Hole, IndexIx, Op, PExpr, Pipeline, RelIx, RolePlan, Source, Start, Tail,
@@ -32,8 +32,8 @@ impl Cx<'_> {
         self.weighted.set(false);
         self.start.set(None);
         self.direct.set(false);
-        let hoisted = self.hoisted.take();
-        quote!(#hoisted #out)
+        let (indexes, hoisted) = (self.build_read_indexes(), self.hoisted.take());
+        quote!(#indexes #hoisted #out)
     }
 
     /// Whether a pipeline inserts into tables while nothing borrows the node. This holds if its start rows can be moved
@@ -106,9 +106,9 @@ impl Cx<'_> {
                 // Bind variables first, because the comparisons may use them.
                 let (checks, binds): (Vec<_>, Vec<_>) =
                     cols.into_iter().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
-                let is_text = &|c| self.is_text(*rel, c);
-                let body = self.bind(&p.vars, &checks, &columns, is_text, body);
-                let body = self.bind(&p.vars, &binds, &columns, is_text, body);
+                let is_shared = &|c| self.is_shared(*rel, c);
+                let body = self.bind(&p.vars, &checks, &columns, is_shared, body);
+                let body = self.bind(&p.vars, &binds, &columns, is_shared, body);
                 self.rows(p, *rel, *source, &start, body)
             }
         }
@@ -125,7 +125,7 @@ impl Cx<'_> {
         let mut look = |rel: RelIx, values: &[(usize, usize)]| {
             let Shape::State { indexes, .. } = &self.store(rel).shape else { return };
             let Some(first) = indexes.first() else { return };
-            let is_alike = |v: &&(usize, usize)| self.is_text(rel, v.0) == self.is_text(*start, v.1);
+            let is_alike = |v: &&(usize, usize)| self.is_shared(rel, v.0) == self.is_shared(*start, v.1);
             let place =
                 |c: &usize| values.iter().find(|v| v.0 == *c).filter(is_alike).map(|v| field_ref(row, v.1));
             let Some(key) = first.prefix.iter().map(place).collect::<Option<Vec<_>>>() else { return };
@@ -324,13 +324,13 @@ impl Cx<'_> {
             // Patterns match by reference, so nothing is copied for them.
             Op::Let(col, PExpr::Var(s)) if !matches!(col, Col::Bind(_)) => {
                 let name = slot(*s);
-                self.bind(vars, &[(0, col)], &[quote!(#name)], &|_| holds_text(vars, *s), inner)
+                self.bind(vars, &[(0, col)], &[quote!(#name)], &|_| holds_shared(vars, *s), inner)
             }
             Op::Let(col, e) => {
-                let is_text = matches!(col, Col::Bind(s) if holds_text(vars, *s));
-                let value = if is_text { self.value_as(vars, e, &text_ty()) } else { self.value(vars, e) };
+                let shared = if let Col::Bind(s) = col { shared_var(vars, *s) } else { None };
+                let value = shared.map_or_else(|| self.value(vars, e), |ty| self.value_as(vars, e, ty));
                 let name = self.fresh("x");
-                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| is_text, inner);
+                let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| shared.is_some(), inner);
                 let ty = match col {
                     Col::Bind(s) => sure_type(vars, *s).map(|ty| quote!(: #ty)),
                     _ => None,

@@ -2,7 +2,7 @@
 
 use super::arith;
 use super::context::{Cx, begin, block, ident, slot};
-use super::texts::{holds_text, is_text, text_ty};
+use super::shared::{holds_shared, is_shared, shared_ty};
 use anabranch_lang::expr::idents;
 use anabranch_lang::ir::{RelId, Relation, Routing};
 use anabranch_lang::plan::{PExpr, Variable};
@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 /// The parts of a send: the statements before the call, the function to call, and its extra argument.
 type Call = (TokenStream, Ident, TokenStream);
 
-/// A reference to a column, and whether it is a `Text`.
+/// A reference to a column, and whether it is [shared](super::shared).
 type Column = (TokenStream, bool);
 
 /// The columns of `__row`, which has these types.
 pub fn row_columns(types: &[TokenStream]) -> Vec<Column> {
     let column = |(i, ty)| {
         let i = syn::Index::from(i);
-        (quote!((&__row.#i)), is_text(ty))
+        (quote!((&__row.#i)), is_shared(ty))
     };
     types.iter().enumerate().map(column).collect()
 }
@@ -32,7 +32,7 @@ pub fn sent_columns(vars: &[Variable], args: &[PExpr]) -> Vec<Column> {
         .map(|(i, arg)| match arg {
             PExpr::Var(s) => {
                 let name = slot(*s);
-                (quote!(#name), holds_text(vars, *s))
+                (quote!(#name), holds_shared(vars, *s))
             }
             _ => {
                 let name = format_ident!("__a{i}");
@@ -76,15 +76,15 @@ fn value(routing: &Routing, relation: &Relation, columns: &[Column], check: &Tok
     };
     let of = |name: &String| relation.columns.iter().position(|c| c.name == *name);
     if let (Some(column), false) = (e.var.as_ref().and_then(of), number) {
-        let ((column, is_text), ty) = (&columns[column], &relation.columns[column].ty.0);
-        let ty = if *is_text { &text_ty() } else { ty };
+        let ((column, is_shared), ty) = (&columns[column], &relation.columns[column].ty);
+        let ty = if *is_shared { shared_ty(ty) } else { ty.0.clone() };
         return quote!(u64::from(<#ty as __core::data::Data>::route(#column)));
     }
     let binds = relation.columns.iter().zip(columns).filter(|(c, _)| e.vars.contains(&c.name)).map(
-        |(c, (at, is_text))| {
+        |(c, (at, is_shared))| {
             let (name, ty) = (ident(&c.name), &c.ty.0);
-            match is_text {
-                true => quote!(let #name: #ty = __Text::to_owned_string(#at);),
+            match is_shared {
+                true => quote!(let #name: #ty = __Stored::to_user(#at);),
                 false => quote!(let #name: #ty = <#ty as ::core::clone::Clone>::clone(#at);),
             }
         },

@@ -57,7 +57,10 @@ impl Cx<'_> {
             _ => None,
         });
         let from = from.collect::<Option<Vec<_>>>()?;
-        if columns.iter().zip(&from).any(|(c, from)| self.is_text(*table, *c) != self.is_text(*event, *from))
+        if columns
+            .iter()
+            .zip(&from)
+            .any(|(c, from)| self.is_shared(*table, *c) != self.is_shared(*event, *from))
         {
             return None;
         }

@@ -1,5 +1,6 @@
 //! Generates the code that inserts and deletes rows of state, and that releases the accumulated changes of views.
 
+use super::access::field_ref;
 use super::context::Cx;
 use super::heads::Mode;
 use super::storage::{Accumulator, Kind, Physical, Shape, field, tuple};
@@ -16,24 +17,25 @@ impl Cx<'_> {
             quote!(::core::clone::Clone::clone(&#row.#c))
         }))
     }
+    /// Clones of the columns that an index stores under a row's key, as a tuple.
+    fn rest(&self, row: &Ident, p: &Physical) -> TokenStream {
+        p.rest_of(|c| field_ref(row, c))
+    }
     fn put_into(&self, p: &Physical, row: &Ident) -> TokenStream {
-        let (storage, key) = (p.write(), self.part(row, &p.prefix));
-        match p.kind {
-            Kind::Set => quote!(#storage.insert(#key, ())),
-            _ => {
-                let rest = self.part(row, &p.rest);
-                quote!(#storage.insert(#key, #rest))
-            }
+        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.rest(row, p));
+        match p.is_lazy {
+            true => quote!(if let Some(__index) = #storage.gained() { __index.insert(#key, #rest); }),
+            false => quote!(#storage.insert(#key, #rest)),
         }
     }
     fn take_from(&self, p: &Physical, row: &Ident) -> TokenStream {
-        let (storage, key) = (p.write(), self.part(row, &p.prefix));
+        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.rest(row, p));
         match p.kind {
-            Kind::Set | Kind::Map | Kind::One => quote!(#storage.remove(&#key)),
-            Kind::Multi | Kind::Ranges => {
-                let rest = self.part(row, &p.rest);
-                quote!(#storage.remove(&#key, &#rest))
+            _ if p.is_lazy => {
+                quote!(if let Some(__index) = #storage.lost() { __index.remove(&#key, &#rest); })
             }
+            Kind::Set | Kind::Map | Kind::One => quote!(#storage.remove(&#key)),
+            Kind::Multi | Kind::Ranges => quote!(#storage.remove(&#key, &#rest)),
         }
     }
     /// Generates a full scan. `inner` receives an expression for a copy of the current row.
@@ -165,7 +167,7 @@ impl Cx<'_> {
     fn first_put(&self, rel: RelIx, row: &Ident) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!(true) };
         let Some(p) = indexes.first() else { return quote!(true) };
-        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.part(row, &p.rest));
+        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.rest(row, p));
         match (p.kind, self.sizes_of(rel)) {
             (Kind::Set | Kind::Map, _) if !p.handles.is_empty() => {
                 let rest = self.first_rest(p, row);
@@ -187,7 +189,7 @@ impl Cx<'_> {
     fn first_take(&self, rel: RelIx, row: &Ident) -> TokenStream {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!(true) };
         let Some(p) = indexes.first() else { return quote!(true) };
-        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.part(row, &p.rest));
+        let (storage, key, rest) = (p.write(), self.part(row, &p.prefix), self.rest(row, p));
         match (p.kind, self.sizes_of(rel)) {
             (Kind::Set | Kind::Map, _) if !p.handles.is_empty() => {
                 let handles = self.drop_handles(rel, p, &quote!(__s));
@@ -557,8 +559,8 @@ impl Cx<'_> {
             }))
         };
         let clone = |i: usize| {
-            let i = syn::Index::from(i);
-            quote!(::core::clone::Clone::clone(&__s.#i))
+            let column = first.in_rest(&format_ident!("__s"), first.rest[i]);
+            quote!(::core::clone::Clone::clone(#column))
         };
         Some(match first.kind {
             Kind::Set | Kind::Map | Kind::One => {
@@ -624,7 +626,7 @@ impl Cx<'_> {
                 quote!(#storage.get(&#key).is_some_and(|__s| { let _ = __s; true #(&& #same)* }))
             }
             Kind::Multi | Kind::Ranges => {
-                let rest = self.part(row, &first.rest);
+                let rest = self.rest(row, first);
                 quote!(#storage.contains(&#key, &#rest))
             }
         }
@@ -706,8 +708,13 @@ impl Cx<'_> {
                         // A group whose sum overflows has no row.
                         let place = self.rule_text(Some(spec.rule));
                         let lost = quote!({ __lost.add(#place); return None; });
-                        let results =
-                            spec.functions.iter().enumerate().map(|(j, f)| self.result_of(f, j, &lost));
+                        let results = spec.functions.iter().enumerate().map(|(j, f)| {
+                            let result = self.result_of(f, j, &lost);
+                            match self.shared_list(rel, j) {
+                                Some(ty) => quote!(<#ty as __Stored>::from_user(#result)),
+                                None => result,
+                            }
+                        });
                         let value = tuple(results);
                         let row_ty = self.row_ty(rel);
                         let (lose, gain) = match acc {
@@ -771,7 +778,7 @@ impl Cx<'_> {
             }
         });
         let unused = (0..len + spec.functions.len()).map(|i| format_ident!("__v{i}"));
-        let row = self.row(&self.head_vars(spec), rel, &spec.head);
+        let row = self.row(&self.head_vars(rel), rel, &spec.head);
         quote!({ #(#binds)* #(let _ = #unused;)* #row })
     }
 

@@ -29,6 +29,10 @@ pub struct Physical {
     pub handles: Vec<Attached>,
     /// The index's position in a shared map. Only the first index can have one.
     pub place: Option<Place>,
+    /// The columns that a `Multi` does not hash if they are in `rest`.
+    pub unhashed: Vec<usize>,
+    /// Whether the `Multi` is in a `LazyIndex`.
+    pub is_lazy: bool,
 }
 
 /// The position of an index in a map that tables share.
@@ -336,7 +340,7 @@ pub fn attach(plan: &RolePlan, stored: &mut [Stored]) {
         let Shape::State { indexes, .. } = &mut table.shape else { continue };
         let Some(first) = indexes.first_mut() else { continue };
         let whole = first.prefix.iter().all(|c| columns.contains(c));
-        if table.self_probed || !matches!(first.kind, Kind::Set | Kind::Map) || !whole {
+        if !matches!(first.kind, Kind::Set | Kind::Map) || !whole {
             continue;
         }
         first.handles.push(Attached { timer: RelIx(i as u32), view, columns });
@@ -555,7 +559,16 @@ fn physical(
             _ => Kind::Multi,
         });
         let field = format_ident!("__t{}_{}", ix.0, out.len());
-        out.push(Physical { kind, prefix: columns.to_vec(), rest, field, handles: vec![], place: None });
+        out.push(Physical {
+            kind,
+            prefix: columns.to_vec(),
+            rest,
+            field,
+            handles: vec![],
+            place: None,
+            unhashed: vec![],
+            is_lazy: false,
+        });
     };
     // The first index decides membership.
     let last = relation.columns.last();

@@ -2,10 +2,10 @@
 
 use crate::context::{Cx, blamed, name_of};
 use crate::heads::Mode;
+use crate::shared::user_ty;
 use crate::storage::{
     Accumulator, Kind, Physical, Shape, chain_field, event_field, field, inbox_field, tuple,
 };
-use crate::texts::user_ty;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, Emit, InputKind, RelIx};
 use proc_macro2::{Ident, TokenStream};
@@ -28,7 +28,7 @@ impl Cx<'_> {
                 quote!(__core::store::Ranges<#prefix, #last>)
             }
             kind => {
-                let rest = self.columns_ty(rel, &p.rest);
+                let rest = self.rest_ty(rel, p);
                 let numbered =
                     matches!(p.prefix[..], [c] if self.ty(&self.rel(rel).columns[c]).to_string() == "u64");
                 match kind {
@@ -38,6 +38,7 @@ impl Cx<'_> {
                         quote!(__core::store::Ring<#rest>)
                     }
                     Kind::Map => quote!(__core::store::Map<#prefix, #rest>),
+                    _ if p.is_lazy => quote!(__core::store::LazyIndex<#prefix, #rest>),
                     _ => quote!(__core::store::Multi<#prefix, #rest>),
                 }
             }
@@ -113,9 +114,7 @@ impl Cx<'_> {
                     }
                     match accumulator {
                         Accumulator::None | Accumulator::Direct => {}
-                        Accumulator::Counted => {
-                            out.push((field("c", rel), quote!(__core::store::Counted<#row>)))
-                        }
+                        Accumulator::Counted => out.push((field("c", rel), self.counted_ty(rel))),
                         Accumulator::Pending => {
                             out.push((field("c", rel), quote!(__core::store::Pending<#row>)))
                         }
@@ -130,13 +129,13 @@ impl Cx<'_> {
                         Accumulator::Groups | Accumulator::GroupsCounted => {
                             let (group, accumulators) = self.aggregate_types(rel);
                             let spec = self.aggregate(rel);
-                            let results = tuple(spec.functions.iter().map(|f| self.result_ty(f)));
+                            let results = tuple((0..spec.functions.len()).map(|j| self.result_ty(rel, j)));
                             out.push((
                                 field("g", rel),
                                 quote!(__core::store::Aggregated<#group, #accumulators, #results>),
                             ));
                             if *accumulator == Accumulator::GroupsCounted {
-                                out.push((field("c", rel), quote!(__core::store::Counted<#row>)));
+                                out.push((field("c", rel), self.counted_ty(rel)));
                             }
                         }
                     }
@@ -273,10 +272,9 @@ impl Cx<'_> {
                 let types = tuple(relation.columns.iter().map(|c| user_ty(self.ty(c))));
                 let columns = tuple((0..relation.columns.len()).map(|c| {
                     let field = syn::Index::from(c);
-                    if self.is_text(rel, c) {
-                        quote!(__Text::new(__first.#field))
-                    } else {
-                        quote!(__first.#field)
+                    match self.shared_column(rel, c) {
+                        Some(ty) => quote!(<#ty as __Stored>::from_user(__first.#field)),
+                        None => quote!(__first.#field),
                     }
                 }));
                 quote!({ let __first: #types = #row; #columns })

@@ -260,13 +260,29 @@ impl Cx<'_> {
                     &known,
                 );
                 let values = tuple(rows.columns.iter().map(|c| quote!(::core::clone::Clone::clone(#c))));
-                let keep = if scheduled {
-                    quote!(let __row: #row_ty = #values; if !__again.contains(&__row) { self.#gone.push(__row); })
-                } else {
-                    quote!(self.#gone.push(#values);)
-                };
-                let again = if scheduled { self.scheduled_rows(rel) } else { quote!() };
-                let looped = rows.open(rows.filtered(&known, keep));
+                let indexes = self.build_read_indexes();
+                if !scheduled {
+                    // Each group is deleted at once, so a repeated request finds it empty.
+                    let looped = rows.open(rows.filtered(&known, quote!(__rows.push(#values);)));
+                    remove.extend(unless_empty(
+                        &list,
+                        quote! {
+                            #indexes
+                            let mut __keys = ::core::mem::take(&mut self.#list);
+                            let mut __rows = ::core::mem::take(&mut self.#gone);
+                            for __key in __keys.drain(..) {
+                                #looped
+                                for __row in __rows.drain(..) {
+                                    if self.#del(&__row) { self.__deferred = true; }
+                                }
+                            }
+                            (self.#list, self.#gone) = (__keys, __rows);
+                        },
+                    ));
+                    continue;
+                }
+                let keep = quote!(let __row: #row_ty = #values; if !__again.contains(&__row) { self.#gone.push(__row); });
+                let (again, looped) = (self.scheduled_rows(rel), rows.open(rows.filtered(&known, keep)));
                 // Every row of a group may have requested the group's deletion. Deduplicate, to scan it once.
                 let one_row =
                     (0..relation.key.unwrap_or(relation.columns.len())).all(|c| columns.contains(&c));
@@ -275,6 +291,7 @@ impl Cx<'_> {
                 collect.extend(unless_empty(
                     &list,
                     quote! {
+                        #indexes
                         #distinct
                         #again
                         for __key in self.#list.iter() { let _ = __key; #looped }

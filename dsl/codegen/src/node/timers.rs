@@ -76,7 +76,7 @@ impl Cx<'_> {
         })
     }
 
-    /// Generates `__end`, which updates the timers at the end of a tick.
+    /// Generates `__end`, which updates the timers and the lazy indexes at the end of a tick.
     pub(super) fn timers_end(&self) -> TokenStream {
         let timers = self.timer_rels().into_iter().map(|(rel, _, timer, _)| {
             let queue = field("timer", rel);
@@ -89,10 +89,13 @@ impl Cx<'_> {
             };
             quote!(self.#queue.rest(#most);)
         });
+        let (builders, reviews) = self.lazy_indexes();
         quote! {
+            #builders
             #[inline]
             fn __end(&mut self) {
                 #(#timers)*
+                #reviews
             }
         }
     }

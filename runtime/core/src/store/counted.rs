@@ -4,7 +4,8 @@
 //! settles its views in order. In between, readers see the view as it was last settled.
 
 use super::map::Map;
-use std::hash::Hash;
+use super::row::{Columns, Row, hash_row};
+use std::hash::{Hash, Hasher};
 
 #[derive(Clone, Copy, Debug)]
 struct Count {
@@ -13,10 +14,26 @@ struct Count {
     dirty: bool,
 }
 
-/// A view's rows with the number of their derivations.
-#[derive(Debug)]
-pub struct Counted<R> {
-    rows: Map<R, Count>,
+/// A row whose hash covers its scalar columns and the columns `KEY`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Keyed<R, const KEY: Columns>(R);
+
+impl<R: Row, const KEY: Columns> Hash for Keyed<R, KEY> {
+    #[inline(always)]
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.hash_columns(KEY, state);
+    }
+}
+
+#[inline(always)]
+fn has_row<R: Eq, const KEY: Columns>(row: &R) -> impl Fn(&(Keyed<R, KEY>, Count)) -> bool {
+    move |(keyed, _)| keyed.0 == *row
+}
+
+/// A view's rows with the number of their derivations. The columns `KEY` determine a row.
+#[derive(Clone, Debug)]
+pub struct Counted<R, const KEY: Columns = { Columns::MAX }> {
+    rows: Map<Keyed<R, KEY>, Count>,
     /// Visible rows that lost their last derivation, and invisible ones that got a first. (Visibility only
     /// changes in between.)
     lost: Vec<R>,
@@ -24,19 +41,17 @@ pub struct Counted<R> {
     visible: usize,
 }
 
-super::clone_container!(Counted<R> { [lost, gained], rows, visible });
-
-impl<R> Default for Counted<R> {
+impl<R, const KEY: Columns> Default for Counted<R, KEY> {
     fn default() -> Self {
         Counted { rows: Map::default(), lost: Vec::new(), gained: Vec::new(), visible: 0 }
     }
 }
 
-impl<R: Hash + Eq + Clone> Counted<R> {
+impl<R: Row + Clone, const KEY: Columns> Counted<R, KEY> {
     /// Adds derivations of a row, or retracts them.
     #[inline]
     pub fn add(&mut self, row: R, derivations: i64) {
-        let count = self.rows.get_or_insert_with(row.clone(), || Count {
+        let count = self.rows.get_or_insert_with(Keyed(row.clone()), || Count {
             derivations: 0,
             visible: false,
             dirty: false,
@@ -49,7 +64,14 @@ impl<R: Hash + Eq + Clone> Counted<R> {
             } else {
                 self.gained.push(row);
             }
+        // The many values that a key may pass through in one tick would all have one hash.
+        } else if KEY != Columns::MAX && count.derivations == 0 && !count.visible {
+            self.rows.remove(&Keyed(row));
         }
+    }
+    #[inline]
+    fn get(&self, row: &R) -> Option<&Count> {
+        if self.rows.is_empty() { None } else { self.rows.find(hash_row(row, KEY), has_row(row)) }
     }
     /// Whether anything may have to be settled.
     #[inline]
@@ -77,21 +99,22 @@ impl<R: Hash + Eq + Clone> Counted<R> {
     /// Whether a visible row has no derivation any more: settling it would make it disappear.
     #[inline]
     pub fn is_lost(&self, row: &R) -> bool {
-        self.rows.get(row).is_some_and(|count| count.visible && count.derivations == 0)
+        self.get(row).is_some_and(|count| count.visible && count.derivations == 0)
     }
     /// Marks a row from [`Counted::take`] as clean without settling it, so it keeps its visibility.
     #[inline]
     pub fn keep(&mut self, row: &R) {
-        if let Some(count) = self.rows.get_mut(row) {
+        self.rows.update_found(hash_row(row, KEY), has_row(row), |count| {
             count.dirty = false;
-        }
+            true
+        });
     }
     /// Settles one row: `Some(true)` if it appears now, `Some(false)` if it disappears.
     #[inline]
     pub fn settle(&mut self, row: &R) -> Option<bool> {
         let mut change = None;
         let visible = &mut self.visible;
-        self.rows.update_or_remove(row, |count| {
+        self.rows.update_found(hash_row(row, KEY), has_row(row), |count| {
             assert!(count.derivations >= 0, "a view's row was retracted more often than derived");
             count.dirty = false;
             let holds = count.derivations > 0;
@@ -111,11 +134,11 @@ impl<R: Hash + Eq + Clone> Counted<R> {
     /// Whether a row is in the view as it was settled last.
     #[inline]
     pub fn contains(&self, row: &R) -> bool {
-        self.rows.get(row).is_some_and(|count| count.visible)
+        self.get(row).is_some_and(|count| count.visible)
     }
     /// The rows of the view as last settled, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = &R> {
-        self.rows.iter().filter(|(_, count)| count.visible).map(|(row, _)| row)
+        self.rows.iter().filter(|(_, count)| count.visible).map(|(row, _)| &row.0)
     }
     /// The number of rows of the view as it was settled last.
     #[inline]

@@ -2,6 +2,7 @@
 
 use super::map::hash_of;
 use super::positions::{FEW, Positions};
+use super::row::{Row, hash_row};
 use hashbrown::HashTable;
 use std::hash::{Hash, Hasher};
 
@@ -22,7 +23,7 @@ pub struct EventSet<R> {
 
 super::clone_container!(EventSet<R> { [rows], index, only, ascending });
 
-/// Captures the leading integers that a row feeds to its hash. For an id, they exclude the route.
+/// Captures the leading integers of a row's scalar columns. For an id, they exclude the route.
 #[derive(Default)]
 struct Lead {
     words: [u64; 3],
@@ -53,10 +54,10 @@ impl Hasher for Lead {
 /// Whether `first` precedes `second` in a total order in which ids ascend as they are generated. The `Ord` of `Id`
 /// compares the route first, which is scattered.
 #[inline(always)]
-fn ascend<R: Hash + Ord>(first: &R, second: &R) -> bool {
+fn ascend<R: Row + Ord>(first: &R, second: &R) -> bool {
     let lead = |row: &R| {
         let mut lead = Lead::default();
-        row.hash(&mut lead);
+        row.hash_columns(0, &mut lead);
         let [a, b, c] = lead.words;
         (a, b, c)
     };
@@ -69,7 +70,7 @@ impl<R> Default for EventSet<R> {
     }
 }
 
-impl<R: Hash + Ord> EventSet<R> {
+impl<R: Row + Ord> EventSet<R> {
     /// An empty set with capacity for `rows` rows.
     pub fn with_capacity(rows: usize) -> Self {
         EventSet { rows: Vec::with_capacity(rows), ..Self::default() }
@@ -95,9 +96,9 @@ impl<R: Hash + Ord> EventSet<R> {
             return true;
         }
         let rows = &self.rows;
-        let hash_at = |at: &u32| hash_of(&rows[*at as usize]);
-        self.index.catch_up(rows.len(), &hash_at);
-        if self.index.find_or_add(hash_of(&row), |&at| rows[at as usize] == row, &hash_at).is_some() {
+        let hash_at = |at: u32, columns| hash_row(&rows[at as usize], columns);
+        let hash = hash_row(&row, self.index.catch_up(rows.len(), &hash_at));
+        if self.index.find_or_add(hash, |&at| rows[at as usize] == row, &hash_at).is_some() {
             return false;
         }
         self.rows.push(row);
@@ -117,8 +118,9 @@ impl<R: Hash + Ord> EventSet<R> {
         if self.rows.len() <= FEW {
             return self.rows.contains(row);
         }
-        self.index.catch_up(self.rows.len(), &|&at| hash_of(&self.rows[at as usize]));
-        self.index.find(hash_of(row), |&at| self.rows[at as usize] == *row).is_some()
+        let columns =
+            self.index.catch_up(self.rows.len(), &|at, columns| hash_row(&self.rows[at as usize], columns));
+        self.index.find(hash_row(row, columns), |&at| self.rows[at as usize] == *row).is_some()
     }
     /// Adds an event from `rule`, which produces no duplicates. Returns false if the event was already present.
     #[inline]
@@ -160,7 +162,7 @@ impl<R: Hash + Ord> EventSet<R> {
     }
 }
 
-impl<R: Hash + Ord> FromIterator<R> for EventSet<R> {
+impl<R: Row + Ord> FromIterator<R> for EventSet<R> {
     fn from_iter<I: IntoIterator<Item = R>>(rows: I) -> Self {
         let mut set = EventSet::default();
         rows.into_iter().for_each(|row| _ = set.insert(row));
@@ -240,6 +242,39 @@ mod tests {
         let mut set: EventSet<_> = (0..100).map(row).collect();
         assert_eq!((set.len(), set.index.len()), (100, 0));
         assert!((0..100).all(|serial| !set.insert(row(serial))));
+    }
+
+    /// Counts how often it is hashed and compared.
+    #[derive(Clone, Debug, Eq, PartialOrd, Ord)]
+    struct Payload(Box<u64>);
+
+    thread_local!(static HASHED_AND_COMPARED: std::cell::Cell<(u64, u64)> = const { std::cell::Cell::new((0, 0)) });
+
+    impl Hash for Payload {
+        fn hash<H: Hasher>(&self, state: &mut H) {
+            HASHED_AND_COMPARED.with(|counts| counts.update(|(hashed, compared)| (hashed + 1, compared)));
+            self.0.hash(state);
+        }
+    }
+
+    impl PartialEq for Payload {
+        fn eq(&self, other: &Payload) -> bool {
+            HASHED_AND_COMPARED.with(|counts| counts.update(|(hashed, compared)| (hashed, compared + 1)));
+            self.0 == other.0
+        }
+    }
+
+    #[test]
+    fn a_payload_is_hashed_only_if_other_columns_do_not_determine_it() {
+        let scattered = || (0..2000).map(|n| n * 7919 % 1000);
+        let by_number: EventSet<_> = scattered().map(|n| (n, Payload(n.into()))).collect();
+        let by_name: EventSet<_> = scattered().map(|n| (n.to_string(), Payload(n.into()))).collect();
+        assert_eq!((by_number.len(), by_name.len(), HASHED_AND_COMPARED.take().0), (1000, 1000, 0));
+
+        let by_payload: EventSet<_> = scattered().map(|n| (7, Payload(n.into()))).collect();
+        let (hashed, compared) = HASHED_AND_COMPARED.take();
+        assert_eq!(by_payload.len(), 1000);
+        assert!(hashed > 0 && compared < 2000, "{hashed} hashed, {compared} compared");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::multi::SmallSet;
 use super::range::{Integer, RangeSet};
 use crate::data::{Data, StableHasher};
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::hash::Hash;
 
 /// Within this distance of its ends, the run of a [`Bag`] is shifted to insert or remove a value.
@@ -141,6 +141,33 @@ impl<T: Ord + Clone> Bag<T> {
     /// All values in order, including duplicates.
     pub fn collect(&self) -> Vec<T> {
         self.iter().flat_map(|(x, n)| (0..n).map(|_| x.clone())).collect()
+    }
+}
+
+/// `collect(x)` in an event: values are only added, and then taken once.
+#[derive(Clone, Debug)]
+pub struct Gathered<T>(Vec<T>);
+
+impl<T> Default for Gathered<T> {
+    fn default() -> Self {
+        Gathered(Vec::new())
+    }
+}
+
+impl<T: Ord> Gathered<T> {
+    /// Adds `x` once.
+    #[inline]
+    pub fn add(&mut self, x: T, times: i64) {
+        debug_assert_eq!(times, 1, "an event has no retractions");
+        self.0.push(x);
+    }
+    /// Takes all values in order, including duplicates.
+    pub fn collect(&mut self) -> Vec<T> {
+        if !self.0.is_sorted() {
+            // A heap sort is much less code for each type than the standard sorts.
+            return BinaryHeap::from(std::mem::take(&mut self.0)).into_sorted_vec();
+        }
+        std::mem::take(&mut self.0)
     }
 }
 

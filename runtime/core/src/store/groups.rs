@@ -1,8 +1,7 @@
 //! The groups of an aggregated event. They are filled within a tick, read once, and cleared.
 
-use super::map::hash_of;
 use super::positions::Positions;
-use std::hash::Hash;
+use super::row::{Row, hash_row};
 
 /// Accumulators by group, in order of first contribution.
 #[derive(Debug)]
@@ -19,7 +18,7 @@ impl<G, A> Default for EventGroups<G, A> {
     }
 }
 
-impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
+impl<G: Row, A: Default> EventGroups<G, A> {
     /// The accumulator of a group.
     #[inline]
     pub fn group(&mut self, group: G) -> &mut A {
@@ -28,8 +27,9 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
         if let Some(last) = groups.len().checked_sub(1).filter(|&last| groups[last].0 == group) {
             return &mut self.groups[last].1;
         }
-        let hash_at = |at: &u32| hash_of(&groups[*at as usize].0);
-        match self.index.find_or_add(hash_of(&group), |&at| groups[at as usize].0 == group, &hash_at) {
+        let hash_at = |at: u32, columns| hash_row(&groups[at as usize].0, columns);
+        let hash = hash_row(&group, self.index.catch_up(groups.len(), &hash_at));
+        match self.index.find_or_add(hash, |&at| groups[at as usize].0 == group, &hash_at) {
             Some(at) => &mut self.groups[at].1,
             None => &mut self.groups.push_mut((group, A::default())).1,
         }
@@ -37,13 +37,19 @@ impl<G: Hash + Eq, A: Default> EventGroups<G, A> {
     /// The accumulator of a group, if the group exists.
     pub fn get(&self, group: &G) -> Option<&A> {
         let groups = &self.groups;
-        let at = self.index.find(hash_of(group), |&at| groups[at as usize].0 == *group)?;
+        let at =
+            self.index.find(hash_row(group, self.index.columns()), |&at| groups[at as usize].0 == *group)?;
         Some(&groups[at].1)
     }
     /// All groups.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = &(G, A)> {
         self.groups.iter()
+    }
+    /// All groups, mutably.
+    #[inline]
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut (G, A)> {
+        self.groups.iter_mut()
     }
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {

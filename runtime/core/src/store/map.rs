@@ -62,7 +62,12 @@ impl Words for Near {
 /// The hash of a key in a map, and of a row in the lists of a tick.
 #[inline]
 pub fn hash_of<Q: Hash + ?Sized>(key: &Q) -> u64 {
-    hash_by::<Near>(key)
+    // With one caller, the `Hash` of a wide tuple is inlined, and the hasher stays in registers.
+    #[inline(never)]
+    fn wide<Q: Hash + ?Sized>(key: &Q) -> u64 {
+        hash_by::<Near>(key)
+    }
+    if size_of_val(key) > 24 { wide(key) } else { hash_by::<Near>(key) }
 }
 
 /// The hash that indexes the directory. It ignores the lowest bits and the tag, so consecutive keys share a segment.
@@ -193,11 +198,12 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// The value under a key.
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
-        if self.is_empty() {
-            return None;
-        }
-        let hash = hash_of(key);
-        Some(&self.segments[self.directory.place(hash)].find(hash, has_key(key))?.1)
+        if self.is_empty() { None } else { self.find(hash_of(key), has_key(key)) }
+    }
+    /// Like [`Map::get`], for a key with this hash that `is` recognises.
+    #[inline(always)]
+    pub(super) fn find(&self, hash: u64, is: impl Fn(&(K, V)) -> bool) -> Option<&V> {
+        Some(&self.segments[self.directory.place(hash)].find(hash, is)?.1)
     }
     /// Whether the key is present.
     #[inline]
@@ -285,9 +291,18 @@ impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// present.
     #[inline]
     pub fn update_or_remove(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) -> bool {
-        let hash = hash_of(key);
+        self.update_found(hash_of(key), has_key(key), change)
+    }
+    /// Like [`Map::update_or_remove`], for a key with this hash that `is` recognises.
+    #[inline(always)]
+    pub(super) fn update_found(
+        &mut self,
+        hash: u64,
+        is: impl Fn(&(K, V)) -> bool,
+        change: impl FnOnce(&mut V) -> bool,
+    ) -> bool {
         let rows = &mut self.segments[self.directory.place(hash)];
-        let Ok(mut found) = rows.find_entry(hash, has_key(key)) else { return false };
+        let Ok(mut found) = rows.find_entry(hash, is) else { return false };
         if !change(&mut found.get_mut().1) {
             self.len -= 1;
             Self::take(found, &self.directory);

@@ -21,6 +21,7 @@ pub mod fold;
 pub mod groups;
 #[doc(hidden)]
 pub mod joint;
+mod lazy;
 pub mod machine;
 pub mod map;
 #[doc(hidden)]
@@ -38,7 +39,9 @@ mod positions;
 pub mod range;
 #[doc(hidden)]
 pub mod ring;
-mod text;
+mod row;
+#[doc(hidden)]
+pub mod shared;
 #[doc(hidden)]
 pub mod timer;
 mod words;
@@ -55,6 +58,8 @@ pub use event::{EventIndex, EventSet};
 pub use groups::EventGroups;
 #[doc(hidden)]
 pub use joint::Joint;
+#[doc(hidden)]
+pub use lazy::LazyIndex;
 pub use map::{Map, Table};
 #[doc(hidden)]
 pub use multi::{Group, Multi};
@@ -71,7 +76,7 @@ pub use range::{RangeSet, Ranges};
 #[doc(hidden)]
 pub use ring::Ring;
 #[doc(hidden)]
-pub use text::Text;
+pub use row::{Row, Unhashed};
 pub use words::seed_hashes;
 
 /// A few rows, without an allocation up to two.

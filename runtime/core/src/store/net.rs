@@ -3,6 +3,7 @@
 use super::event::EventIndex;
 use super::map::hash_of;
 use super::positions::{FEW, Positions};
+use super::row::{Row, hash_row};
 use std::hash::Hash;
 
 /// Rows that appeared and rows that disappeared, each at most once, none on both sides.
@@ -31,14 +32,15 @@ impl<R> Default for Net<R> {
     }
 }
 
-impl<R: Hash + Eq + Clone> Net<R> {
+impl<R: Row + Clone> Net<R> {
     #[inline]
     fn find(&mut self, row: &R) -> Option<usize> {
         if self.rows.len() <= FEW {
             return self.rows.iter().position(|r| r.0 == *row);
         }
-        self.index.catch_up(self.rows.len(), &|&at| hash_of(&self.rows[at as usize].0));
-        self.index.find(hash_of(row), |&at| self.rows[at as usize].0 == *row)
+        let hash_at = |at: u32, columns| hash_row(&self.rows[at as usize].0, columns);
+        let hash = hash_row(row, self.index.catch_up(self.rows.len(), &hash_at));
+        self.index.find(hash, |&at| self.rows[at as usize].0 == *row)
     }
     /// Notes that a row appeared.
     #[inline]

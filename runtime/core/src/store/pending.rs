@@ -1,27 +1,27 @@
 //! Accumulates the pending changes of a view whose rows never have more than one derivation.
 
-use super::map::hash_of;
-use super::positions::{FEW, HashAt};
-use hashbrown::HashTable;
+use super::positions::{FEW, HashAt, Positions};
+use super::row::{Row, hash_row};
 use smallvec::{SmallVec, smallvec};
-use std::hash::Hash;
 
 /// Added and retracted derivations. The net change of each row is +1, −1 or 0.
 #[derive(Debug)]
 pub struct Pending<R> {
     plus: Vec<R>,
     minus: Vec<R>,
+    /// Finds the rows that cancel.
+    index: Positions,
 }
 
-super::clone_container!(Pending<R> { [plus, minus] });
+super::clone_container!(Pending<R> { [plus, minus], index });
 
 impl<R> Default for Pending<R> {
     fn default() -> Self {
-        Pending { plus: Vec::new(), minus: Vec::new() }
+        Pending { plus: Vec::new(), minus: Vec::new(), index: Positions::default() }
     }
 }
 
-impl<R: Hash + Eq + Clone> Pending<R> {
+impl<R: Row + Clone> Pending<R> {
     /// Adds a derivation, or retracts one.
     #[inline]
     pub fn add(&mut self, row: R, derivations: i64) {
@@ -54,7 +54,8 @@ impl<R: Hash + Eq + Clone> Pending<R> {
             at if at < plus => &self.plus[at],
             at => &self.minus[at - plus],
         };
-        let mut kept = kept(plus, all, &|&at| hash_of(row(at)), &|a, b| row(a) == row(b)).into_iter();
+        let hash_at = |at, columns| hash_row(row(at), columns);
+        let mut kept = kept(&mut self.index, plus, all, &hash_at, &|a, b| row(a) == row(b)).into_iter();
         let mut keep = |rows: &mut Vec<R>| rows.retain(|_| kept.next() == Some(true));
         keep(&mut self.plus);
         keep(&mut self.minus);
@@ -82,17 +83,26 @@ impl<R: Hash + Eq + Clone> Pending<R> {
 /// Among equal rows that do not cancel, it keeps the first with the prevailing sign, which preserves the derivation
 /// order.
 fn kept(
+    index: &mut Positions,
     plus: usize,
     all: usize,
     hash_at: HashAt<'_>,
     equal: &dyn Fn(u32, u32) -> bool,
 ) -> SmallVec<[bool; FEW]> {
-    let mut seen = HashTable::with_capacity(if all > FEW { all } else { 0 });
-    let first = |at: u32| match all > FEW {
-        true => *seen.entry(hash_at(&at), |&other| equal(other, at), hash_at).or_insert(at).get(),
-        false => (0..at).find(|&other| equal(other, at)).unwrap_or(at),
+    let mut distinct: Vec<u32> = Vec::new();
+    let first = |at: u32| {
+        if all <= FEW {
+            return (0..at).find(|&other| equal(other, at)).unwrap_or(at);
+        }
+        let hash_of_distinct = |n: u32, columns| hash_at(distinct[n as usize], columns);
+        let hash = hash_at(at, index.catch_up(distinct.len(), &hash_of_distinct));
+        match index.find_or_add(hash, |&n| equal(distinct[n as usize], at), &hash_of_distinct) {
+            Some(n) => distinct[n],
+            None => *distinct.push_mut(at),
+        }
     };
     let firsts: SmallVec<[u32; FEW]> = (0..all as u32).map(first).collect();
+    index.clear();
     let changes =
         || firsts.iter().enumerate().map(|(at, &first)| (first as usize, if at < plus { 1 } else { -1 }));
     let mut sums: SmallVec<[i32; FEW]> = smallvec![0; all];

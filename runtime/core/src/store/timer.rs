@@ -244,7 +244,7 @@ impl<R: Hash + Eq + Clone> Queue<R> {
             self.left.iter().copied().find(|&number| is(number))?
         } else {
             let left = &self.left;
-            let hash_at = |at: &u32| slots[left[*at as usize] as usize].row.as_ref().map_or(0, hash_of);
+            let hash_at = |at: u32, _| slots[left[at as usize] as usize].row.as_ref().map_or(0, hash_of);
             self.left_index.catch_up(left.len(), &hash_at);
             left[self.left_index.find(hash_of(row), |&at| is(left[at as usize]))?]
         };

@@ -1,8 +1,6 @@
-//! How a node stores the columns that are declared `String`.
-//!
-//! A row is cloned several times as it is joined, indexed and sent. A [`Text`] clones without allocation. It has the
-//! encoding, the order, the stable hash and the schema of `String`, so nothing outside the node can tell them apart.
+//! The stored form of a `String`.
 
+use super::Stored;
 use crate::data::{Bytes, Data, Schema, StableHasher};
 use crate::value::Value;
 use crate::wire::{Reader, WireError};
@@ -31,20 +29,28 @@ enum Repr {
     Shared(Arc<String>),
 }
 
-impl Text {
-    /// Copies a string.
-    #[inline]
-    #[allow(clippy::ptr_arg, reason = "the columns of users' rules have exactly this type")]
-    pub fn copy_of(text: &String) -> Text {
-        Text::of_str(text)
-    }
+impl Stored for Text {
+    type User = String;
 
-    /// Converts a string, and keeps its memory if it is long.
     #[inline]
-    pub fn new(text: String) -> Text {
+    fn from_user(text: String) -> Text {
         if text.len() <= INLINE { Text::of_str(&text) } else { Text(Repr::Shared(Arc::new(text))) }
     }
+    #[inline]
+    fn copy_of(text: &String) -> Text {
+        Text::of_str(text)
+    }
+    fn view(&self) -> Cow<'_, String> {
+        match &self.0 {
+            Repr::Shared(text) => Cow::Borrowed(text),
+            Repr::Inline(..) => {
+                Cow::Owned(String::from_utf8(self.with_bytes(<[u8]>::to_vec)).expect("it is UTF-8"))
+            }
+        }
+    }
+}
 
+impl Text {
     fn of_str(text: &str) -> Text {
         if text.len() > INLINE {
             return Text(Repr::Shared(Arc::new(text.to_owned())));
@@ -57,26 +63,6 @@ impl Text {
     fn inline(buffer: &[u8; INLINE + 1]) -> Text {
         let word = |at: usize| u64::from_le_bytes(buffer.as_chunks::<8>().0[at]);
         Text(Repr::Inline(word(0), word(1), NonZeroU64::new(word(2) | MARK).expect("it is marked")))
-    }
-
-    /// The string for an expression that borrows it. Only a short one is copied.
-    #[inline]
-    #[allow(clippy::owned_cow, reason = "users' functions may take `&String`")]
-    pub fn view(&self) -> Cow<'_, String> {
-        match &self.0 {
-            Repr::Shared(text) => Cow::Borrowed(text),
-            Repr::Inline(..) => Cow::Owned(self.to_owned_string()),
-        }
-    }
-
-    /// The string for an expression that consumes it.
-    pub fn to_owned_string(&self) -> String {
-        match &self.0 {
-            Repr::Shared(text) => String::clone(text),
-            Repr::Inline(..) => {
-                String::from_utf8(self.with_bytes(<[u8]>::to_vec)).expect("a `Text` is UTF-8")
-            }
-        }
     }
 
     #[inline(always)]
@@ -232,11 +218,11 @@ mod tests {
             assert_eq!(encoded(&text), encoded(&string), "{string:?}");
             assert_eq!((text.route(), text.to_value()), (string.route(), string.to_value()));
             assert_eq!(format!("{text:?}"), format!("{string:?}"));
-            assert!(text == string && *text.view() == string && text.to_owned_string() == string);
+            assert!(text == string && *text.view() == string && text.to_user() == string);
             for rest in [0, 30] {
                 let bytes = [encoded(&string), vec![0xff; rest]].concat();
                 let mut input = Reader::new(&bytes);
-                for other in [Text::decode(&mut input).unwrap(), Text::new(string.clone())] {
+                for other in [Text::decode(&mut input).unwrap(), Text::from_user(string.clone())] {
                     assert_eq!((&other, hash_of(&other)), (&text, hash_of(&text)));
                 }
                 assert_eq!(input.rest().len(), rest);
