@@ -9,13 +9,14 @@
 //! An fsync starts when something waits for it: a node with an output for a client asks the nodes whose records that
 //! output depends on. So a request costs one fsync at each node, and a node that depends on no unsynced records gets no
 //! notifications. Records that nothing waits for are synced every few milliseconds. A node that expects to be asked
-//! starts at once (`ahead.rs`).
+//! starts at once (`ahead.rs`), and one that expects clients to come back waits for them (`gather.rs`).
 //!
 //! A node that does not speculate is external to those that do, and sends only what is certain.
 
 mod ahead;
 mod arbiter;
 mod ends;
+mod gather;
 mod journal;
 mod rollback;
 
@@ -36,6 +37,7 @@ use crate::wire::{Reader, WireError, put_varint};
 use ahead::Ahead;
 use arbiter::Arbiter;
 use ends::Ends;
+use gather::Gather;
 use journal::Journal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -100,6 +102,7 @@ pub(super) struct Speculation {
     written: u64,
     on_disk: u64,
     pub ahead: Ahead,
+    gather: Gather,
     /// Calls that started while their dependencies were open: their round and dependencies, or `None` if rolled back.
     early: BTreeMap<u64, Option<(u64, Points)>>,
     /// When and how often records are settled that nothing waits for, and the node that was last asked about them.
@@ -156,6 +159,7 @@ impl Speculation {
             written: last,
             on_disk: last,
             ahead: Ahead::default(),
+            gather: Gather::new(every),
             unsettled: (0, Points::default()),
             early: BTreeMap::new(),
             settle_at: None,
@@ -201,7 +205,7 @@ impl Speculation {
     }
 
     pub fn settle_at(&self) -> Option<Duration> {
-        self.settle_at
+        self.settle_at.into_iter().chain(self.gather.deadline()).min()
     }
 
     pub fn settled(&self) -> Option<u64> {
@@ -547,7 +551,8 @@ impl Speculation {
         if due {
             self.wanted = self.wanted.max(self.unsettled.0);
         }
-        if self.written < self.wanted.min(appended) {
+        let wanted = Some(self.wanted.min(appended)).filter(|wanted| self.written < *wanted);
+        if self.written <= self.on_disk && self.gather.starts(wanted, now) {
             self.written = appended;
             outside.sync();
         }
