@@ -10,18 +10,20 @@
 //! | `speculative` | `dsl` with speculative durability |
 //! | `arbiter` | `speculative` with `cut_off` set |
 //!
+//! One transaction in 676 aborts, unless `tokio` or `node` takes part, which never abort. `--aborts` overrides that.
+//!
 //! `--delay MS` adds latency to every fsync, since nodes on one machine share a disk. `--memory N,N,…` instead runs the
 //! first target with the first number of clients, and prints every node's resident memory after `N` transactions.
 
 use anabranch::deploy::{Deployment, Durability};
 use anabranch_benches::baseline::cluster;
-use anabranch_benches::measure::deployed::{self, Deployed};
+use anabranch_benches::measure::deployed;
 use anabranch_benches::measure::{Plan, Report, Target, interleave, interleave::measure};
 use anabranch_benches::protocols;
 use std::io::{Error, Result};
 use std::time::Duration;
 
-const USAGE: &str = "usage: compare_2pc [--targets tokio,node,dsl,durable,speculative,arbiter] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--json FILE]";
+const USAGE: &str = "usage: compare_2pc [--targets tokio,node,dsl,durable,speculative,arbiter] [--clients N,N,…] [--rounds N] [--seconds S] [--participants N] [--delay MS] [--aborts on|off] [--json FILE]";
 
 fn main() -> Result<()> {
     cluster::maybe_node();
@@ -30,6 +32,7 @@ fn main() -> Result<()> {
     let mut names = "tokio,node,dsl".to_owned();
     let (mut json, mut participants, mut delay) = (None, 3, Duration::ZERO);
     let mut data = std::env::temp_dir().join(format!("compare-2pc-{}", std::process::id()));
+    let mut aborts = None;
     let mut memory_after: Vec<u64> = Vec::new();
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
@@ -45,13 +48,15 @@ fn main() -> Result<()> {
             "--seconds" => plan.duration = Duration::from_secs_f64(number()?),
             "--data" => data = value.into(),
             "--memory" => memory_after = value.split(',').filter_map(|n| n.parse().ok()).collect(),
+            "--aborts" if value == "on" || value == "off" => aborts = Some(value == "on"),
             "--json" => json = Some(value),
             _ => return Err(Error::other(USAGE)),
         }
     }
+    let aborts = aborts.unwrap_or_else(|| !names.split(',').any(|name| matches!(name, "tokio" | "node")));
     let mut targets = Vec::new();
     for name in names.split(',') {
-        targets.push(target(name, &data, participants, delay)?);
+        targets.push(target(name, &data, participants, delay, aborts)?);
     }
     if !memory_after.is_empty() {
         let clients = plan.clients.first().copied().unwrap_or(1024);
@@ -113,7 +118,13 @@ fn memory(target: &mut dyn Target, clients: usize, after: &[u64]) -> Result<()> 
     Ok(())
 }
 
-fn target(name: &str, data: &std::path::Path, participants: u32, delay: Duration) -> Result<Box<dyn Target>> {
+fn target(
+    name: &str,
+    data: &std::path::Path,
+    participants: u32,
+    delay: Duration,
+    aborts: bool,
+) -> Result<Box<dyn Target>> {
     let compiled = |name: &str, protocol: &str| -> Result<Box<dyn Target>> {
         let protocol = protocols::find(protocol)
             .ok_or_else(|| Error::other(format!("there is no protocol `{protocol}`")))?;
@@ -126,7 +137,7 @@ fn target(name: &str, data: &std::path::Path, participants: u32, delay: Duration
         }
         deployment.syncs.cut_off = (name == "arbiter").then_some(Duration::from_secs(5));
         deployment.syncs.delay = delay;
-        Ok(Box::new(Deployed::launch(name, protocol, deployment)?))
+        protocols::launch_two_pc(name, protocol, deployment, aborts)
     };
     match name {
         "tokio" => Ok(Box::new(cluster::Cluster::start(participants as usize)?)),

@@ -146,12 +146,20 @@ impl Cx<'_> {
         let arity = relation.columns.len();
         let (k, s, t) = (self.fresh("k"), self.fresh("s"), self.fresh("t"));
         let place = |p: &Physical, prefix: &Ident, rest: &Ident| -> Vec<TokenStream> {
-            (0..arity)
-                .map(|c| match p.prefix.iter().position(|&x| x == c) {
-                    Some(i) => field_ref(prefix, i),
-                    None => p.in_rest(rest, c),
-                })
-                .collect()
+            let own = |c: usize| match p.prefix.iter().position(|&x| x == c) {
+                Some(i) => Some(field_ref(prefix, i)),
+                None => p.rest.contains(&c).then(|| p.in_rest(rest, c)),
+            };
+            let payload = |c: usize| {
+                let Some(AccessPath::Scan(first)) = self.store(rel).scan() else {
+                    unreachable!("only a secondary index lacks columns")
+                };
+                let key = first.prefix.iter().filter_map(|&c| Some((c, own(c)?))).collect::<Vec<_>>();
+                let (storage, key) = (first.read(), key_of(&key, &first.prefix));
+                let at = syn::Index::from(first.rest.iter().position(|&x| x == c).expect("every column"));
+                quote!(&#storage.get(&#key).expect("an index has only rows of its table").#at)
+            };
+            (0..arity).map(|c| own(c).unwrap_or_else(|| payload(c))).collect()
         };
         let name = |p: &Physical| match work {
             true => {
@@ -193,7 +201,7 @@ impl Cx<'_> {
                                 condition: quote!(#storage.contains(&#k, &#s)),
                             },
                             columns,
-                            covered: (0..arity).collect(),
+                            covered: p.prefix.iter().chain(&p.rest).copied().collect(),
                         };
                     }
                     Kind::Multi | Kind::Ranges => {

@@ -9,7 +9,7 @@ use super::shared::shared_var;
 use super::storage::{Accumulator, Shape, event_field, field, tuple};
 use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, Dedup, Emit, PExpr, RelIx, Tail, Variable};
-use proc_macro2::TokenStream;
+use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
 /// Where a pipeline runs.
@@ -88,7 +88,7 @@ impl Cx<'_> {
                     }
                 }}
             }
-            Emit::Send { rel, args, to } => self.send(vars, *rel, args, to),
+            Emit::Send { rel, args, to } => self.send(vars, *rel, args, to, None),
             Emit::Reply { rel, req, args } => {
                 let ir::RelationKind::Request(request) = &self.protocol.relation(*rel).kind else {
                     unreachable!("only requests are answered")
@@ -260,20 +260,25 @@ impl Cx<'_> {
         quote!({ #(#values)* #open #(#adds)* let _ = __acc; })
     }
 
-    fn send(&self, vars: &[Variable], rel: ir::RelId, args: &[PExpr], to: &PExpr) -> TokenStream {
+    /// Generates the sending of a message. The local `encoded` serves all matches that send the same one.
+    pub fn send(
+        &self,
+        vars: &[Variable],
+        rel: ir::RelId,
+        args: &[PExpr],
+        to: &PExpr,
+        encoded: Option<&Ident>,
+    ) -> TokenStream {
         let message = self.protocol.relation(rel);
         let role = message.role.expect("messages reach a role");
-        let (route, address) = (
-            format_ident!("__route_{}", role.index()),
-            super::context::ident(&self.protocol.role(role).name),
-        );
+        let address = super::context::ident(&self.protocol.role(role).name);
         let tag = super::descriptor::message_tag(self.protocol, rel);
         let to = self.value_as(vars, to, &quote!(#address));
         if self.compared(rel) {
             let types: Vec<_> = message.columns.iter().map(|c| self.stored_ty(&c.ty)).collect();
             let row = tuple(args.iter().zip(&types).map(|(a, ty)| self.value_as(vars, a, ty)));
             let fields = (0..args.len()).map(syn::Index::from);
-            let (hash, send, by) = self.one(rel, &row_columns(&types));
+            let (hash, send, receiver) = self.one(rel, &row_columns(&types), encoded);
             let (seen, row_ty) = (format_ident!("__sent{}", rel.0), tuple(types));
             self.add_field(&seen, quote!(__core::store::EventSet<(u32, #row_ty)>));
             return quote! {{
@@ -281,7 +286,7 @@ impl Cx<'_> {
                 let __row: #row_ty = #row;
                 if self.#seen.insert((__to.index, ::core::clone::Clone::clone(&__row))) {
                     #hash
-                    __core::code::#send(__out, self.#route, __to.index, #by |__b| {
+                    __core::code::#send(__out, #receiver |__b| {
                         __core::wire::put_varint(#tag as u64, __b);
                         #(__core::data::Data::encode(&__row.#fields, __b);)*
                     });
@@ -289,12 +294,12 @@ impl Cx<'_> {
             }};
         }
         let (before, encode) = self.encode_args(vars, rel, args);
-        let (hash, send, by) = self.one(rel, &sent_columns(vars, args));
+        let (hash, send, receiver) = self.one(rel, &sent_columns(vars, args), encoded);
         quote! {{
             let __to: #address = #to;
             #before
             #hash
-            __core::code::#send(__out, self.#route, __to.index, #by |__b| {
+            __core::code::#send(__out, #receiver |__b| {
                 __core::wire::put_varint(#tag as u64, __b);
                 #encode
             });

@@ -43,11 +43,19 @@ pub fn skip_payloads(protocol: &Protocol, plan: &RolePlan, stored: &mut [Stored]
     }
 }
 
-/// Makes the secondary indexes of tables `LazyIndex`es.
+/// Makes the secondary indexes of tables `LazyIndex`es. Those of a table with a key leave its payloads to the first.
 pub fn make_lazy(plan: &RolePlan, stored: &mut [Stored]) {
     for (relation, stored) in plan.relations.iter().zip(stored) {
-        if let (Class::Table, Shape::State { indexes, .. }) = (&relation.class, &mut stored.shape) {
-            indexes.iter_mut().skip(1).for_each(|index| index.is_lazy = index.kind == Kind::Multi);
+        let (Class::Table, Shape::State { indexes, .. }) = (&relation.class, &mut stored.shape) else {
+            continue;
+        };
+        let Some((first, others)) = indexes.split_first_mut() else { continue };
+        for index in others.iter_mut().filter(|index| index.kind == Kind::Multi) {
+            index.is_lazy = true;
+            if relation.key.is_some() && first.kind == Kind::Map {
+                let payloads = std::mem::take(&mut index.unhashed);
+                index.rest.retain(|c| !payloads.contains(c));
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ mod access;
 mod aggregate;
 mod arith;
 mod client;
+mod computed;
 mod context;
 mod descriptor;
 mod durability;

@@ -85,33 +85,51 @@ impl Cx<'_> {
             Start::Unit => vec![],
             Start::Rows { cols, .. } => (0..cols.len()).map(|i| field_ref(&start, i)).collect(),
         };
+        // The declarations for multicasts, each before an operation that all tails share.
+        let mut shared = Vec::new();
         let tails = p.tails.iter().map(|tail| {
             self.blamed.set(tail.rule.or(p.rule));
             if let Some(broadcast) = self.broadcast(p, tail, &columns, mode) {
                 return broadcast;
             }
-            let distinct = self.gives_distinct(p, tail, 8);
+            let multicast = receivers_loop(p, tail).map(|at| (at, self.fresh("encoded")));
+            let emit = self.attempt(|| match (&tail.emit, &multicast) {
+                (Emit::Send { rel, args, to }, Some((_, encoded))) => {
+                    self.send(&p.vars, *rel, args, to, Some(encoded))
+                }
+                _ => self.emit(&p.vars, tail, mode, self.gives_distinct(p, tail, 8)),
+            });
+            let mut own = Vec::new();
+            if let Some((at, encoded)) = multicast {
+                match at.checked_sub(p.ops.len()) {
+                    Some(at) => own.push((at, encoded)),
+                    None => shared.push((at, encoded)),
+                }
+            }
             let fired = self.fired(tail);
-            let emit = self.attempt(|| self.emit(&p.vars, tail, mode, distinct));
-            let body = self.ops(&p.vars, &tail.ops, &columns, quote!(#fired #emit));
+            let body = self.ops_with_multicasts(&p.vars, &tail.ops, &columns, &own, quote!(#fired #emit));
             quote!({ #body })
         });
         let inner = quote!(#(#tails)*);
         self.blamed.set(p.rule.or_else(|| p.tails.first()?.rule));
-        let body = self.ops(&p.vars, &p.ops, &columns, inner);
+        let body = self.ops_with_multicasts(&p.vars, &p.ops, &columns, &shared, inner);
         match &p.start {
             Start::Unit => quote!({ #body }),
-            Start::Rows { rel, source, cols } => {
-                let cols: Vec<(usize, &Col)> = cols.iter().enumerate().collect();
-                // Bind variables first, because the comparisons may use them.
-                let (checks, binds): (Vec<_>, Vec<_>) =
-                    cols.into_iter().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
-                let is_shared = &|c| self.is_shared(*rel, c);
-                let body = self.bind(&p.vars, &checks, &columns, is_shared, body);
-                let body = self.bind(&p.vars, &binds, &columns, is_shared, body);
-                self.rows(p, *rel, *source, &start, body)
+            Start::Rows { rel, source, .. } => {
+                self.rows(p, *rel, *source, &start, self.bind_start(p, &columns, body))
             }
         }
+    }
+
+    /// Wraps `inner` in code that matches the start row of a pipeline, given a reference to each column.
+    pub fn bind_start(&self, p: &Pipeline, columns: &[TokenStream], inner: TokenStream) -> TokenStream {
+        let Start::Rows { rel, cols, .. } = &p.start else { return inner };
+        // Bind variables first, because the comparisons may use them.
+        let (checks, binds): (Vec<_>, Vec<_>) =
+            cols.iter().enumerate().partition(|(_, c)| matches!(c, Col::Check(_) | Col::Same(_)));
+        let is_shared = &|c| self.is_shared(*rel, c);
+        let inner = self.bind(&p.vars, &checks, columns, is_shared, inner);
+        self.bind(&p.vars, &binds, columns, is_shared, inner)
     }
 
     /// Generates a prefetch pass over the start rows. It looks up the keys that the pipeline will insert or probe in
@@ -249,61 +267,32 @@ impl Cx<'_> {
         }
     }
 
-    /// Generates a test of whether a computed view has the row `key`, by applying the rule's filters to the size of its
-    /// group.
-    pub fn computed(&self, view: RelIx, key: &Ident) -> TokenStream {
-        let (of, p) = super::storage::only_delta(self.plan, view).expect("a computed view has one rule");
-        let Start::Rows { cols, .. } = &p.start else { unreachable!("a delta starts from a row") };
-        let [anabranch_lang::plan::Tail { ops, emit: Emit::Row { args, .. }, .. }] = &p.tails[..] else {
-            unreachable!("a computed view has one head")
-        };
-        let Class::View {
-            storage: anabranch_lang::plan::ViewStorage::GroupSize { rel: table, columns, .. },
-            ..
-        } = &self.rel(of).class
-        else {
-            unreachable!("a computed view is about a group's size")
-        };
-        let Shape::State { indexes, .. } = &self.store(*table).shape else {
-            unreachable!("a table is state")
-        };
-        let storage = indexes[0].read();
-        let place = |s: &anabranch_lang::plan::Slot| {
-            let at =
-                args.iter().position(|a| matches!(a, PExpr::Var(x) if x == s)).expect("the row tells it");
-            field_ref(key, at)
-        };
-        let group = indexes[0].prefix.iter().map(|c| {
-            let at = columns.iter().position(|x| *x == Some(*c)).expect("a group's column");
-            let Col::Bind(s) = &cols[at] else { unreachable!("the row tells the group") };
-            let value = place(s);
-            quote!(::core::clone::Clone::clone(#value))
-        });
-        let size = self.fresh("n");
-        let binds = cols.iter().zip(columns).filter_map(|(col, column)| match (col, column) {
-            (Col::Bind(s), Some(_)) => {
-                let (name, value) = (slot(*s), place(s));
-                Some(quote!(let #name = #value;))
-            }
-            (Col::Bind(s), None) => {
-                let name = slot(*s);
-                Some(quote!(let #name = &#size;))
-            }
-            _ => None,
-        });
-        let label = self.label();
-        let all: Vec<Op> = p.ops.iter().chain(ops).cloned().collect();
-        let filters = self.ops(&p.vars, &all, &[], quote!(break #label true;));
-        quote!(#label: {
-            let #size = #storage.count(&(#(#group,)*)) as u64;
-            if #size > 0 { #(#binds)* #filters }
-            false
-        })
+    /// Wraps `inner` in the operations `ops`.
+    pub fn ops(
+        &self,
+        vars: &[Variable],
+        ops: &[Op],
+        start: &[TokenStream],
+        inner: TokenStream,
+    ) -> TokenStream {
+        self.ops_with_multicasts(vars, ops, start, &[], inner)
     }
 
-    /// Wraps `inner` in the operations `ops`.
-    fn ops(&self, vars: &[Variable], ops: &[Op], start: &[TokenStream], inner: TokenStream) -> TokenStream {
-        ops.iter().rev().fold(inner, |inner, op| self.attempt(|| self.op(vars, op, start, inner)))
+    /// Like `ops`, and declares an `Encoded` for each multicast, before the operation with the given index.
+    fn ops_with_multicasts(
+        &self,
+        vars: &[Variable],
+        ops: &[Op],
+        start: &[TokenStream],
+        multicasts: &[(usize, Ident)],
+        inner: TokenStream,
+    ) -> TokenStream {
+        ops.iter().enumerate().rev().fold(inner, |inner, (at, op)| {
+            let encoded =
+                multicasts.iter().filter(|multicast| multicast.0 == at).map(|multicast| &multicast.1);
+            let code = self.attempt(|| self.op(vars, op, start, inner));
+            quote!(#(let mut #encoded = __core::code::Encoded::default();)* #code)
+        })
     }
 
     fn op(&self, vars: &[Variable], op: &Op, start: &[TokenStream], inner: TokenStream) -> TokenStream {
@@ -395,6 +384,27 @@ impl Cx<'_> {
             _ => Accumulator::None,
         }
     }
+}
+
+/// If a tail sends one message in a loop, to varying receivers, returns the index of that loop among the operations of
+/// the pipeline and the tail.
+fn receivers_loop(p: &Pipeline, tail: &Tail) -> Option<usize> {
+    let Emit::Send { args, .. } = &tail.emit else { return None };
+    let (used, ops) =
+        (Vec::from_iter(args.iter().flat_map(slots)), Vec::from_iter(p.ops.iter().chain(&tail.ops)));
+    let binds_argument = |col: &Col| match col {
+        Col::Bind(s) => used.contains(s),
+        Col::Match(_, slots) => slots.iter().any(|(s, is_bound)| *is_bound && used.contains(s)),
+        Col::Skip | Col::Check(_) | Col::Same(_) => false,
+    };
+    let last = ops.iter().rposition(|op| match op {
+        Op::Probe(a) | Op::Absent(a) => a.cols.iter().any(binds_argument),
+        Op::Let(col, _) | Op::For(col, _) => binds_argument(col),
+        Op::If(_) => false,
+    });
+    let is_loop =
+        |at: &usize| matches!(ops[*at], Op::For(..) | Op::Probe(Access { once: false, unique: false, .. }));
+    (last.map_or(0, |last| last + 1)..ops.len()).find(is_loop)
 }
 
 /// Removes and returns the loop-invariant accesses that have at most one match, such as `next(n)` on a variable or

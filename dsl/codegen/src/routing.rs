@@ -43,9 +43,18 @@ pub fn sent_columns(vars: &[Variable], args: &[PExpr]) -> Vec<Column> {
 }
 
 impl Cx<'_> {
-    /// The call that sends a message to one instance.
-    pub fn one(&self, rel: RelId, columns: &[Column]) -> Call {
-        self.call(rel, columns, ["send", "send_routed", "send_every"])
+    /// The call that sends a message to the instance `__to`, with all arguments that name the receiver.
+    pub fn one(&self, rel: RelId, columns: &[Column], encoded: Option<&Ident>) -> Call {
+        let (hash, send, by) = self.call(rel, columns, ["send", "send_routed", "send_every"]);
+        let role = self.protocol.relation(rel).role.expect("messages reach a role");
+        let route = format_ident!("__route_{}", role.index());
+        match encoded.filter(|_| send != "send_every") {
+            Some(encoded) => {
+                let node = if by.is_empty() { quote!(node) } else { quote!(partition) };
+                (hash, format_ident!("send_same"), quote!(self.#route.#node(__to.index, #by), &mut #encoded,))
+            }
+            None => (hash, send, quote!(self.#route, __to.index, #by)),
+        }
     }
     /// The call that sends a message to all instances.
     pub fn every(&self, rel: RelId, columns: &[Column]) -> Call {

@@ -5,7 +5,7 @@ use super::context::Cx;
 use super::heads::Mode;
 use super::storage::{Accumulator, Kind, Physical, Shape, field, tuple};
 use anabranch_lang::ir::{self, Lattice};
-use anabranch_lang::plan::{AggregateSpec, Class, InputKind, Pipeline, RelIx, Unit};
+use anabranch_lang::plan::{AggregateSpec, Class, InputKind, Op, Pipeline, RelIx, Unit};
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
 
@@ -542,11 +542,23 @@ impl Cx<'_> {
             && !self.all().any(waits)
     }
 
+    /// Whether a table's delta pipelines must still find the rows under a key of `first` while those are deleted.
+    fn needs_deleted_rows(&self, rel: RelIx, first: &Physical) -> bool {
+        let skips_own_row = |p: &Pipeline| {
+            let skips =
+                |op: &&Op| matches!(op, Op::Probe(a) | Op::Absent(a) if a.rel == rel && a.exclude_start);
+            let skipping = p.ops.iter().chain(p.tails.iter().flat_map(|t| &t.ops)).filter(skips).count();
+            skipping == super::accesses(p).filter(|read| *read == rel).count()
+        };
+        let is_one_row = matches!(first.kind, Kind::Set | Kind::Map | Kind::One);
+        self.store(rel).self_probed && !(is_one_row && self.rel(rel).deltas.iter().all(skips_own_row))
+    }
+
     /// Generates code that deletes all rows under `__key` in one operation. Returns `None` unless `columns` are the
     /// prefix of the first index.
     pub fn delete_groups(&self, rel: RelIx, columns: &[usize]) -> Option<TokenStream> {
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return None };
-        let first = indexes.first().filter(|p| p.prefix == columns && !self.store(rel).self_probed)?;
+        let first = indexes.first().filter(|p| p.prefix == columns && !self.needs_deleted_rows(rel, p))?;
         let (storage, dropped) = (first.write(), format_ident!("__dropped{}", rel.0));
         let row_ty = self.row_ty(rel);
         let row = |rest: &dyn Fn(usize) -> TokenStream| {

@@ -7,8 +7,8 @@
 use super::uses::Uses;
 use anabranch_lang::ir;
 use anabranch_lang::plan::{
-    Access, Class, Col, Dedup, Emit, IndexIx, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan,
-    Source, Start, Step, Version, ViewKind, ViewStorage,
+    Class, Col, Dedup, Emit, IndexIx, InputKind, Op, PExpr, Pipeline, RelIx, Relation, RolePlan, Start,
+    ViewKind, ViewStorage,
 };
 use proc_macro2::{Ident, TokenStream};
 use quote::{format_ident, quote};
@@ -146,7 +146,7 @@ pub struct Stored {
     pub self_probed: bool,
     /// Whether rows can be enumerated from storage.
     pub enumerable: bool,
-    /// Whether membership is computed on demand: see [`computed`].
+    /// Whether membership is computed on demand: see [`super::computed`].
     pub computed: bool,
 }
 
@@ -185,7 +185,7 @@ impl Stored {
                     },
                 };
                 // The plan also counts the validation of timer rows as a probe, but the timer's queue does that itself.
-                computed = self::computed(plan, ix, integer);
+                computed = super::computed::is_computed(plan, ix, integer);
                 let probed = uses.probed.contains(&ix) && !computed;
                 let accumulator = match storage {
                     ViewStorage::Projection { rel, index, .. }
@@ -383,55 +383,6 @@ fn carried(plan: &RolePlan, view: RelIx) -> Option<(RelIx, Vec<usize>)> {
     (0..table.key?).all(|c| columns.contains(&c)).then_some((rel, columns))
 }
 
-/// Whether a view's membership is computed on demand instead of stored. This applies if rows are only tested one at a
-/// time, and membership is a condition on the size of one group of a table, as in
-/// `enough(k) <= votes(k, n), if n >= 3`.
-///
-/// Only rules in a tick's ordinary steps may test the view. The table is final then, so it determines the view's rows.
-/// No rule may read the view with `old`, and no other view may read it.
-fn computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> bool) -> bool {
-    let relation = plan.relation(ix);
-    let stored =
-        matches!(&relation.class, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Set });
-    let plain = !relation.track.old
-        && !relation.shown
-        && !relation.track.timer
-        && relation.checked_key.is_none()
-        && relation.key.is_none()
-        && relation.dirties.is_empty()
-        && relation.deltas.is_empty()
-        && !plan.standing.iter().any(|s| s.view == ix)
-        && !plan.init.iter().flat_map(|p| &p.tails).any(|t| t.emit.now() == Some(ix));
-    if !stored || !plain {
-        return false;
-    }
-    let Some((of, p)) = only_delta(plan, ix) else { return false };
-    let Class::View { storage: ViewStorage::GroupSize { rel, index, lags: false, .. }, .. } =
-        &plan.relation(of).class
-    else {
-        return false;
-    };
-    let Start::Rows { cols, .. } = &p.start else { return false };
-    let (Some(group), [tail]) = (group_columns(plan.relation(of)), &p.tails[..]) else { return false };
-    let Emit::Row { args, .. } = &tail.emit else { return false };
-    // The row must determine the group, and membership must depend only on the group's size.
-    let in_row = |c: &usize| matches!(&cols[*c], Col::Bind(s) if args.iter().any(|a| matches!(a, PExpr::Var(x) if x == s)));
-    let plain_args = args.iter().all(|a| match a {
-        PExpr::Var(s) => group.iter().any(|&c| matches!(&cols[c], Col::Bind(x) if x == s)),
-        _ => false,
-    });
-    let filters = p.ops.iter().chain(&tail.ops).all(|op| matches!(op, Op::If(_)));
-    !p.negated
-        && group.iter().all(in_row)
-        && plain_args
-        && args.len() == group.len()
-        && filters
-        && super::accesses(p).next().is_none()
-        && cols.iter().all(|c| matches!(c, Col::Bind(_) | Col::Skip))
-        && asked(plan, ix).is_some()
-        && sized(plan, of, *rel, *index, integer)
-}
-
 /// If exactly one delta pipeline writes a view, returns the relation that it starts from, and the pipeline.
 pub fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
     let mut all = plan.relations.iter().enumerate().flat_map(|(i, r)| {
@@ -442,63 +393,8 @@ pub fn only_delta(plan: &RolePlan, view: RelIx) -> Option<(RelIx, &Pipeline)> {
     all.next().is_none().then_some(first)
 }
 
-/// Returns `Some` if a view is read, and only by lookups of whole rows in ordinary steps.
-fn asked(plan: &RolePlan, view: RelIx) -> Option<()> {
-    let width = plan.relation(view).columns.len();
-    let mut found = None;
-    let whole = |a: &Access| {
-        a.version == Version::Now
-            && a.cols.len() == width
-            && a.cols.iter().all(|c| matches!(c, Col::Check(_)))
-    };
-    let reads = |p: &Pipeline| super::accesses(p).any(|r| r == view);
-    if plan.relations.iter().any(|r| r.deltas.iter().any(reads)) || plan.init.iter().any(reads) {
-        return None;
-    }
-    if plan.recursive.iter().any(|u| u.members.contains(&view) || u.seeds.iter().chain(&u.steps).any(reads)) {
-        return None;
-    }
-    for step in &plan.steps {
-        match step {
-            Step::Run(all) => {
-                for p in all {
-                    if matches!(&p.start, Start::Rows { rel, source: Source::All, .. } if *rel == view) {
-                        return None;
-                    }
-                    let ops = p.ops.iter().chain(p.tails.iter().flat_map(|t| &t.ops));
-                    let mut here = 0;
-                    for op in ops {
-                        if let Op::Probe(a) | Op::Absent(a) = op
-                            && a.rel == view
-                        {
-                            here += 1;
-                            found = Some(());
-                            if !whole(a) {
-                                return None;
-                            }
-                        }
-                    }
-                    // Lookups in expressions need a keyed relation, and this view has no key.
-                    if super::accesses(p).filter(|r| *r == view).count() != here {
-                        return None;
-                    }
-                }
-            }
-            Step::Fixpoint(fix) => {
-                let mut all = fix.seeds.iter().chain(fix.deltas.iter().map(|d| &d.pipeline));
-                let starts = |p: &Pipeline| matches!(&p.start, Start::Rows { rel, .. } if *rel == view);
-                if fix.members.contains(&view) || all.any(|p| reads(p) || starts(p)) {
-                    return None;
-                }
-            }
-            _ => {}
-        }
-    }
-    found
-}
-
 /// Whether `index` is a table's first index, which decides membership, and tracks the group sizes that `view` needs.
-fn sized(
+pub fn sized(
     plan: &RolePlan,
     view: RelIx,
     rel: RelIx,

@@ -18,6 +18,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Reads from the beginning of `bytes`; payloads are copied out.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes, shared: None }
     }
@@ -34,38 +35,28 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes, shared: whole.map(|whole| (whole, whole.len() / 8 * 7)) }
     }
     /// The unread input.
+    #[inline]
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
     /// Whether everything has been read.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
     /// Takes n bytes.
-    #[inline]
+    #[inline(always)]
     pub fn take(&mut self, n: usize) -> Result<&'a [u8], WireError> {
         let (head, rest) = self.rest.split_at_checked(n).ok_or(WireError::Truncated)?;
         self.rest = rest;
         Ok(head)
     }
     /// Takes n bytes as a payload.
-    #[inline]
+    #[inline(always)]
     pub fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
-        if n <= Bytes::IN_PLACE
-            && let Some(place) = self.rest.first_chunk()
-        {
-            self.rest = &self.rest[n..];
-            return Ok(Bytes::beginning_of(place, n));
-        }
-        self.take_long_or_last(n)
-    }
-    #[inline(never)]
-    fn take_long_or_last(&mut self, n: usize) -> Result<Bytes, WireError> {
+        let padded = self.rest.first_chunk().filter(|_| n <= Bytes::IN_PLACE);
         let part = self.take(n)?;
-        Ok(match self.shared {
-            Some((whole, short)) if n > short => whole.slice_ref(part),
-            _ => Bytes::copy_from_slice(part),
-        })
+        Ok(padded.map_or_else(|| long_or_last(part, self.shared), |place| Bytes::beginning_of(place, n)))
     }
     /// Takes a length-prefixed byte string, without copying.
     #[inline]
@@ -78,60 +69,94 @@ impl<'a> Reader<'a> {
         Ok(Reader { rest: self.take(n)?, shared: self.shared })
     }
     /// Takes an array.
-    #[inline]
+    #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
         let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(WireError::Truncated)?;
         self.rest = rest;
         Ok(*head)
     }
     /// Takes one byte.
-    #[inline]
+    #[inline(always)]
     pub fn byte(&mut self) -> Result<u8, WireError> {
         let (&head, rest) = self.rest.split_first().ok_or(WireError::Truncated)?;
         self.rest = rest;
         Ok(head)
     }
     /// Takes an integer written by [`put_varint`].
-    #[inline]
+    #[inline(always)]
     pub fn varint(&mut self) -> Result<u64, WireError> {
-        let first = *self.rest.first().ok_or(WireError::Truncated)?;
+        let (&first, rest) = self.rest.split_first().ok_or(WireError::Truncated)?;
         if first & 1 == 0 {
-            self.rest = &self.rest[1..];
+            self.rest = rest;
             return Ok(u64::from(first >> 1));
         }
-        self.long_varint(first.trailing_ones() as usize)
-    }
-    #[inline]
-    fn long_varint(&mut self, more: usize) -> Result<u64, WireError> {
-        if more == 8 {
-            let bytes = self.rest.get(1..9).ok_or(WireError::Truncated)?;
-            let n = u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-            self.rest = &self.rest[9..];
-            return if n >> 56 == 0 { Err(WireError::Invalid("integer: too long")) } else { Ok(n) };
-        }
-        let word = match self.rest.first_chunk::<8>() {
-            Some(chunk) => u64::from_le_bytes(*chunk),
-            None if self.rest.len() > more => {
-                let mut chunk = [0; 8];
-                chunk[..=more].copy_from_slice(&self.rest[..=more]);
-                u64::from_le_bytes(chunk)
-            }
-            None => return Err(WireError::Truncated),
+        let more = first.trailing_ones() as usize;
+        let n = match self.rest.first_chunk::<8>() {
+            Some(word) if more < 8 => in_word(u64::from_le_bytes(*word), more),
+            _ => longest_or_last(self.rest, more),
         };
-        let n = word << (56 - 8 * more) >> (57 - 7 * more);
-        self.rest = &self.rest[more + 1..];
+        self.rest = rest.get(more..).ok_or(WireError::Truncated)?;
         if n >> (7 * more) == 0 { Err(WireError::Invalid("integer: too long")) } else { Ok(n) }
     }
     /// Takes a length, and checks that at least that many bytes remain.
-    #[inline]
+    #[inline(always)]
     pub fn length(&mut self) -> Result<usize, WireError> {
         let n = self.varint()?;
         if n > self.rest.len() as u64 { Err(WireError::Truncated) } else { Ok(n as usize) }
     }
 }
 
+// The slow paths take no reference to the reader, so that it can stay in registers.
+
+#[inline(never)]
+fn long_or_last(part: &[u8], shared: Option<(&Bytes, usize)>) -> Bytes {
+    match shared {
+        Some((whole, short)) if part.len() > short => whole.slice_ref(part),
+        _ => Bytes::copy_from_slice(part),
+    }
+}
+
+/// The integer in the first `more + 1` bytes of a word.
+#[inline(always)]
+fn in_word(word: u64, more: usize) -> u64 {
+    word << (56 - 8 * more) >> (57 - 7 * more)
+}
+
+/// An integer of nine bytes, or one near the end of the input. Missing bytes count as zeros.
+#[inline(never)]
+fn longest_or_last(input: &[u8], more: usize) -> u64 {
+    let word = |bytes: &[u8]| match bytes.first_chunk() {
+        Some(word) => u64::from_le_bytes(*word),
+        None => short_word(bytes),
+    };
+    if more == 8 { word(&input[1..]) } else { in_word(word(input), more) }
+}
+
+/// Fewer than eight bytes as a little-endian word, by overlapping loads.
+#[inline(always)]
+pub(crate) fn short_word(bytes: &[u8]) -> u64 {
+    let n = bytes.len();
+    let at = |at: usize| u64::from(bytes[at]) << (8 * at);
+    match (bytes.first_chunk(), bytes.last_chunk()) {
+        (Some(low), Some(high)) => {
+            u64::from(u32::from_le_bytes(*low)) | u64::from(u32::from_le_bytes(*high)) << (8 * (n - 4))
+        }
+        _ if n == 0 => 0,
+        _ => at(0) | at(n / 2) | at(n - 1),
+    }
+}
+
+/// The bytes after the last whole word, as a little-endian word.
+#[inline(always)]
+pub(crate) fn last_word(bytes: &[u8]) -> u64 {
+    match bytes.last_chunk() {
+        Some(last) => u64::from_le_bytes(*last) >> 8 >> (56 - 8 * (bytes.len() % 8)),
+        None => short_word(bytes),
+    }
+}
+
 /// Appends an integer in one to nine bytes.
-#[inline]
+#[inline(always)]
 pub fn put_varint(n: u64, out: &mut Vec<u8>) {
     if n < 1 << 7 {
         out.push((n as u8) << 1);
@@ -142,17 +167,33 @@ pub fn put_varint(n: u64, out: &mut Vec<u8>) {
 
 /// The multi-byte case of [`put_varint`].
 fn put_long(n: u64, out: &mut Vec<u8>) {
-    if n < 1 << 56 {
-        let more = (63 - n.leading_zeros() as usize) / 7;
-        let word = n << (more + 1) | ((1 << more) - 1);
-        // Writing a whole word is a single store. The excess bytes are then truncated.
-        let end = out.len() + more + 1;
-        out.extend_from_slice(&word.to_le_bytes());
-        out.truncate(end);
-    } else {
+    /// By the position of an integer's highest bit: the number of bytes after the first.
+    const MORE: [u8; 64] = {
+        let (mut more, mut bit) = ([0; 64], 0);
+        while bit < 64 {
+            (more[bit], bit) = ((bit / 7) as u8, bit + 1);
+        }
+        more
+    };
+    /// The general case is out of line, so that the usual one saves no registers.
+    #[inline(never)]
+    fn longest_or_full(n: u64, out: &mut Vec<u8>) {
+        out.reserve(9);
+        if n < 1 << 56 {
+            return put_long(n, out);
+        }
         out.push(0xff);
         out.extend_from_slice(&n.to_le_bytes());
     }
+    if n >= 1 << 56 || out.capacity() - out.len() < 8 {
+        return longest_or_full(n, out);
+    }
+    let more = usize::from(MORE[(n | 1).ilog2() as usize]);
+    let word = ((2 * n + 1) << more) - 1;
+    // Writing a whole word is a single store. The excess bytes are then truncated.
+    let end = out.len() + more + 1;
+    out.extend_from_slice(&word.to_le_bytes());
+    out.truncate(end);
 }
 
 /// Only a record that contains a snapshot, or something of similar size, exceeds this length.

@@ -87,6 +87,8 @@ impl Cx<'_> {
                 #marks
                 let mut __n = 0u32;
                 let __all = (|| -> ::core::result::Result<(), __core::wire::WireError> {
+                    // A local copy can stay in registers.
+                    let (__input, __given) = (&mut ::core::clone::Clone::clone(&*__input), &mut *__input);
                     while !__input.is_empty() {
                         match __input.varint()? {
                             #arms
@@ -95,6 +97,7 @@ impl Cx<'_> {
                         }
                         __n += 1;
                     }
+                    *__given = ::core::clone::Clone::clone(&*__input);
                     Ok(())
                 })();
                 match __all {

@@ -6,6 +6,7 @@ use crate::node::{instance_of, partition_of};
 use crate::session::frame::Tail;
 use std::fmt::Debug;
 use std::marker::PhantomData;
+use std::ops::Range;
 
 /// The value of a role's name in an expression, as in `participant.len()`.
 #[derive(Clone, Copy, Debug)]
@@ -197,6 +198,39 @@ pub fn send_routed(
     }
 }
 
+/// Where a message that goes to several nodes was first encoded: the node, and the range in its batch.
+#[derive(Debug, Default)]
+pub struct Encoded(Option<(usize, Range<usize>)>);
+
+/// Sends a message to one of several nodes, if that exists. Only the first call with `encoded` encodes it.
+#[inline]
+pub fn send_same(
+    out: &mut Outbox,
+    to: Option<NodeIndex>,
+    encoded: &mut Encoded,
+    encode: impl FnOnce(&mut Vec<u8>),
+) {
+    let Some(to) = to else { return };
+    if let Some((first, range)) = &encoded.0 {
+        return send_copy(out, to, *first, range.clone());
+    }
+    // No deferred run includes these bytes, so they stay in place until the tick ends.
+    let batch = open(out, to);
+    let start = batch.bytes.len();
+    encode(&mut batch.bytes);
+    batch.ends.push(batch.bytes.len() as u32);
+    encoded.0 = Some((to.0 as usize, start..batch.bytes.len()));
+}
+
+fn send_copy(out: &mut Outbox, to: NodeIndex, first: usize, range: Range<usize>) {
+    let batch = open(out, to);
+    batch.ends.push((batch.bytes.len() + range.len()) as u32);
+    match out.batches.get_disjoint_mut([first, to.0 as usize]) {
+        Ok([from, batch]) => batch.bytes.extend_from_slice(&from.bytes[range]),
+        Err(_) => out.batches[first].bytes.extend_from_within(range),
+    }
+}
+
 /// Sends one message to all partitions of an instance; it is encoded once.
 #[inline]
 pub fn send_every(out: &mut Outbox, route: Route, instance: u32, encode: impl FnOnce(&mut Vec<u8>)) {
@@ -346,7 +380,7 @@ mod tests {
             for n in 0..rng.below(30) as u32 {
                 let text = vec![round as u8; (n as usize * 7) % 40 + 1];
                 let encode = |b: &mut Vec<u8>| b.extend_from_slice(&text);
-                let to: Vec<u32> = match rng.below(12) {
+                let to: Vec<u32> = match rng.below(13) {
                     0..5 => {
                         broadcast(&mut out, routes[1], encode);
                         vec![1, 2, 3]
@@ -374,6 +408,16 @@ mod tests {
                     10 => {
                         send_every(&mut out, routes[2], 1, encode);
                         vec![6, 7]
+                    }
+                    11 => {
+                        let (mut encoded, to) = (Encoded::default(), vec![2, 0, 2, 7, 1]);
+                        for (at, node) in to.iter().enumerate() {
+                            send_same(&mut out, Some(NodeIndex(*node)), &mut encoded, |b| {
+                                assert_eq!(at, 0, "it is encoded once");
+                                encode(b);
+                            });
+                        }
+                        to
                     }
                     _ => {
                         send_routed(&mut out, routes[2], 0, 1, encode);

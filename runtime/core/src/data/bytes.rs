@@ -5,6 +5,7 @@
 //! and atomic increments. Inline, a clone copies 32 bytes. Longer strings use the `bytes` crate, whose clones share
 //! memory.
 
+use crate::wire::{last_word, put_varint};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
@@ -70,7 +71,7 @@ impl Bytes {
 
     /// The first `n` of `bytes`, for `n` up to `IN_PLACE`. Uses masks instead of branches, because lengths are hard to
     /// predict.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn beginning_of(bytes: &[u8; Bytes::IN_PLACE + 1], n: usize) -> Bytes {
         const MASKS: [[u64; 3]; 24] = {
             let (mut masks, mut n) = ([[0; 3]; 24], 1);
@@ -124,6 +125,26 @@ impl Bytes {
         }
     }
 
+    /// Appends the length and the string to a buffer.
+    #[inline(always)]
+    pub(crate) fn append_with_length(&self, out: &mut Vec<u8>) {
+        #[inline(never)]
+        fn long(bytes: &[u8], out: &mut Vec<u8>) {
+            put_varint(bytes.len() as u64, out);
+            out.extend_from_slice(bytes);
+        }
+        match &self.0 {
+            Repr::Short(Short(place)) => {
+                let (start, length) = (out.len(), place[Bytes::IN_PLACE]);
+                let mut encoded = [length << 1; Bytes::IN_PLACE + 2];
+                encoded[1..].copy_from_slice(place);
+                out.extend_from_slice(&encoded);
+                out.truncate(start + 1 + usize::from(length));
+            }
+            Repr::Long(bytes) => long(bytes, out),
+        }
+    }
+
     /// Whether both point to the same memory. This shortcut matters: rows are compared on every overwrite, and a column
     /// may hold a gigabyte.
     #[inline]
@@ -136,17 +157,13 @@ impl Bytes {
         if bytes.len() > Bytes::IN_PLACE {
             return None;
         }
-        let (whole, rest) = bytes.as_chunks::<8>();
-        let rest = match bytes.last_chunk::<8>() {
-            Some(last) => u64::from_le_bytes(*last) >> 8 >> (56 - 8 * rest.len()),
-            None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+        let (word, last) = (|word: &[u8; 8]| u64::from_le_bytes(*word), last_word(bytes));
+        let words = match bytes.as_chunks::<8>().0 {
+            [] => [last, 0, 0],
+            [a] => [word(a), last, 0],
+            [a, b, ..] => [word(a), word(b), last],
         };
-        let word = |at: usize| match whole.get(at) {
-            Some(word) => u64::from_le_bytes(*word),
-            None if at == whole.len() => rest,
-            None => 0,
-        };
-        Some(Bytes::of_words([word(0), word(1), word(2)], bytes.len()))
+        Some(Bytes::of_words(words, bytes.len()))
     }
 
     #[inline]

@@ -10,11 +10,11 @@ macro_rules! tuples {
     ($($len:literal: $($ty:ident $field:tt),*;)*) => {$(
         impl<$($ty: Data),*> Data for ($($ty,)*) {
             const NOT_RECURSIVE: () = { $(let () = $ty::NOT_RECURSIVE;)* };
-            #[inline]
+            #[inline(always)]
             fn encode(&self, out: &mut Vec<u8>) {
                 $(self.$field.encode(out);)*
             }
-            #[inline]
+            #[inline(always)]
             fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {
                 Ok(($($ty::decode(input)?,)*))
             }

@@ -165,10 +165,9 @@ impl Data for String {
 }
 
 impl Data for Bytes {
-    #[inline]
+    #[inline(always)]
     fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(self.len() as u64, out);
-        self.append_to(out);
+        self.append_with_length(out);
     }
     #[inline(always)]
     fn decode(input: &mut Reader<'_>) -> Result<Self, WireError> {

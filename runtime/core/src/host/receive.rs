@@ -468,12 +468,12 @@ impl<O: Environment> Host<O> {
         let latest = if self.config.numbers_tell_time { self.clock.latest_number() } else { u64::MAX };
         let client = &mut self.net.clients[slot];
         let mut input = Reader::new(payload);
-        let _lowest_open = word(&mut input)?;
+        let _lowest_open = input.array::<8>()?;
         client.begin_frame(self.counters.steps);
         while !input.rest().is_empty() {
-            let number = word(&mut input)?;
-            let tag = u16::from_le_bytes(input.take(2)?.try_into().expect("two bytes"));
-            let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
+            let [number @ .., tag_low, tag_high, a, b, c, d] = input.array::<14>()?;
+            let (number, tag) = (u64::from_le_bytes(number), u16::from_le_bytes([tag_low, tag_high]));
+            let len = u32::from_le_bytes([a, b, c, d]);
             let args = input.take(len as usize)?;
             let req = Req { session: client.id, number };
             if tag >= HEARD {
@@ -503,8 +503,4 @@ impl<O: Environment> Host<O> {
         }
         Ok(())
     }
-}
-
-fn word(input: &mut Reader<'_>) -> Result<u64, WireError> {
-    Ok(u64::from_le_bytes(input.take(8)?.try_into().expect("eight bytes")))
 }

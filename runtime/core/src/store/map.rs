@@ -196,9 +196,13 @@ fn hash_of_row<K: Hash, V>(row: &(K, V)) -> u64 {
 
 impl<K: Hash + Eq + Clone, V: Clone> Map<K, V> {
     /// The value under a key.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, key: &K) -> Option<&V> {
-        if self.is_empty() { None } else { self.find(hash_of(key), has_key(key)) }
+        if self.is_empty() { None } else { self.look_up(key) }
+    }
+    #[inline]
+    fn look_up(&self, key: &K) -> Option<&V> {
+        self.find(hash_of(key), has_key(key))
     }
     /// Like [`Map::get`], for a key with this hash that `is` recognises.
     #[inline(always)]

@@ -12,6 +12,8 @@ const SMALL: usize = 12;
 
 /// The rows under one prefix. Up to four are stored inline.
 #[derive(Clone, Debug, Default)]
+// A plain tag is cheaper to test than one in a niche of the vector.
+#[repr(u8)]
 pub enum Group<S> {
     /// None.
     #[default]
@@ -54,7 +56,12 @@ impl<S: Hash + Eq + Clone> Group<S> {
     /// Whether there are no rows.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        match self {
+            Group::Empty => true,
+            Group::Few(rows) => rows.is_empty(),
+            Group::Large(rows) => rows.is_empty(),
+            _ => false,
+        }
     }
     /// Whether a row is there.
     #[inline]

@@ -64,6 +64,14 @@ pub fn hash_by<W: Words>(key: &(impl Hash + ?Sized)) -> u64 {
     words.0.hash()
 }
 
+#[inline(never)]
+fn hash_bytes(bytes: &[u8]) -> u64 {
+    let (secret, length) = (secret(), (bytes.len() as u64) << 56);
+    let words = bytes.as_chunks::<8>().0.iter();
+    let whole = words.fold(length, |hash, word| mix(hash ^ u64::from_le_bytes(*word), secret));
+    mix(whole ^ crate::wire::last_word(bytes), secret)
+}
+
 /// Feeds a key as words: an integer is one word, and a byte string is hashed into one.
 struct ByWords<W>(W);
 
@@ -72,14 +80,9 @@ impl<W: Words> Hasher for ByWords<W> {
     fn finish(&self) -> u64 {
         self.0.hash()
     }
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, bytes: &[u8]) {
-        let secret = secret();
-        let (words, rest) = bytes.as_chunks::<8>();
-        let length = (bytes.len() as u64) << 56;
-        let whole = words.iter().fold(length, |hash, word| mix(hash ^ u64::from_le_bytes(*word), secret));
-        let last = rest.iter().fold(0, |last, byte| last << 8 | u64::from(*byte));
-        self.0.word(mix(whole ^ last, secret));
+        self.0.word(hash_bytes(bytes));
     }
     #[inline(always)]
     fn write_u8(&mut self, n: u8) {

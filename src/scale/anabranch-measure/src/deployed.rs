@@ -133,6 +133,12 @@ impl Deployed {
         Ok(deployed)
     }
 
+    /// Replaces the workload.
+    pub fn with_workload(mut self, workload: Workload) -> Deployed {
+        self.workload = workload;
+        self
+    }
+
     /// Opens a client session. Keeps waiting for a node that is throttled and busy, while its process is alive.
     pub(crate) fn session(&self) -> Result<LoadClient> {
         let until = Instant::now() + CONNECT_TIMEOUT;

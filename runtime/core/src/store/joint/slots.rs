@@ -113,8 +113,11 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
     /// The cell of a key.
     #[inline(always)]
     fn cell(&self, key: &K) -> &Cell<u32> {
-        let place = hash_by::<Chooser>(key) as usize & (self.cells.len() - 1);
-        &self.cells[place]
+        &self.cells[self.place(key)]
+    }
+    #[inline(always)]
+    fn place(&self, key: &K) -> usize {
+        hash_by::<Chooser>(key) as usize & (self.cells.len() - 1)
     }
     /// The slot of a key.
     #[inline(always)]
@@ -143,8 +146,22 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             _ => self.open(key),
         }
     }
-    #[inline(never)]
+    #[inline]
     fn open(&mut self, key: K) -> usize {
+        let cell = &self.cells[self.place(&key)];
+        if cell.get() == NONE
+            && !self.many
+            && self.index.is_empty()
+            && let Some(at) = self.free.pop_front()
+        {
+            cell.set(at);
+            self.slots[at as usize].key = key;
+            return at as usize;
+        }
+        self.open_or_find(key)
+    }
+    #[inline(never)]
+    fn open_or_find(&mut self, key: K) -> usize {
         if self.slots.len() * 2 >= self.cells.len() && self.cells.len() < MOST {
             self.spread();
         }
