@@ -97,6 +97,10 @@ impl Cx<'_> {
     pub fn items(&self, vars: &[Variable], expr: &PExpr) -> TokenStream {
         match expr {
             PExpr::Rust(rust) => self.rust(vars, rust, arith::is_lazy(&rust.expr.tokens.0)),
+            PExpr::Var(s) if holds_shared(vars, *s) => {
+                let name = slot(*s);
+                quote!(__Stored::view(#name).iter().cloned())
+            }
             _ => self.value(vars, expr),
         }
     }

@@ -167,6 +167,18 @@ pub fn join(plan: &RolePlan, stored: &mut [Stored]) -> Vec<Vec<RelIx>> {
             families.push(Family::from([(rel, shorter.prefix.len())]));
         }
     }
+    // Rows that wait under an id or a request are short-lived and have sequential keys, which such a map finds fastest.
+    for &rel in &candidates {
+        let p = first(rel);
+        let is_sequential = |ty: &String| matches!(ty.rsplit(' ').next(), Some("Id" | "Req"));
+        if !p.handles.is_empty()
+            && p.prefix.len() == 1
+            && types(rel, 1).iter().all(is_sequential)
+            && !families.iter().any(|family| family.contains_key(&rel))
+        {
+            families.push(Family::from([(rel, 1)]));
+        }
+    }
     for (joint, members) in families.iter().enumerate() {
         for (part, (rel, &key)) in members.iter().enumerate() {
             let Shape::State { indexes, .. } = &mut stored[rel.index()].shape else { continue };

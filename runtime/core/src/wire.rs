@@ -56,7 +56,8 @@ impl<'a> Reader<'a> {
     pub fn take_bytes(&mut self, n: usize) -> Result<Bytes, WireError> {
         let padded = self.rest.first_chunk().filter(|_| n <= Bytes::IN_PLACE);
         let part = self.take(n)?;
-        Ok(padded.map_or_else(|| long_or_last(part, self.shared), |place| Bytes::beginning_of(place, n)))
+        let short = padded.map(|place| Bytes::beginning_of(place, n)).or_else(|| Bytes::short(part));
+        Ok(short.unwrap_or_else(|| long_payload(part, self.shared)))
     }
     /// Takes a length-prefixed byte string, without copying.
     #[inline]
@@ -109,7 +110,7 @@ impl<'a> Reader<'a> {
 // The slow paths take no reference to the reader, so that it can stay in registers.
 
 #[inline(never)]
-fn long_or_last(part: &[u8], shared: Option<(&Bytes, usize)>) -> Bytes {
+fn long_payload(part: &[u8], shared: Option<(&Bytes, usize)>) -> Bytes {
     match shared {
         Some((whole, short)) if part.len() > short => whole.slice_ref(part),
         _ => Bytes::copy_from_slice(part),

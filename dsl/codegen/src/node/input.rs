@@ -7,6 +7,20 @@ use anabranch_lang::plan::{Class, InputKind, RelIx};
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
+/// The match arm that decodes a message. It has its own copy of the reader, which stays in registers unless this very
+/// message passes it to a function.
+fn arm(tag: u64, decode: TokenStream) -> TokenStream {
+    quote! {
+        #tag => *__input = {
+            let mut __own = ::core::clone::Clone::clone(&*__input);
+            let __input = &mut __own;
+            #decode
+            let _ = __input;
+            __own
+        },
+    }
+}
+
 impl Cx<'_> {
     /// Generates an expression that converts a type-erased tuple to an `Option` of a row.
     pub(super) fn row_of_value(&self, rel: RelIx) -> TokenStream {
@@ -43,7 +57,7 @@ impl Cx<'_> {
                         let ty = self.ty(c);
                         quote!(<#ty as __core::data::Data>::decode(__input)?)
                     }));
-                    arms.extend(quote!(#tag => { let __row = #columns; self.#inbox.push(__row); }));
+                    arms.extend(arm(tag, quote!(let __row = #columns; self.#inbox.push(__row);)));
                 }
                 Class::Input(InputKind::Request { .. }) => {
                     let tag = crate::descriptor::request_tag(self.protocol, id);
@@ -72,7 +86,7 @@ impl Cx<'_> {
             match relation.kind {
                 RelationKind::Message => {
                     let tag = crate::descriptor::message_tag(self.protocol, id) as u64;
-                    skipped.extend(quote!(#tag => { #(<#types as __core::data::Data>::decode(__input)?;)* }));
+                    skipped.extend(arm(tag, quote!(#(<#types as __core::data::Data>::decode(__input)?;)*)));
                 }
                 RelationKind::Request(_) => {
                     let tag = crate::descriptor::request_tag(self.protocol, id);
@@ -87,7 +101,6 @@ impl Cx<'_> {
                 #marks
                 let mut __n = 0u32;
                 let __all = (|| -> ::core::result::Result<(), __core::wire::WireError> {
-                    // A local copy can stay in registers.
                     let (__input, __given) = (&mut ::core::clone::Clone::clone(&*__input), &mut *__input);
                     while !__input.is_empty() {
                         match __input.varint()? {

@@ -135,11 +135,8 @@ impl Bytes {
         }
         match &self.0 {
             Repr::Short(Short(place)) => {
-                let (start, length) = (out.len(), place[Bytes::IN_PLACE]);
-                let mut encoded = [length << 1; Bytes::IN_PLACE + 2];
-                encoded[1..].copy_from_slice(place);
-                out.extend_from_slice(&encoded);
-                out.truncate(start + 1 + usize::from(length));
+                out.push(place[Bytes::IN_PLACE] << 1);
+                self.append_to(out);
             }
             Repr::Long(bytes) => long(bytes, out),
         }
@@ -152,8 +149,8 @@ impl Bytes {
         matches!((&self.0, &other.0), (Repr::Long(a), Repr::Long(b)) if std::ptr::eq::<[u8]>(&**a, &**b))
     }
 
-    #[inline]
-    fn short(bytes: &[u8]) -> Option<Bytes> {
+    #[inline(always)]
+    pub(crate) fn short(bytes: &[u8]) -> Option<Bytes> {
         if bytes.len() > Bytes::IN_PLACE {
             return None;
         }

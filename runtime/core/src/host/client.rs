@@ -228,6 +228,7 @@ pub enum To {
 }
 
 impl From<Option<u64>> for To {
+    #[inline]
     fn from(route: Option<u64>) -> To {
         route.map_or(To::Any, To::Key)
     }
@@ -752,6 +753,7 @@ impl<S: Sock> Client<S> {
     }
 
     /// The partition that accepts a request, at any instance. `None` if the arguments are malformed.
+    #[inline]
     fn partition(&self, tag: u16, Ticket { window, number }: Ticket, args: &[u8]) -> Option<u32> {
         let kind = self.kinds[usize::from(tag)].as_ref().expect("a known request");
         let Some(by) = kind.route else { return Some(0) };
@@ -760,6 +762,7 @@ impl<S: Sock> Client<S> {
         Some(partition_of(by, partitions))
     }
 
+    #[inline]
     fn node(&self, role: u16, instance: u32, partition: u32) -> u32 {
         self.layout.first(role) + instance * self.layout.roles[usize::from(role)].partitions + partition
     }
@@ -851,7 +854,9 @@ impl<S: Sock> Client<S> {
             payload.extend_from_slice(&low.to_le_bytes());
         }
         let head = u128::from(number) | u128::from(tag) << 64 | u128::from(args.len() as u32) << 80;
-        payload.extend_from_slice(&head.to_le_bytes()[..14]);
+        // Whole words are written, since a load that spans two recent stores would stall.
+        payload.extend_from_slice(&head.to_le_bytes());
+        payload.truncate(payload.len() - 2);
         if args.len() < Tail::LEAST {
             args.append_to(payload);
         } else {

@@ -128,7 +128,9 @@ impl<O: Environment> Host<O> {
             client.waits |= kind == 2 || !self.config.early_answers.get(tag).is_some_and(|early| *early);
             if stream.has_room(head.len() + bytes.len(), soft) {
                 let payload = stream.payload(Kind::Replies);
-                payload.extend_from_slice(head);
+                // Whole words are written, since a load that spans two recent stores would stall.
+                payload.extend_from_slice(&words);
+                payload.pop();
                 bytes.append_to(payload);
                 continue;
             }

@@ -4,6 +4,7 @@ use super::map::hash_of;
 use super::positions::{FEW, Positions};
 use super::row::{Row, hash_row};
 use hashbrown::HashTable;
+use std::cell::Cell;
 use std::hash::{Hash, Hasher};
 
 /// A deduplicating set, for events that may be derived more than once. Other events use plain vectors.
@@ -84,7 +85,8 @@ impl<R: Row + Ord> EventSet<R> {
             self.ascending += 1;
             return true;
         }
-        self.insert_unordered(row)
+        // With a copy for the call, the usual path keeps the row in registers.
+        self.insert_unordered(std::hint::black_box(row))
     }
     #[inline(never)]
     fn insert_unordered(&mut self, row: R) -> bool {
@@ -123,7 +125,7 @@ impl<R: Row + Ord> EventSet<R> {
         self.index.find(hash_row(row, columns), |&at| self.rows[at as usize] == *row).is_some()
     }
     /// Adds an event from `rule`, which produces no duplicates. Returns false if the event was already present.
-    #[inline]
+    #[inline(always)]
     pub fn insert_distinct(&mut self, rule: u32, row: R) -> bool {
         if self.rows.is_empty() {
             self.only = Some(rule);
@@ -173,6 +175,10 @@ impl<R: Row + Ord> FromIterator<R> for EventSet<R> {
 /// An index over a tick's events: chains of positions by prefix.
 #[derive(Clone, Debug)]
 pub struct EventIndex<P> {
+    /// The prefixes by position, while they strictly ascend, as the requests of a session do. Nothing is hashed then.
+    ascending: Vec<P>,
+    /// The position in `ascending` after the one that was found last.
+    cursor: Cell<usize>,
     /// First position by prefix.
     first: HashTable<(P, u32)>,
     /// Next position with the same prefix, by position.
@@ -183,24 +189,39 @@ const END: u32 = u32::MAX;
 
 impl<P> Default for EventIndex<P> {
     fn default() -> Self {
-        EventIndex { first: HashTable::new(), next: Vec::new() }
+        EventIndex { ascending: Vec::new(), cursor: Cell::new(0), first: HashTable::new(), next: Vec::new() }
     }
 }
 
-impl<P: Hash + Eq> EventIndex<P> {
+impl<P: Hash + Ord> EventIndex<P> {
     /// How many rows are indexed.
     #[inline]
     pub fn len(&self) -> usize {
-        self.next.len()
+        self.ascending.len() + self.next.len()
     }
     /// Whether no rows are indexed.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.next.is_empty()
+        self.len() == 0
     }
     /// Indexes the row at position [`EventIndex::len`].
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, prefix: P) {
+        if self.next.is_empty() && self.ascending.last().is_none_or(|last| *last < prefix) {
+            return self.ascending.push(prefix);
+        }
+        if !self.ascending.is_empty() {
+            self.hash_all();
+        }
+        self.push_hashed(prefix);
+    }
+    #[cold]
+    fn hash_all(&mut self) {
+        let mut prefixes = std::mem::take(&mut self.ascending);
+        prefixes.drain(..).for_each(|prefix| self.push_hashed(prefix));
+        self.ascending = prefixes;
+    }
+    fn push_hashed(&mut self, prefix: P) {
         use hashbrown::hash_table::Entry;
         let at = self.next.len() as u32;
         match self.first.entry(hash_of(&prefix), |e| e.0 == prefix, |e| hash_of(&e.0)) {
@@ -215,15 +236,27 @@ impl<P: Hash + Eq> EventIndex<P> {
         }
     }
     /// Positions of the rows with a prefix, latest first.
-    #[inline]
+    #[inline(always)]
     pub fn group(&self, prefix: &P) -> impl Iterator<Item = usize> {
-        let first = self.first.find(hash_of(prefix), |e| e.0 == *prefix).map(|e| e.1);
-        std::iter::successors(first, |&at| Some(self.next[at as usize]).filter(|&at| at != END))
-            .map(|at| at as usize)
+        let first = match self.cursor.get() {
+            at if self.ascending.get(at) == Some(prefix) => Some(at),
+            _ if self.is_empty() => None,
+            _ => self.search(prefix),
+        };
+        let first = first.inspect(|at| self.cursor.set(at + 1));
+        std::iter::successors(first, |&at| self.next.get(at).filter(|&&at| at != END).map(|&at| at as usize))
+    }
+    fn search(&self, prefix: &P) -> Option<usize> {
+        match self.next.is_empty() {
+            true => self.ascending.binary_search(prefix).ok(),
+            false => self.first.find(hash_of(prefix), |e| e.0 == *prefix).map(|e| e.1 as usize),
+        }
     }
     /// Empties the index, and keeps the memory.
     #[inline]
     pub fn clear(&mut self) {
+        self.ascending.clear();
+        self.cursor.set(0);
         self.first.clear();
         self.next.clear();
     }

@@ -13,7 +13,7 @@ const SMALL: usize = 12;
 /// The rows under one prefix. Up to four are stored inline.
 #[derive(Clone, Debug, Default)]
 // A plain tag is cheaper to test than one in a niche of the vector.
-#[repr(u8)]
+#[repr(usize)]
 pub enum Group<S> {
     /// None.
     #[default]
@@ -77,7 +77,7 @@ impl<S: Hash + Eq + Clone> Group<S> {
         self.insert_sized(row).is_some()
     }
     /// Inserts a row. Returns the new size, or `None` if the row was present.
-    #[inline]
+    #[inline(always)]
     pub fn insert_sized(&mut self, row: S) -> Option<usize> {
         let there = match &*self {
             Group::Empty => false,

@@ -201,11 +201,9 @@ impl<S: Sock> Client<S> {
     fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
         let mut input = Reader::new(payload);
         while !input.rest().is_empty() {
-            let number = u64::from_le_bytes(input.take(8)?.try_into().expect("eight bytes"));
-            let ticket = Ticket { window, number };
-            let _tag = input.take(2)?;
-            let kind = input.take(1)?[0];
-            let len = u32::from_le_bytes(input.take(4)?.try_into().expect("four bytes"));
+            let [number @ .., _, _, kind, a, b, c, d] = input.array::<15>()?;
+            let ticket = Ticket { window, number: u64::from_le_bytes(number) };
+            let len = u32::from_le_bytes([a, b, c, d]);
             let content = input.take_bytes(len as usize)?;
             match kind {
                 0 => {

@@ -158,7 +158,8 @@ impl<K: Hash + Eq + Clone, E: Default> Slots<K, E> {
             self.slots[at as usize].key = key;
             return at as usize;
         }
-        self.open_or_find(key)
+        // With a clone, the usual path keeps the key in registers.
+        self.open_or_find(key.clone())
     }
     #[inline(never)]
     fn open_or_find(&mut self, key: K) -> usize {
