@@ -1,6 +1,7 @@
 //! Tests of the cost notes that `anabranch check` prints.
 
 use anabranch_dsl::plan::cost::costly;
+use std::collections::BTreeSet;
 
 #[track_caller]
 fn check(rules: &str, expected: &[&str]) {
@@ -55,4 +56,66 @@ fn work_that_grows_with_a_table_is_reported() {
         "view far(a, b) <= waiting(a, b); far(a, c) <= far(a, b), waiting(b, c);",
         &["`far` is recursive over rows that can be deleted, so each change recomputes all of it | "],
     );
+}
+
+/// Programs that between them use every library module, both expansions, and the templates of the rewriter.
+const EXPANDED: [&str; 12] = [
+    "examples/ledger/src/lib.rs",
+    "examples/membership/src/lib.rs",
+    "examples/raft/src/lib.rs",
+    "protocols/craq/src/lib.rs",
+    "protocols/multi_paxos/src/lib.rs",
+    "protocols/micro/src/partial_scaled.rs",
+    "protocols/two_pc/src/two_pc_ender.rs",
+    "tests/cases/club_scaled.rs",
+    "tests/cases/ledger_scaled.rs",
+    "tests/cases/quota_scaled.rs",
+    "tests/cases/till_scaled.rs",
+    "verifier/compiled/tests/modules.rs",
+];
+
+/// Parts of the notes about generated rules, each with the reason why the work is bounded or needed.
+const JUSTIFIED: [(&str, &str); 14] = [
+    ("`members` this reads all rows of `pre_vote_quorum_voters`", "a row for each open pre-vote"),
+    ("rows of `election_votes`", "once for each own ballot, to delete the votes for older ones"),
+    ("rows of `configuration_", "at most a row for each member"),
+    ("`configuration_lineup` rebuilds", "an item for each member"),
+    ("`configuration_pulse` this reads all rows of `config`", "a row for each member, on a timer"),
+    ("rows of `gossip_own`", "one row"),
+    ("rows of `gossip_upto`", "a digest has an item for each source"),
+    ("rows of `gossip_last`", "a digest is compared for each source"),
+    ("_log_have` with one `sender, part, era`", "at most once in a tick, and it deletes the gapless prefix"),
+    ("_log_self_own`", "every row that is read is delivered and deleted"),
+    ("_held_open` this reads all rows of", "when no tick is open, all waiting ticks leave"),
+    ("rows of `sequencer_", "one row, since one step runs at a time"),
+    ("`no_step` this reads all rows of", "once for each step, which then takes all these rows"),
+    ("`decide` this reads all of the tick's", "a tick decides at most one step"),
+];
+
+/// `check` skips the rules that a user did not write. Printed and parsed again, they count as the user's.
+#[test]
+fn generated_rules_do_no_unjustified_work() {
+    let notes = |p: &_| BTreeSet::from_iter(costly(p).into_iter().map(|note| note.what));
+    let (mut generated, mut sources) = (BTreeSet::new(), String::new());
+    for file in EXPANDED {
+        let text = std::fs::read_to_string(format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let is_rewritten = file.ends_with("_scaled.rs");
+        for p in anabranch_dsl::parse_file(&text).into_iter().filter_map(|found| found.outcome.protocol) {
+            let printed = anabranch_dsl::print::print(&anabranch_dsl::expand::expand(&p).unwrap());
+            let own = if is_rewritten { BTreeSet::new() } else { notes(&p) };
+            generated.extend(&notes(&anabranch_dsl::parse_str(&printed).protocol.unwrap()) - &own);
+        }
+        sources += &text;
+    }
+    let unjustified = generated.iter().filter(|note| !JUSTIFIED.iter().any(|(part, _)| note.contains(part)));
+    assert_eq!(Vec::from_iter(unjustified), Vec::<&String>::new());
+    for (part, _) in JUSTIFIED {
+        assert!(generated.iter().any(|note| note.contains(part)), "no note has: {part}");
+    }
+    let library = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/lang/library")).unwrap();
+    let modules = Vec::from_iter(library.map(|entry| entry.unwrap().path()));
+    sources.extend(modules.iter().map(|path| std::fs::read_to_string(path).unwrap()));
+    for name in modules.iter().map(|path| path.file_stem().unwrap().to_str().unwrap()) {
+        assert!(sources.contains(&format!("use module {name}(")), "no program uses `{name}`");
+    }
 }

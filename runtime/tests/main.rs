@@ -2,6 +2,7 @@
 
 mod calls;
 mod copies;
+mod costs;
 mod flood;
 mod folders;
 mod scaled;

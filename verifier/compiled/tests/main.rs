@@ -15,5 +15,6 @@ mod side_by_side;
 mod sim;
 mod sources;
 mod speculation;
+mod storage;
 
 use anabranch_allocator as _;

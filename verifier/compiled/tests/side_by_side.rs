@@ -116,7 +116,7 @@ struct Seen {
 
 /// Runs each role on all three engines, `runs` times for `steps` macro-steps, and panics at a difference. A relation
 /// that never had a row shows a gap in the inputs, and is allowed only if it is listed in `idle`.
-fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, steps: usize, idle: &[&str]) {
+pub fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, steps: usize, idle: &[&str]) {
     let mut seen = Seen::default();
     let mut alive = BTreeSet::new();
     let mut all = BTreeSet::new();

@@ -8,6 +8,9 @@ use crate::keys::{Keys, body::Dependency};
 use crate::resolve::typed::{Typed, typed};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A body, and the types of its variables.
+type Join = (Vec<ir::Literal>, Vec<Option<ir::Tokens>>);
+
 /// The state of lowering one role.
 pub struct Builder<'a> {
     /// The program.
@@ -26,6 +29,8 @@ pub struct Builder<'a> {
     pub standing: Vec<(ir::RuleId, RelIx, RelIx)>,
     /// Hidden projections by relation and kept columns.
     pub projections: BTreeMap<(RelIx, Vec<usize>), RelIx>,
+    /// The hidden views of `new (body)`, which the rules of a block share.
+    pub joins: Vec<(Join, RelIx)>,
     /// Hidden events for prefixes of `on` blocks.
     pub prefixes: BTreeMap<ir::GroupId, super::hidden::Prefix>,
     /// Types of variables.
@@ -48,6 +53,7 @@ impl<'a> Builder<'a> {
             rules: vec![],
             standing: vec![],
             projections: BTreeMap::new(),
+            joins: vec![],
             prefixes: BTreeMap::new(),
             typed: typed(protocol),
             keys: Keys::of_nodes(protocol),

@@ -82,13 +82,18 @@ impl Builder<'_> {
             let var = &inner.vars[s.index()];
             Column { name: var.name.clone(), ty: var.ty.clone(), lattice: None }
         });
-        let name = format!("__new_join{}", self.relations.len());
         let columns: Vec<Column> = columns.collect();
-        let view = self.hidden_view(name, columns.clone());
         let names: Vec<Variable> = inner.named.iter().map(|s| inner.vars[s.index()].clone()).collect();
         let vars: Vec<Variable> = kept.iter().map(|s| inner.vars[s.index()].clone()).collect();
-        let args = kept.into_iter().map(PExpr::Var).collect();
-        self.rules.push(inner.rule(None, Emit::Row { rel: view, args }));
+        let join = (body.to_vec(), Vec::from_iter(names.iter().map(|var| var.ty.clone())));
+        let view =
+            self.joins.iter().find(|known| known.0 == join).map(|known| known.1).unwrap_or_else(|| {
+                let view = self.hidden_view(format!("__new_join{}", self.relations.len()), columns);
+                let args = kept.into_iter().map(PExpr::Var).collect();
+                self.rules.push(inner.rule(None, Emit::Row { rel: view, args }));
+                self.joins.push((join, view));
+                view
+            });
 
         // Named variables keep the order in which the join names them.
         let named: Vec<Slot> =
