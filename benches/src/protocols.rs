@@ -15,7 +15,13 @@ pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
 
 /// All benchmark protocols.
 pub fn all() -> Vec<Arc<dyn Protocol>> {
-    vec![Arc::new(ByHand), Arc::new(two_pc::protocol())]
+    vec![
+        Arc::new(ByHand),
+        Arc::new(two_pc::protocol()),
+        crate::chain::protocol(),
+        crate::failover::protocol(false),
+        crate::failover::protocol(true),
+    ]
 }
 
 /// Starts two-phase commit, with 16-byte payloads. With `aborts` they are random letters, and the participants reject

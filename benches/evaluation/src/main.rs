@@ -2,6 +2,8 @@
 
 mod catalog;
 mod curves;
+mod durability;
+mod failover;
 mod findings;
 mod machine;
 mod options;
@@ -9,6 +11,7 @@ mod output;
 mod peers;
 mod progress;
 mod rewrites;
+mod services;
 mod setup;
 
 use findings::{Findings, Status};
@@ -19,12 +22,20 @@ use std::io::Result;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
+use tempfile::TempDir;
 
 /// The context of one part of the evaluation.
 struct Context<'a> {
     options: &'a Options,
     progress: Progress,
     findings: Findings,
+}
+
+impl Context<'_> {
+    /// A directory for durable data, which is removed when it is dropped.
+    fn data_directory(&self) -> Result<TempDir> {
+        TempDir::with_prefix_in("data-", &self.options.out)
+    }
 }
 
 /// A part of the evaluation, which succeeds or fails by itself.
@@ -76,6 +87,11 @@ fn parts() -> Vec<Part> {
     }
     parts.extend([
         Part::new("sharded", "kv", peers::kv_shards::run),
+        Part::new("durability", "two_pc", durability::two_pc),
+        Part::new("durability", "chain", durability::chain),
+        Part::new("failover", "multi_paxos", failover::run),
+        Part::new("services", "workflows", services::workflows),
+        Part::new("services", "read_atomic", services::read_atomic),
         Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
         Part::new("peers", "hydro", peers::two_pc::against_hydro),
         Part::new("peers", "redis", peers::redis::run),

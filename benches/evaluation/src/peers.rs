@@ -3,7 +3,7 @@
 pub mod etcd;
 mod hydro;
 pub mod kv_shards;
-mod programs;
+pub mod programs;
 pub mod redis;
-mod server;
+pub mod server;
 pub mod two_pc;

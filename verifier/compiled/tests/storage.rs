@@ -70,8 +70,8 @@ mod tables {
             groups(g % 2) <= put(g, ..);
             view idle(g) <= groups(g), !open(g, ..);
             said(g, Bytes::new()) @ me <~ new idle(g);
-            said(g, p) @ by <~ ask(g, _, by), open(g % 2, _, p);
-            said(g, p) @ me <~ put(g, _, p), open(g % 2, _, p);
+            said(g, p) @ by <~ ask(x, _, by), let g = x % 2, open(g, _, p);
+            said(g, p) @ me <~ put(x, _, p), let g = x % 2, open(g, _, p);
             open(g % 2, s % 3, _) <- drop(g, s);
 
             table waits(group: u8, slot: u8 => payload: Bytes);
@@ -80,7 +80,7 @@ mod tables {
             waits(g % 2, s % 3, _) <- drop(g, s);
             view calm(g) <= groups(g), !waits(g, ..);
             said(g, Bytes::new()) @ me <~ new calm(g);
-            said(g, p) @ me <~ drop(g, _), waits(g % 2, _, p);
+            said(g, p) @ me <~ drop(x, _), let g = x % 2, waits(g, _, p);
 
             // A view that is computed from a table's row and a lookup, and that another view counts.
             table lives(of: node, life: Max<u8>);
@@ -92,7 +92,7 @@ mod tables {
             view counts(s, by) <= votes(s, by, life), if lives[by].unwrap_or(0) <= life;
             view backing(s => count(by)) <= counts(s, by);
             drop(n as u8, s) @ me <~ new backing(s, n);
-            ask(1, s, me) @ by <~ ask(_, s, _), node(by), !counts(s % 3, by);
+            ask(1, s, me) @ by <~ ask(_, x, _), let s = x % 3, node(by), !counts(s, by);
 
             // One message to some of the instances.
             said(0, p) @ peer <~ spread(peers, p), for peer in peers;

@@ -32,10 +32,15 @@ pub fn build_peer(context: &mut Context<'_>, name: &str, binary: &str) -> Result
 }
 
 pub fn build_kv(context: &Context<'_>) -> Result<PathBuf> {
-    context.progress.line("building `kv-server`");
+    build_member(context, "anabranch-kv-server", "kv-server")
+}
+
+/// Builds a program of this workspace.
+pub fn build_member(context: &Context<'_>, package: &str, binary: &str) -> Result<PathBuf> {
+    context.progress.line(&format!("building `{binary}`"));
     // Selecting this package too keeps the features of shared dependencies, so that they are not built again.
-    let args = ["build", "-p", "anabranch-kv-server", "-p", env!("CARGO_PKG_NAME")];
-    build(cargo("kv_server").args(args), &context.options.target, "kv-server")
+    let args = ["build", "-p", package, "-p", env!("CARGO_PKG_NAME")];
+    build(cargo("evaluation").args(args), &context.options.target, binary)
 }
 
 /// Cargo, in a subdirectory of `benches`.

@@ -13,8 +13,9 @@ use std::process::Command;
 const STORES: [&str; 2] = ["Redis", "kv"];
 /// The pipeline depth, the command, and the default number of requests.
 type Load = (u32, &'static str, f64);
-const WARM_UP: Load = (16, "SET", 2.5e5);
-const LOADS: [Load; 4] = [(16, "SET", 1e6), (16, "GET", 1e6), (1, "SET", 1e5), (1, "GET", 1e5)];
+/// The numbers of keys, each with the load that precedes its measurements. The second writes 95% of its keys.
+const KEYS: [(u32, Load); 2] = [(1, (16, "SET", 2.5e5)), (1_000_000, (64, "SET", 3e6))];
+const LOADS: [Load; 4] = [(16, "SET", 1e6), (16, "GET", 1e6), (1, "SET", 1.5e5), (1, "GET", 1.5e5)];
 
 pub fn run(context: &mut Context<'_>) -> Result<()> {
     if !are_installed(context, &["redis-server", "redis-benchmark"]) {
@@ -22,8 +23,8 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     }
     let (program, options) = (build_kv(context)?, context.options);
     for (storage, is_durable) in [("memory", false), ("disk", true)] {
-        // By load, store and round.
-        let mut rates: [[Vec<f64>; 2]; 4] = Default::default();
+        // By load, number of keys, store and round.
+        let mut rates: [[[Vec<f64>; 2]; 2]; 4] = Default::default();
         for round in 1..=options.effort.store_rounds {
             for (i, store) in STORES.into_iter().enumerate() {
                 context.progress.step(&format!("{store}, {storage}, round {round}"));
@@ -32,19 +33,22 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                     _ => start_redis(&options.out, is_durable)?,
                 };
                 server.wait_until_listening()?;
-                throughput(&server, WARM_UP, options.effort.length)?;
-                for (load, rates) in LOADS.into_iter().zip(&mut rates) {
-                    rates[i].push(throughput(&server, load, options.effort.length)?);
+                for (k, (keys, warm_up)) in KEYS.into_iter().enumerate() {
+                    throughput(&server, warm_up, keys, options.effort.length)?;
+                    for (load, rates) in LOADS.into_iter().zip(&mut rates) {
+                        rates[k][i].push(throughput(&server, load, keys, options.effort.length)?);
+                    }
                 }
             }
         }
         for ((pipeline, command, _), rates) in LOADS.into_iter().zip(rates) {
-            context.findings.measurements.push(json!({
-                "storage": storage, "pipeline": pipeline, "command": command, "redis": rates[0], "kv": rates[1],
-            }));
-            let [redis, kv] = rates.map(|rounds| median(rounds).unwrap_or_default());
+            context.findings.measurements.extend(KEYS.iter().zip(&rates).map(|((keys, _), [redis, kv])| json!({
+                "storage": storage, "keys": keys, "pipeline": pipeline, "command": command, "redis": redis, "kv": kv,
+            })));
+            let [one_key, [redis, kv]] =
+                rates.map(|stores| stores.map(|rounds| median(rounds).unwrap_or_default()));
             context.findings.row(
-                "The key-value store against Redis: operations per second",
+                "The key-value store against Redis: operations per second, with a million keys",
                 [
                     ("Storage", storage.into()),
                     ("Pipeline", pipeline.to_string()),
@@ -52,6 +56,7 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                     ("Redis", thousands(redis)),
                     ("`kv`", thousands(kv)),
                     ("Ratio", format!("{:.2}", kv / redis)),
+                    ("Ratio with one key", format!("{:.2}", one_key[1] / one_key[0])),
                 ],
             );
         }
@@ -59,7 +64,7 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     Ok(())
 }
 
-fn start_redis(out: &Path, is_durable: bool) -> Result<Server> {
+pub fn start_redis(out: &Path, is_durable: bool) -> Result<Server> {
     let [port] = free_ports()?;
     let append = if is_durable { "yes" } else { "no" };
     // Without a value, `--save` turns snapshots off.
@@ -67,9 +72,9 @@ fn start_redis(out: &Path, is_durable: bool) -> Result<Server> {
     Server::start(out, port, Path::new("redis-server"), &args)
 }
 
-fn throughput(server: &Server, (pipeline, command, requests): Load, length: f64) -> Result<f64> {
+fn throughput(server: &Server, (pipeline, command, requests): Load, keys: u32, length: f64) -> Result<f64> {
     let args = format!(
-        "-h 127.0.0.1 -p {} -d 256 -c 50 --csv -t {command} -P {pipeline} -n {:.0}",
+        "-h 127.0.0.1 -p {} -d 256 -c 50 --csv -r {keys} -t {command} -P {pipeline} -n {:.0}",
         server.port,
         requests * length
     );

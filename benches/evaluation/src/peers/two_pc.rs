@@ -1,4 +1,4 @@
-//! Two-phase commit against other implementations: three participants, 16-byte payloads, no durability.
+//! Two-phase commit against other implementations: three participants, 16-byte payloads, no aborts, no durability.
 
 use super::hydro::Hydro;
 use super::programs::build_peer;
@@ -8,8 +8,9 @@ use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch_benches::baseline::cluster::Cluster;
 use anabranch_benches::on_runtime::ByHand;
+use anabranch_benches::protocols::launch_two_pc;
 use anabranch_measure::gain::Spread;
-use anabranch_measure::{Deployed, Measurement, Plan, Target, interleave};
+use anabranch_measure::{Measurement, Plan, Report, Target, interleave};
 use anabranch_two_pc::two_pc;
 use serde_json::json;
 use std::io::{Error, Result};
@@ -37,16 +38,15 @@ pub fn against_hydro(context: &mut Context<'_>) -> Result<()> {
 
 fn launch(name: &str, protocol: Arc<dyn Protocol>) -> Result<Box<dyn Target>> {
     let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
-    Ok(Box::new(Deployed::launch(name, protocol, deployment)?))
+    launch_two_pc(name, protocol, deployment, false)
 }
 
-/// Ratios are relative to the first target.
-fn compare(
+/// Interleaves the targets. Fails if a request does.
+pub fn measure(
     context: &mut Context<'_>,
-    title: &'static str,
     targets: &mut [Box<dyn Target>],
     clients: &[usize],
-) -> Result<()> {
+) -> Result<Report> {
     let effort = context.options.effort;
     let plan = Plan {
         clients: clients.to_vec(),
@@ -60,6 +60,17 @@ fn compare(
     if let Some(run) = report.runs.iter().find(|run| run.operations == 0 || run.refused + run.unknown > 0) {
         return Err(Error::other(format!("requests to {} fail at {} clients", run.target, run.clients)));
     }
+    Ok(report)
+}
+
+/// Ratios are relative to the first target.
+fn compare(
+    context: &mut Context<'_>,
+    title: &'static str,
+    targets: &mut [Box<dyn Target>],
+    clients: &[usize],
+) -> Result<()> {
+    let report = measure(context, targets, clients)?;
     for &clients in clients {
         for (i, target) in report.targets.iter().enumerate() {
             let median =

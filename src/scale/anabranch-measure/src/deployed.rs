@@ -15,7 +15,8 @@ use std::io::{Error, Result};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const NODE: &str = "deployed-node";
+/// The argument that makes a program run as a node. See [`maybe_node`].
+pub const NODE: &str = "deployed-node";
 /// The maximum number of logical clients per session, since state machines remember only that many of its requests.
 pub(crate) const SESSION: usize = REMEMBERED as usize;
 
