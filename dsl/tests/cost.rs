@@ -84,7 +84,7 @@ const JUSTIFIED: [(&str, &str); 14] = [
     ("rows of `gossip_own`", "one row"),
     ("rows of `gossip_upto`", "a digest has an item for each source"),
     ("rows of `gossip_last`", "a digest is compared for each source"),
-    ("_log_have` with one `sender, part, era`", "at most once in a tick, and it deletes the gapless prefix"),
+    ("_log_have` with one `sender, part, era`", "the gapless prefix is deleted, so it has about one batch"),
     ("_log_self_own`", "every row that is read is delivered and deleted"),
     ("_held_open` this reads all rows of", "when no tick is open, all waiting ticks leave"),
     ("rows of `sequencer_", "one row, since one step runs at a time"),

@@ -71,7 +71,7 @@ fn outcomes(
 fn passes(tester: fn() -> Result<Tester, Vec<String>>, seeds: u64) {
     let faults = Faults::all().with(Kind::Reorder, 0.0);
     let shape = shape(faults, Runtime::default());
-    let happened: Vec<_> = outcomes(tester, &shape, 50).map(|o| (o.undone, o.cut_off)).collect();
+    let happened: Vec<_> = outcomes(tester, &shape, seeds).map(|o| (o.undone, o.cut_off)).collect();
     assert!(happened.iter().any(|(undone, _)| *undone > 0), "no node ever had to roll back");
     assert!(happened.iter().any(|(_, cut_off)| *cut_off > 0), "no node was ever fenced");
     let workload = Workload::random(tester().unwrap().protocol, tester().unwrap().layout);
