@@ -33,6 +33,7 @@ impl Case<'_> {
             _ => return self.instructions(),
         };
         let (mut cluster, _) = self.warm_up()?;
+        cluster.is_staggered = true;
         let before = cluster.total(counter);
         self.serve(&mut cluster)?;
         Ok((cluster.total(counter) - before) * 1000 / REQUESTS)

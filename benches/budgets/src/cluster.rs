@@ -16,6 +16,8 @@ use std::time::Duration;
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 /// The shortest time that a message takes.
 const TURN: Duration = Duration::from_micros(50);
+/// A staggered message may take several turns. This gives a round trip about as long as on loopback.
+const STAGGERED_TURN: Duration = Duration::from_micros(20);
 /// The time after which elections have ended.
 const SETTLED: Duration = Duration::from_secs(5);
 
@@ -39,6 +41,8 @@ pub struct Cluster {
     counted: Option<usize>,
     /// The role that runs no rounds.
     paused_role: Option<u16>,
+    /// Whether a node's connections become readable in different turns, as when its peers do not run at the same moment.
+    pub is_staggered: bool,
 }
 
 fn start(
@@ -103,6 +107,7 @@ impl Cluster {
             turn,
             counted: None,
             paused_role: None,
+            is_staggered: false,
         };
         while cluster.now < SETTLED {
             cluster.turn()?;
@@ -120,7 +125,7 @@ impl Cluster {
     pub fn serve(&mut self, clients: usize, requests: u64) -> Result<()> {
         let end = self.submitted + requests;
         // Larger batches take longer, so that periodic work such as trimming keeps its share.
-        self.turn = TURN * (clients as u32 / 32).max(1);
+        self.turn = if self.is_staggered { STAGGERED_TURN } else { TURN * (clients as u32 / 32).max(1) };
         while self.submitted < end || self.client.open() > 0 {
             while self.client.open() < clients && !self.client.is_far_ahead() && self.submitted < end {
                 self.submit();
@@ -173,6 +178,9 @@ impl Cluster {
             while let Some(link) = host.outside.next_readable() {
                 host.ready(link, true, now);
                 *due = now;
+                if self.is_staggered {
+                    break;
+                }
             }
             if *due > now {
                 continue;
