@@ -155,6 +155,8 @@ impl Cluster {
         nodes: &[NodeIndex],
     ) -> Result<Cluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
+        // Each node takes two pipes, and a measurement adds connections to it.
+        start::raise_file_limit();
         // An unusable certificate keeps only its own node down. Fail only if every node's is unusable.
         let unusable: Option<Vec<_>> =
             nodes.iter().map(|&node| start::security(&deployment, node).err()).collect();

@@ -339,18 +339,20 @@ fn recover(
     }))
 }
 
-/// Raises the limit of open files to its maximum, and returns how many clients may connect. Descriptors are reserved
-/// for all other kinds of connection, so that the WAL can always open a file.
-fn room_for_clients(nodes: usize) -> Result<usize, String> {
+/// Raises this process's limit of open files to its maximum, and returns the limit.
+pub(crate) fn raise_file_limit() -> Option<nix::sys::resource::rlim_t> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
+    Some(setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard))
+}
+
+/// Raises the limit of open files, and returns how many clients may connect. Descriptors are reserved for all other
+/// kinds of connection, so that the WAL can always open a file.
+fn room_for_clients(nodes: usize) -> Result<usize, String> {
     /// Descriptors for the WAL, the event loops and the program's own files.
     const OWN: usize = 56;
     const FEWEST_CLIENTS: usize = 16;
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return Ok(usize::MAX) };
-    let most = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
-        Ok(()) => hard,
-        Err(_) => soft,
-    };
+    let Some(most) = raise_file_limit() else { return Ok(usize::MAX) };
     let reserved = OWN + 2 * nodes + STRANGERS + crate::monitor::http::CONNECTIONS;
     let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved);
     if room < FEWEST_CLIENTS {

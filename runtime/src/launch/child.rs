@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 /// Runs one node under a supervisor, which controls it over standard input and output. Returns the exit code. `find`
 /// looks up this program's protocols by name.
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
+    // A measurement stops nodes with SIGSTOP. If it dies, they must continue, to see their standard input close.
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGCONT);
     let why = match launched(&find) {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {

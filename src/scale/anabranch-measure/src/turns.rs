@@ -38,8 +38,8 @@ pub(crate) struct Run {
     pub cpu_ns: Vec<f64>,
 }
 
-/// Stopped nodes. They continue when this is dropped; if this process dies, the kernel continues them, because each is then
-/// in an orphaned process group.
+/// Stopped nodes. They continue when this is dropped, or when this process dies: each has asked the kernel for SIGCONT
+/// at the death of its parent.
 struct Stopped<'a>(&'a [NodeProcess]);
 
 impl<'a> Stopped<'a> {
