@@ -9,6 +9,7 @@ use crate::report::median;
 use crate::turns::{Clients, Run};
 use crate::{Deployed, Target};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::io::{Error, Result};
 use std::time::Duration;
@@ -88,6 +89,8 @@ pub struct Loaded<'a> {
     negative: u64,
     /// Seconds per operation while the nodes take turns.
     pace: f64,
+    /// The duration of a wave in the last run, by its number of clients and whether the nodes took turns.
+    waves: BTreeMap<(usize, bool), Duration>,
 }
 
 impl<'a> Loaded<'a> {
@@ -96,7 +99,8 @@ impl<'a> Loaded<'a> {
     /// # Errors
     /// If most requests are refused or get no response.
     pub fn warm(target: &'a Deployed) -> Result<Loaded<'a>> {
-        let mut loaded = Loaded { target, sent: 0, answered: 0, negative: 0, pace: 0.0 };
+        let mut loaded =
+            Loaded { target, sent: 0, answered: 0, negative: 0, pace: 0.0, waves: BTreeMap::new() };
         let pilot =
             |loaded: &mut Loaded<'_>| loaded.run(&mut Clients::connect(target, PILOT_CLIENTS)?, 1, false);
         // The first requests may fail while a leader is elected.
@@ -134,10 +138,13 @@ impl<'a> Loaded<'a> {
 
     /// A run of about this duration, after one wave that lets the nodes allocate buffers for the new connections.
     fn warmed(&mut self, clients: usize, duration: Duration, in_turns: bool) -> Result<Run> {
-        let waves = (duration.as_secs_f64() / (self.pace * clients as f64).max(1e-4)) as u64;
-        let clients = &mut Clients::connect(self.target, clients)?;
-        self.run(clients, 1, in_turns)?;
-        self.run(clients, waves.max(1), in_turns)
+        let (kind, clients) = ((clients, in_turns), &mut Clients::connect(self.target, clients)?);
+        let first = self.run(clients, 1, in_turns)?.elapsed;
+        let wave = self.waves.get(&kind).copied().unwrap_or(first);
+        let waves = ((duration.as_secs_f64() / wave.as_secs_f64().max(1e-4)) as u32).max(1);
+        let run = self.run(clients, waves.into(), in_turns)?;
+        self.waves.insert(kind, run.elapsed / waves);
+        Ok(run)
     }
 
     fn costs(&mut self, clients: usize, duration: Duration) -> Result<Vec<f64>> {
