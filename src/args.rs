@@ -125,7 +125,7 @@ Exit codes:
 /// `rewrite` read such files. `node`, `deploy`, `call`, `inspect` and `bench` use the protocols that are compiled into
 /// this program.
 #[derive(Debug, Parser)]
-#[command(version, after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
+#[command(version = env!("ANABRANCH_VERSION"), after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
 pub struct Arguments {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -201,7 +201,7 @@ pub enum Command {
     ReadAtomic(ReadAtomic),
 }
 
-/// The subcommands for protocol authors. They need the feature `tools`.
+/// The subcommands for protocol authors. The feature `tools` enables all of them.
 #[derive(Debug, Subcommand)]
 pub enum Tool {
     /// Report errors and warnings in protocols

@@ -6,7 +6,7 @@ use crate::args::{Bench, Format, MoreBench};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{CommandError, Exit, Result};
-use crate::scale::Scratch;
+use crate::workload::{Scratch, read_workload};
 use anabranch::core::count;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
@@ -16,7 +16,6 @@ use anabranch_measure::{
     Comparison, Deployed, Gain, Plan, Report, Saturated, Shape, Share, Slice, Target, Workload, WorkloadFile,
     comparisons, gain, gains, saturated,
 };
-use anabranch_verifier::world::system::rules_of;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -43,9 +42,8 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     if more.running && args.deployment.len() != args.protocols.len() {
         return Err(CommandError::usage("`--running` needs one `--deployment` for each protocol"));
     }
-    let rules = rules_of(named_protocols[0], &Default::default()).map_err(CommandError::failure)?;
-    let workload =
-        more.workload.as_deref().map(|path| crate::scale::read_workload(path, &rules)).transpose()?;
+    let rules = rules_of(named_protocols[0])?;
+    let workload = more.workload.as_deref().map(|path| read_workload(path, &rules)).transpose()?;
     let data = Scratch::new(std::env::temp_dir().join(format!("anabranch-bench-{}", std::process::id())));
     let deployments = deployments(args, protocols, &named_protocols, workload.as_ref(), data.path())?;
     let mut running = Vec::new();
@@ -73,6 +71,12 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
     }
     let (text, all) = found?;
     show(args, &text, &all)
+}
+
+/// Parses the text that is embedded in a compiled protocol.
+fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_dsl::ir::Protocol> {
+    let rules = anabranch_dsl::parse_str(protocol.text()).protocol;
+    rules.ok_or_else(|| CommandError::failure(format!("the rules of `{}` cannot be read", protocol.name())))
 }
 
 /// Parses a share of a CPU, such as `5%`.
@@ -292,7 +296,7 @@ fn default_deployment(
         same.map_or(if takes(role) { 1 } else { 3 }, |r| r.instances)
     };
     let wanted: Vec<u32> = protocol.roles().iter().enumerate().map(size).collect();
-    let rules = rules_of(protocol, &Default::default()).map_err(CommandError::failure)?;
+    let rules = rules_of(protocol)?;
     let permitted = rules.permitted_instances(instances, |role| wanted[role.index()]);
     let sizes: Vec<u32> = (0..wanted.len()).map(|role| permitted[protocol.roles()[whole(role)]]).collect();
     let mut deployment = Deployment::local(protocol, &sizes);

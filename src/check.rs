@@ -37,7 +37,7 @@ pub fn run(args: &Check) -> Result {
                 Format::Json => println!("{}", to_json(file, &text, report)),
             }
         }
-        if let Some(message) = crate::rewrite::header::stale(file, text.whole) {
+        if let Some(message) = crate::generated::stale(file, text.whole) {
             warnings += 1;
             let at = Diagnostic::warning(
                 "stale",
@@ -116,7 +116,7 @@ fn diagnose(file: &Path, text: &Text<'_>) -> Found {
         // Warnings apply to the original protocol, so drop them for a file that the rewriter generated.
         outcome
             .diagnostics
-            .retain(|d| d.severity == Severity::Error || !crate::rewrite::has_written(text.whole));
+            .retain(|d| d.severity == Severity::Error || !crate::generated::has_written(text.whole));
         // Some errors are found only during code generation.
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());

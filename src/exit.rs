@@ -68,7 +68,7 @@ pub type Result<T = Exit> = std::result::Result<T, CommandError>;
 pub(crate) const READER_GONE: i32 = 141;
 
 /// Prints a document. Documents are often redirected to a file, so a full disk is an error.
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
     match std::io::stdout().write_all(text.as_ref()) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(READER_GONE),

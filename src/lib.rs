@@ -15,7 +15,10 @@
 //!
 //! | Feature | Adds |
 //! |---|---|
-//! | `tools` | `check`, `verify`, `scale`, `rewrite`, `bench` and the other subcommands that a node does not need |
+//! | `verify` | `check`, `fmt`, `graph`, `verify` and `replay` |
+//! | `bench` | `bench` |
+//! | `rewrite` | the feature `verify`, and `explain`, `rewrite` and `scale` |
+//! | `tools` | these three, which a node does not need |
 //! | `protocols` (default) | `tools`, the library's protocols and its services |
 //! | `tls` (default) | encrypted connections and `certify` |
 //! | `gateway` | `gateway`, which serves a protocol's requests over HTTP; part of `protocols` |
@@ -24,30 +27,32 @@
 //! [`args`] lists the subcommands, and [`exit`] the exit codes.
 
 pub mod args;
-#[cfg(feature = "tools")]
+#[cfg(feature = "bench")]
 mod bench;
 mod call;
 #[cfg(feature = "tls")]
 mod certify;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 mod check;
 mod deploy;
 mod deployment;
 pub mod exit;
-#[cfg(feature = "tools")]
+#[cfg(feature = "rewrite")]
 mod explain;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 mod fmt;
 #[cfg(feature = "gateway")]
 mod gateway;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
+mod generated;
+#[cfg(feature = "verify")]
 mod graph;
 #[cfg(feature = "gateway")]
 mod http_flags;
 mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 pub mod library;
 #[cfg(feature = "protocols")]
 mod log;
@@ -58,25 +63,27 @@ mod node;
 #[cfg(feature = "protocols")]
 mod read_atomic;
 mod replace;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 mod replay;
 mod rescale;
-#[cfg(feature = "tools")]
+#[cfg(feature = "rewrite")]
 mod rewrite;
-#[cfg(feature = "tools")]
+#[cfg(feature = "rewrite")]
 mod scale;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 mod source;
 mod status;
 mod target;
 mod trace;
-#[cfg(feature = "tools")]
+#[cfg(feature = "verify")]
 mod verify;
 mod workflows;
+#[cfg(any(feature = "bench", feature = "rewrite"))]
+mod workload;
 
 use anabranch::core::node::Protocol;
 use args::{Arguments, Command, Gateway, Migrate, MoreBench, MoreRescale, MoreRewrite, Scale, Tool};
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use exit::{CommandError, Result};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -110,13 +117,17 @@ pub fn run_with(protocols: &Protocols, line: impl IntoIterator<Item = OsString>)
         flags = inner;
     }
     let outcome = match matches.subcommand() {
+        Some((name, _)) if let Some(feature) = missing_feature(name) => Ok(Err(not_built(feature))),
         Some(("migrate", given)) => {
             Migrate::from_arg_matches(given).map(|args| migrate::run(&args, protocols))
         }
         Some(("gateway", given)) => {
             Gateway::from_arg_matches(given).map(|args| gateway(&args, given, protocols))
         }
-        Some(("scale", given)) => Scale::from_arg_matches(given).map(|args| scale(&args)),
+        #[cfg(feature = "rewrite")]
+        Some(("scale", given)) => {
+            Scale::from_arg_matches(given).map(|args| source::on_large_stack(|| scale::run(&args)))
+        }
         _ => Arguments::from_arg_matches(&matches).map(|args| dispatch(args.command, protocols, flags)),
     };
     match outcome.unwrap_or_else(|e| e.exit()) {
@@ -145,7 +156,7 @@ fn parser() -> clap::Command {
         .mut_subcommand("read-atomic", read_atomic::attach_flags)
         .mut_subcommand("workflows", |verb| verb.mut_subcommand("serve", workflows::serve::attach_flags));
     command.subcommands([Scale::command(), Migrate::command(), gateway]).mut_subcommands(|verb| {
-        if cfg!(feature = "tools") || !Tool::has_subcommand(verb.get_name()) && verb.get_name() != "scale" {
+        if missing_feature(verb.get_name()).is_none() {
             return verb;
         }
         let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
@@ -202,42 +213,48 @@ fn more<T: FromArgMatches>(flags: &ArgMatches) -> Result<T> {
     T::from_arg_matches(flags).map_err(|error| CommandError::usage(error.to_string()))
 }
 
-#[cfg(feature = "tools")]
+#[cfg_attr(not(feature = "tools"), allow(unused_variables))]
 fn use_tool(tool: Tool, protocols: &Protocols, flags: &ArgMatches) -> Result {
+    #[cfg(feature = "verify")]
     use source::on_large_stack;
     match &tool {
+        #[cfg(feature = "verify")]
         Tool::Check(args) => on_large_stack(|| check::run(args)),
+        #[cfg(feature = "verify")]
         Tool::Fmt(args) => on_large_stack(|| fmt::run(args)),
+        #[cfg(feature = "verify")]
         Tool::Graph(args) => on_large_stack(|| graph::run(args)),
-        Tool::Explain(args) => on_large_stack(|| explain::run(args)),
-        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(flags)?)),
+        #[cfg(feature = "verify")]
         Tool::Verify(args) => on_large_stack(|| verify::run(args, protocols)),
+        #[cfg(feature = "verify")]
         Tool::Replay(args) => on_large_stack(|| replay::run(args, protocols)),
+        #[cfg(feature = "rewrite")]
+        Tool::Explain(args) => on_large_stack(|| explain::run(args)),
+        #[cfg(feature = "rewrite")]
+        Tool::Rewrite(args) => on_large_stack(|| rewrite::run(args, &more(flags)?)),
+        #[cfg(feature = "bench")]
         Tool::Bench(args) => bench::run(args, &more(flags)?, protocols),
+        #[cfg(not(all(feature = "rewrite", feature = "bench")))]
+        _ => Err(not_built("tools")),
     }
 }
 
-#[cfg(feature = "tools")]
-fn scale(args: &Scale) -> Result {
-    source::on_large_stack(|| scale::run(args))
+/// The feature that a subcommand needs, if this program was built without it.
+fn missing_feature(subcommand: &str) -> Option<&'static str> {
+    let (feature, is_enabled) = match subcommand {
+        "check" | "fmt" | "graph" | "verify" | "replay" => ("verify", cfg!(feature = "verify")),
+        "explain" | "rewrite" | "scale" => ("rewrite", cfg!(feature = "rewrite")),
+        "bench" => ("bench", cfg!(feature = "bench")),
+        _ => return None,
+    };
+    (!is_enabled).then_some(feature)
 }
 
-#[cfg(not(feature = "tools"))]
-fn use_tool(_: Tool, _: &Protocols, _: &ArgMatches) -> Result {
-    without_tools()
-}
-
-#[cfg(not(feature = "tools"))]
-fn scale(_: &Scale) -> Result {
-    without_tools()
-}
-
-#[cfg(not(feature = "tools"))]
-fn without_tools() -> Result {
-    Err(CommandError::usage(
+fn not_built(feature: &str) -> CommandError {
+    CommandError::usage(format!(
         "this subcommand is not built into this program, because nodes do not need it\n  \
          help: in a crate created by `anabranch new`, write `cargo anabranch` instead of `cargo run --`; \
-         elsewhere, enable the feature `tools` of `anabranch-cli`",
+         elsewhere, build with `--features anabranch-cli/{feature}`",
     ))
 }
 

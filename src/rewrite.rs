@@ -3,19 +3,17 @@
 pub(crate) mod choose;
 pub(crate) mod compare;
 pub(crate) mod deployment;
-pub(crate) mod header;
 mod keys;
 mod original;
 mod validate;
 
 pub(crate) use compare::Comparison;
-pub(crate) use header::has_written;
 pub(crate) use original::{Original, read_plan};
 
 use crate::args::{MoreRewrite, Rewrite};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch_rewriter::plan::profile::Profile;
-use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search, Subject};
+use crate::generated::has_written;
+use anabranch_rewriter::plan::search::{Found, Grant, Limits, Search};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use std::path::{Path, PathBuf};
 
@@ -63,11 +61,7 @@ fn auto(
 ) -> Result {
     let (base, sizes) = (original.as_deployed(), original.sizes(Default::default()));
     nodes.map_or(Ok(()), |nodes| choose::check_budget(original, &sizes, nodes))?;
-    let mut profile = Profile::estimate(&base, &sizes.instances);
-    if original.machine_without_key().is_some() {
-        profile.set_hottest_command_key(1.0);
-    }
-    let subject = Subject::new(&base, profile, sizes);
+    let subject = original.estimated(sizes);
     let (search, mut limits) =
         (Search::new(&subject), Limits { nodes, grants: Grant::named(assume), ..Limits::default() });
     let show = |found: &Found, derivation: &Derivation| {
@@ -119,7 +113,7 @@ fn write(args: &Rewrite, original: &Original, derivation: &Derivation, plan: &Pl
             path.display()
         )));
     }
-    put(&rules, header::rust(original, derivation, checked, out))?;
+    put(&rules, original.scaled_file(derivation, checked, out))?;
     put(&deployment, deployment::scaled(original.deployment.as_ref(), derivation, plan, out))?;
     println!(
         "wrote {}\n  to use it in `src/`, add `pub mod {name};`, and add `CRATE::{name}::{name}::protocol()` to `main!`\n  Rust clients must use that module too",

@@ -2,32 +2,34 @@
 
 mod availability;
 mod doubt;
+mod estimate;
+mod manifest;
 mod measure;
+mod mirror;
 mod out;
 mod package;
+mod profiles;
 mod program;
 mod report;
+mod stored;
 mod worker;
-
-pub(crate) use worker::Scratch;
 
 use crate::args::Scale;
 use crate::exit::{CommandError, Exit, Result};
 use crate::rewrite::choose::{self, Chosen};
 use crate::rewrite::{Comparison, Original, compare};
-use crate::source;
-use anabranch_dsl::ir::{Protocol, RelationKind};
+use crate::workload::read_workload;
+use anabranch_dsl::ir::RelationKind;
 use anabranch_measure::{Gain, WorkloadFile};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
-use anabranch_rewriter::plan::{Derivation, Plan, Step};
+use anabranch_rewriter::plan::{Derivation, Plan};
 use anabranch_rewriter::shard::Shard;
-use anabranch_scale_worker::Verdict;
+use anabranch_scale_worker::{Profiled, Verdict};
 use availability::Availability;
 use doubt::Judged;
-use measure::{Bench, Measured};
+use measure::Bench;
 use out::Out;
 use package::Package;
-use std::path::Path;
 use std::time::Instant;
 
 /// A measured gain below this is within the noise.
@@ -58,7 +60,7 @@ pub fn run(args: &Scale) -> Result {
     let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?;
     let workload = args.workload.as_deref().map(|path| read_workload(path, &original.base)).transpose()?;
     let workload = workload.unwrap_or_default();
-    let package = Package::of(original)?;
+    let package = Package::of(original, &args.features)?;
     let out = Out::check(&args.out, &package)?;
     let kept = if args.replan { None } else { out.plan(&original.base.name)? };
     let sizes = sizes(original, &workload, kept.as_ref())?;
@@ -67,15 +69,26 @@ pub fn run(args: &Scale) -> Result {
     // A kept plan that no longer applies fails before anything is built.
     let kept = kept.map(|plan| keep(original, plan, &sizes, args)).transpose()?;
 
-    stage(&format!("Building and profiling `{}`", original.base.name));
-    let bench = Bench { original, package: &package, workload: &workload, sizes: sizes.clone() };
-    let Measured { profile, mix, keyless } = bench.profile()?;
-    let subject = Subject::new(&original.as_deployed(), profile, sizes);
-    let search = Search::new(&subject);
-    println!("{}\n{}", report::workload(&mix, &bench), choose::bottleneck(original, &search.original()));
-
+    let bench =
+        Bench { original, package: &package, workload: &workload, sizes: sizes.clone(), out: &args.out };
     let mut limits =
         Limits { nodes: Some(args.nodes), grants: Grant::named(&args.assume), ..Limits::default() };
+    stage("Estimating from the rules");
+    estimate::plan(&bench, &limits, kept.as_ref())?;
+    let stored = kept.as_ref().and_then(|_| out.profile(&bench));
+    let is_stored = stored.is_some();
+    println!("{}", estimate::build_time(&bench, is_stored));
+
+    match is_stored {
+        true => stage(&format!("Predicting from the profile in {}", args.out.display())),
+        false => stage(&format!("Building and profiling `{}`", original.base.name)),
+    }
+    let stored = stored.map_or_else(|| bench.profile(), Ok)?;
+    let mix = &stored.profiled.mix;
+    let subject = Subject::new(&original.as_deployed(), bench.summed(&stored.profiled), sizes);
+    let search = Search::new(&subject);
+    println!("{}\n{}", report::workload(mix, &bench), choose::bottleneck(original, &search.original()));
+
     let show = |found: &Found, derivation: &Derivation| {
         print!("{derivation}");
         println!("predicted: {:.2}× on {} nodes", found.prediction.gain, found.prediction.nodes);
@@ -83,7 +96,7 @@ pub fn run(args: &Scale) -> Result {
             stage("Comparing the result with the original, from source");
         }
     };
-    let mut scaled = loop {
+    let (mut scaled, worker) = loop {
         let mut chosen = match &kept {
             Some((plan, derivation)) => {
                 stage(&format!("Keeping the plan in {}; `--replan` searches again", args.out.display()));
@@ -103,17 +116,16 @@ pub fn run(args: &Scale) -> Result {
                 })?
             }
         };
-        let by_command =
-            |step: &Step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key"));
-        if keyless > 0.0 && chosen.found.plan.steps.iter().any(by_command) {
-            return Err(CommandError::usage(format!(
-                "{:.1}% of the workload's commands have no key, and a sharded protocol does not accept them\n  \
-                 help: give them a key in `Machine::key`, or leave them out with `--workload FILE`",
-                100.0 * keyless
-            )));
+        let is_by_command = is_sharded_by_command(&chosen.found.plan);
+        if is_by_command && !is_stored {
+            check_command_keys(&stored.profiled)?;
         }
         stage("Building the result, and comparing the compiled protocols");
-        let worker = bench.build(&chosen.derivation)?;
+        let worker = bench.build(&chosen.derivation, false)?;
+        if is_by_command && is_stored {
+            // `Machine::key` may have changed since the profile was stored.
+            check_command_keys(&bench.profile_with(&worker)?)?;
+        }
         let crashes = !compare::assumes_crashes(&chosen.derivation);
         let compared =
             comparison.budget().map(|budget| bench.compare(&worker, &chosen, budget, crashes)).transpose()?;
@@ -157,7 +169,8 @@ pub fn run(args: &Scale) -> Result {
         stage("Measuring");
         let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
         curve.dedup_by_key(|prediction| prediction.nodes);
-        let counts = three_counts(&curve, planned);
+        // Smaller deployments may replace a new plan's, but not a kept one's.
+        let counts = three_counts(if kept.is_some() { &[] } else { &curve }, planned);
         let predicted = Vec::from_iter(counts.iter().map(|count| count.gain));
         let Judged { mut gains, doubts, is_decisive } =
             doubt::measure(&predicted, || bench.measure(&worker, &chosen, &counts))?;
@@ -171,7 +184,7 @@ pub fn run(args: &Scale) -> Result {
         stage("Simulating failures of hosts");
         let availability = Availability::new(original, &chosen, bench.outages(&worker, &chosen));
         print!("{}", availability.text());
-        break Scaled { chosen, compiled, curve, gains, doubts, is_decisive, availability };
+        break (Scaled { chosen, compiled, curve, gains, doubts, is_decisive, availability }, worker);
     };
 
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
@@ -189,11 +202,26 @@ pub fn run(args: &Scale) -> Result {
         return Err(CommandError { exit: Exit::Violation, message });
     }
     scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim().to_owned();
-    let report =
-        report::Report { bench: &bench, scaled: &scaled, mix: &mix, offers: &offers, budget: args.nodes };
+    let report = report::Report { bench: &bench, scaled: &scaled, mix, offers: &offers, budget: args.nodes };
     stage("Writing the results");
-    out.write(&bench, &scaled.chosen, &report, kept.is_some())?;
+    out.write(&report, &stored, &worker, kept.is_some())?;
     Ok(Exit::Ok)
+}
+
+fn is_sharded_by_command(plan: &Plan) -> bool {
+    plan.steps.iter().any(|step| Shard::of(&step.rewrite).is_some_and(|shard| shard.key.ends_with(".key")))
+}
+
+/// Refuses a workload in which some commands have no key.
+fn check_command_keys(profiled: &Profiled) -> Result<()> {
+    match profiled.command_keys() {
+        [_, keyless] if keyless > 0.0 => Err(CommandError::usage(format!(
+            "{:.1}% of the workload's commands have no key, and a sharded protocol does not accept them\n  \
+             help: give them a key in `Machine::key`, or leave them out with `--workload FILE`",
+            100.0 * keyless
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn rejection(verdict: Verdict) -> &'static str {
@@ -201,19 +229,6 @@ fn rejection(verdict: Verdict) -> &'static str {
         Verdict::Different => "the compiled protocols differ",
         _ => "its assumption could not be tested",
     }
-}
-
-/// Reads a workload file, and checks its names against the protocol.
-pub(crate) fn read_workload(path: &Path, protocol: &Protocol) -> Result<WorkloadFile> {
-    let roles: Vec<&str> =
-        protocol.roles.iter().filter(|role| role.part_of.is_none()).map(|role| &*role.name).collect();
-    let requests =
-        protocol.relations.iter().filter(|relation| matches!(relation.kind, RelationKind::Request(_)));
-    let requests: Vec<_> =
-        requests.map(|r| (&*r.name, r.columns[1..].iter().map(|c| &*c.name).collect())).collect();
-    let file = WorkloadFile::parse(&source::read_normalized(path)?);
-    let file = file.and_then(|file| file.check_names(&roles, &requests).map(|()| file));
-    file.map_err(|error| CommandError::usage(format!("{}:{error}", path.display())))
 }
 
 /// The instance counts to plan for: from the workload, or else the deployment, or else the kept plan.

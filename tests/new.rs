@@ -1,5 +1,6 @@
 //! The crate that `anabranch new` creates compiles, passes its own test, and has no tools in its nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -55,4 +56,70 @@ fn a_new_crate_works() {
     for tool in ["verifier", "rewriter", "measure", "benches", "protocols", "log"] {
         assert!(!said.contains(&format!("anabranch-{tool}")), "{said}");
     }
+}
+
+/// Cargo compiles a package again for each set of features, and with it everything that depends on it.
+#[test]
+fn nodes_tools_and_workers_agree_on_the_features_of_their_dependencies() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let made = Path::new(env!("CARGO_TARGET_TMPDIR")).join("graphs/store");
+    let _ = std::fs::remove_dir_all(&made);
+    assert!(
+        Command::new(env!("CARGO_BIN_EXE_anabranch"))
+            .arg("new")
+            .arg(&made)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    std::fs::copy(root.join("Cargo.lock"), made.join("Cargo.lock")).unwrap();
+    let worker = root.join("src/scale/anabranch-scale-worker");
+    let worker =
+        format!("[dependencies]\nanabranch-scale-worker = {{ path = {worker:?}, optional = true }}\n");
+    let manifest = std::fs::read_to_string(made.join("Cargo.toml")).unwrap();
+    std::fs::write(made.join("Cargo.toml"), manifest.replace("[dependencies]\n", &worker)).unwrap();
+    let graph = |features: &str| {
+        let mut tree = Command::new(env!("CARGO"));
+        tree.args([
+            "tree",
+            "--offline",
+            "--edges",
+            "normal,build",
+            "--prefix",
+            "none",
+            "--format",
+            "{p}|{f}",
+        ]);
+        let output = tree.args(["--features", features]).current_dir(&made).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let mut packages = BTreeMap::<String, BTreeSet<String>>::new();
+        for line in String::from_utf8_lossy(&output.stdout).lines() {
+            let (package, features) = line.trim_end_matches(" (*)").split_once('|').unwrap();
+            packages.entry(package.into()).or_default().insert(features.into());
+        }
+        packages
+            .retain(|package, _| !package.starts_with("store ") && !package.starts_with("anabranch-cli "));
+        packages
+    };
+    let everything = graph("tools,gateway,log-storage");
+    for features in ["", "verify", "bench", "tools", "gateway", "anabranch-scale-worker"] {
+        let graph = graph(features);
+        for (package, enabled) in &graph {
+            assert_eq!(*enabled, everything[package], "{package} with `{features}`");
+        }
+        let has = |name: &str| graph.keys().any(|package| package.starts_with(&format!("anabranch-{name} ")));
+        assert_eq!(has("rewriter"), features == "tools", "{features}");
+        assert_eq!(has("verifier"), !["", "bench", "gateway"].contains(&features), "{features}");
+    }
+}
+
+#[test]
+fn the_version_names_the_commit() {
+    let output = Command::new(env!("CARGO_BIN_EXE_anabranch")).arg("--version").output().unwrap();
+    let version = String::from_utf8(output.stdout).unwrap();
+    let commit =
+        version.strip_prefix("anabranch-cli 0.1.0 (").and_then(|rest| rest.strip_suffix(")\n")).unwrap();
+    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join(".git").exists();
+    assert!(!is_checkout || commit.len() == 8 && commit.chars().all(|c| c.is_ascii_hexdigit()), "{version}");
 }

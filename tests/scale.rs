@@ -69,6 +69,7 @@ impl Dir {
     }
 
     fn write(&self, file: &str, text: &str) {
+        std::fs::create_dir_all(self.0.join(file).parent().unwrap()).unwrap();
         std::fs::write(self.0.join(file), text).unwrap();
     }
 
@@ -163,6 +164,7 @@ fn bad_input_is_refused_before_anything_is_built() {
     dir.write("w.toml", "[[request]]\nname = \"put\"\nargs.key = { zipf = 10 }\n");
     dir.run("scale src/lib.rs --nodes 4 --workload w.toml").is(2, "w.toml:3:");
     dir.run("scale src/lib.rs --nodes 4 --out src/scaled").is(2, "among the crate's sources");
+    dir.run("scale src/lib.rs --nodes 4 --features fast").is(2, "has no feature `fast`");
     dir.run("scale src/lib.rs --nodes 4 --out .").is(2, "was not written by `scale`");
     dir.write("deployment.toml", "protocol = \"store\"\n[roles.server]\ninstances = 2\n");
     dir.write("w.toml", "instances.server = 1\n");
@@ -179,7 +181,11 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     dir.write("build.rs", "fn main() { std::fs::read(\"src/lib.rs\").unwrap(); }\n");
     let own = || ["Cargo.toml", "Cargo.lock", "src/lib.rs", "src/rules.rs"].map(|file| dir.read(file));
     let before = own();
-    dir.run("scale src/rules.rs --nodes 4").is(0, "To run it");
+    let first = dir.run("scale src/rules.rs --nodes 4").is(0, "To run it").text;
+    let (before_the_build, _) = first.split_once("Building and profiling").unwrap();
+    for words in ["1. cohash", "× on 4 nodes", "will take about"] {
+        assert!(before_the_build.contains(words), "{first}");
+    }
     assert_eq!(own(), before);
     let plan = dir.read("scaled/store_scaled.plan.toml");
     assert!(plan.contains("cohash") && plan.contains("partitions = 4"), "{plan}");
@@ -193,24 +199,16 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     // After an edit, and with more nodes, the plan stays: stored data depends on it.
     dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
     dir.run("check scaled/store_scaled.rs").is(0, "no longer matches");
-    dir.run("scale src/rules.rs --nodes 6").is(0, "Keeping the plan");
+    let second = dir.run("scale src/rules.rs --nodes 6").is(0, "Keeping the plan").text;
+    assert!(second.contains("from the profile in") && !second.contains("and profiling"), "{second}");
     assert_eq!(dir.read("scaled/store_scaled.plan.toml"), plan);
     assert!(dir.read("scaled/store_scaled.rs").contains("v / 2"));
 
     // The written crate runs the written deployment.
-    let build = "build --quiet --profile tools --manifest-path scaled/Cargo.toml";
+    let build = "build --quiet --locked --profile tools --manifest-path scaled/Cargo.toml";
     Said::of(dir.command(env!("CARGO"), build).output().unwrap()).is(0, "");
     let program = dir.0.with_file_name("target").join("tools/store_scaled");
-    let program = |words: &str| dir.command(program.to_str().unwrap(), words);
-    let mut deploy =
-        program("deploy scaled/store_scaled.toml --format json").stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(deploy.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let is_up = lines.any(|line| line.contains("\"running\""));
-    let call = |words| Said::of(program(&format!("call scaled/store_scaled.toml {words}")).output().unwrap());
-    let (put, get) = (call("put 1 2"), call("get 1"));
-    Command::new("kill").arg(deploy.id().to_string()).status().unwrap();
-    deploy.wait().unwrap();
-    assert!(is_up);
+    let [put, get] = deploy_and_call(&dir, &program, ["put 1 2", "get 1"]);
     put.is(0, "");
     get.is(0, "Some(");
 
@@ -219,6 +217,155 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     dir.run("scale src/rules.rs --nodes 4 --workload w.toml --out other")
         .is(3, "most requests to `store` fail");
     assert!(!dir.0.join("other").exists());
+}
+
+#[test]
+fn nothing_is_built_if_no_rewrite_applies() {
+    let dir = Dir::with_crate("counter");
+    dir.write(
+        "src/lib.rs",
+        "compile_error!(\"not to be built\");
+         anabranch::protocol! {
+             protocol counter; role server; request next() -> (n: u64) at server;
+             at server {
+                 durable var last(n: u64) = 0;
+                 last(n + 1) <+ next(_), last(n);
+                 reply next(req, n) <~ next(req), last(n);
+             }
+         }",
+    );
+    dir.run("scale src/lib.rs --nodes 4").is(1, "no rewrite's preconditions hold, so nothing is built");
+    assert!(!dir.0.join("scaled").exists());
+}
+
+/// The member inherits its dependencies, and finds files in every way that a Cargo build can.
+#[test]
+#[ignore = "compiles a crate; CI runs it"]
+fn a_member_of_a_workspace_is_scaled() {
+    let dir = Dir::new("member");
+    let root = format!(
+        "[workspace]\nmembers = ['services/store', 'hashing', 'other']\nresolver = '3'\n\
+         package = {{ version = '0.3.0', edition = '2024' }}\n\
+         [workspace.dependencies]\nanabranch = {{ path = '{ROOT}/runtime' }}\nhashing = {{ path = 'hashing' }}\n\
+         anabranch-cli = {{ path = '{ROOT}', default-features = false }}\n\
+         [profile.release]\nopt-level = 0\noverflow-checks = true\npanic = 'abort'\n\
+         package.'*'.overflow-checks = false\npackage.other.opt-level = 1\n"
+    );
+    let package = |name: &str| {
+        format!("[package]\nname = '{name}'\nversion.workspace = true\nedition.workspace = true\n")
+    };
+    let member = package("member")
+        + "build = 'build/main.rs'\n[features]\nrules = []\n\
+           [dependencies]\nanabranch.workspace = true\nanabranch-cli.workspace = true\nhashing.workspace = true\n";
+    let script = r#"fn main() {
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        let code = format!("const BUILT: u64 = {} + {};", read("schema.sql"), read("../proto/number"));
+        std::fs::write(std::env::var("OUT_DIR").unwrap() + "/built.rs", code).unwrap();
+    }"#;
+    let rules = r#"
+        #![doc = include_str!("../../../README.md")]
+        #[cfg(not(feature = "rules"))]
+        compile_error!("needs the feature");
+        include!(concat!(env!("OUT_DIR"), "/built.rs"));
+        const NAMED: u64 = include!(concat!(env!("CARGO_MANIFEST_DIR"), "/root.txt"));
+    "#;
+    // The response is 1234 if all files are found. The value 255 000 000 makes the path dependency overflow.
+    let store = STORE.replace("fn digest(n: u64)", "fn work(n: u64)")
+        + "fn digest(n: u64) -> u64 {
+               std::hint::black_box((work(n), hashing::next((n / 1_000_000) as u8)));
+               BUILT + NAMED
+           }";
+    for (file, text) in [
+        ("Cargo.toml", root.as_str()),
+        ("README.md", "A store."),
+        ("hashing/Cargo.toml", &package("hashing")),
+        ("hashing/src/lib.rs", "pub fn next(n: u8) -> u8 { n + 1 }"),
+        ("other/Cargo.toml", &package("other")),
+        ("other/src/lib.rs", "compile_error!(\"not a dependency\");"),
+        ("services/proto/number", "200"),
+        ("services/store/Cargo.toml", &member),
+        ("services/store/build/main.rs", script),
+        ("services/store/schema.sql", "1000"),
+        ("services/store/root.txt", "34"),
+        ("services/store/src/lib.rs", &(rules.to_owned() + &store)),
+        ("services/store/src/main.rs", "anabranch_cli::main!(member::store::protocol());"),
+    ] {
+        dir.write(file, text);
+    }
+    std::fs::copy(Path::new(ROOT).join("Cargo.lock"), dir.0.join("Cargo.lock")).unwrap();
+    dir.run("scale services/store/src/lib.rs --nodes 3 --features rules --check none")
+        .is(0, "cargo run --release");
+
+    // The result needs no flag, has no override for an absent package, and shares the dependencies that were built.
+    let cargo = |words: &str| Said::of(dir.command(env!("CARGO"), words).output().unwrap());
+    let built = cargo("build --locked --release --verbose --manifest-path scaled/Cargo.toml")
+        .is(0, "Fresh anabranch v")
+        .text;
+    assert!(built.contains("Fresh hashing") && !built.contains("did not match"), "{built}");
+    let program = dir.0.with_file_name("target").join("release/store_scaled");
+    let [fine, overflowing] = deploy_and_call(&dir, &program, ["put 1 2", "put 1 255000000 --timeout 2s"]);
+    fine.is(0, "1234");
+    assert!(overflowing.code != Some(0), "{}", overflowing.text);
+}
+
+/// Runs `scaled/store_scaled.toml` for these calls.
+fn deploy_and_call<const N: usize>(dir: &Dir, program: &Path, calls: [&str; N]) -> [Said; N] {
+    let program = |words: &str| dir.command(program.to_str().unwrap(), words);
+    let mut deploy =
+        program("deploy scaled/store_scaled.toml --format json").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(deploy.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let is_up = lines.any(|line| line.contains("\"running\""));
+    let call = |words| Said::of(program(&format!("call scaled/store_scaled.toml {words}")).output().unwrap());
+    let responses = calls.map(call);
+    Command::new("kill").arg(deploy.id().to_string()).status().unwrap();
+    deploy.wait().unwrap();
+    assert!(is_up);
+    responses
+}
+
+/// A container's shell adopts orphans in their own session, so the kernel does not continue them by itself.
+#[test]
+fn stopped_nodes_exit_with_the_measuring_process() {
+    let script = r#"
+        "$0" bench two_pc --clients 1 --duration 60 > /dev/null 2>&1 &
+        until [ "$(cat /proc/[0-9]*/comm 2> /dev/null | grep -c '^participant')" = 3 ]; do sleep 0.1; done
+        nodes=$(grep -l '^participant' /proc/[0-9]*/comm | cut -d / -f 3)
+        kill -STOP $nodes
+        kill -KILL $!
+        for _ in $(seq 300); do
+            left=$(for node in $nodes; do grep -s '^State:.*T' /proc/$node/status; done)
+            [ -z "$left" ] && exit 0
+            sleep 0.1
+        done
+        exit 7"#;
+    let unshare = |program: &[&str]| {
+        let namespaces = ["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "setsid"];
+        let mut command = Command::new("unshare");
+        command.args(namespaces).args(program).env("TMPDIR", Dir::new("stopped").0).status()
+    };
+    if !unshare(&["true"]).is_ok_and(|status| status.success()) {
+        return eprintln!("not tested: this needs user and PID namespaces");
+    }
+    assert_eq!(unshare(&["sh", "-c", script, env!("CARGO_BIN_EXE_anabranch")]).unwrap().code(), Some(0));
+}
+
+#[test]
+fn a_measurement_raises_its_limit_of_open_files() {
+    let script = "ulimit -Sn 32 && exec \"$0\" bench two_pc_scaled --partitions 3 --clients 2 --duration 0.5";
+    Said::of(Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_anabranch")]).output().unwrap())
+        .is(0, "op/s");
+}
+
+#[test]
+fn the_demo_has_the_librarys_protocol_and_a_current_lock_file() {
+    let rules = |file: &str| {
+        let text = std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+        text.split_once("use anabranch::Bytes;").unwrap().1.to_owned()
+    };
+    assert_eq!(rules("examples/demo/src/main.rs"), rules("protocols/two_pc/src/lib.rs"));
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--locked", "--offline"]).current_dir(Path::new(ROOT).join("examples/demo"));
+    Said::of(tree.output().unwrap()).is(0, "anabranch-rewriter");
 }
 
 /// The runtime refuses incomplete copies only if the compiler recognises what the rewriter writes.

@@ -53,7 +53,7 @@ pub struct Bench {
 
 // Further options of `bench`.
 #[derive(Parser, Debug)]
-#[cfg_attr(not(feature = "tools"), allow(dead_code))]
+#[cfg_attr(not(feature = "bench"), allow(dead_code))]
 pub(crate) struct MoreBench {
     /// A file with a mix of requests, the distributions of their arguments, instances and durability
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "arg", "payload"])]

@@ -25,6 +25,14 @@ impl Source {
 
     /// The source that this program was built from.
     pub fn of_this_program() -> Result<Source> {
+        // The directory in which a release was built does not exist on the user's machine.
+        if option_env!("ANABRANCH_PREBUILT").is_some() {
+            return Err(CommandError::usage(format!(
+                "a new crate needs the sources of Anabranch, and they are not published yet\n  \
+                 help: pass `--path CHECKOUT`, with a checkout of version {}",
+                env!("ANABRANCH_VERSION")
+            )));
+        }
         let built_in = Path::new(env!("CARGO_MANIFEST_DIR"));
         // Cargo may delete its own checkouts at any time, so no manifest may point into them.
         if built_in.ancestors().nth(2).is_some_and(|cache| cache.ends_with("git/checkouts")) {

@@ -47,7 +47,7 @@ pub enum Effort {
 
 // Further options of `rewrite`.
 #[derive(Parser, Debug)]
-#[cfg_attr(not(feature = "tools"), allow(dead_code))]
+#[cfg_attr(not(feature = "rewrite"), allow(dead_code))]
 pub(crate) struct MoreRewrite {
     /// With --auto: the number of machines; without it, each role that has a key gets three partitions
     #[arg(long, value_name = "N", requires = "auto", value_parser = clap::value_parser!(u32).range(1..=10_000))]

@@ -159,8 +159,8 @@ pub fn obstacles(original: &Original, prediction: &Prediction) -> String {
         + &explain::alternatives_text(&others)
 }
 
-/// The error for a search in which no plan gains. Also prints the obstacles and offers.
-pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
+/// Prints the obstacles and offers of a search in which no plan gains.
+pub fn explain_no_gain(original: &Original, found: &Found, offers: &[Offer]) {
     eprintln!("{}", obstacles(original, &found.prediction));
     offers.iter().for_each(|offer| eprintln!("More is possible: {}\n", offer.text()));
     if let Some(machine) = original.machine_without_key() {
@@ -168,6 +168,11 @@ pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> Co
             "If each command concerns one key, the protocol can be sharded: implement `Machine::key` for `{machine}`, and pass `--assume commute`.\n"
         );
     }
+}
+
+/// The error for a search in which no plan gains. Also prints the obstacles and offers.
+pub fn nothing_gains(original: &Original, found: &Found, offers: &[Offer]) -> CommandError {
+    explain_no_gain(original, found, offers);
     let message = format!(
         "no plan raises the throughput of `{}`, so nothing is written\n  {}\n  help: `anabranch explain --details {}` gives the reasons",
         original.base.name,

@@ -40,6 +40,20 @@ impl DeploymentFile {
         self.table.get("params")?.as_table()
     }
 
+    /// The features of `anabranch-cli` that these settings need.
+    pub fn features(&self) -> Vec<&'static str> {
+        let all = [("tls", "tls"), ("storage", "log-storage"), ("gateway", "gateway")];
+        all.into_iter().filter(|(key, _)| self.table.contains_key(*key)).map(|(_, feature)| feature).collect()
+    }
+
+    /// The directories with the nodes' data and keys.
+    pub fn private_directories(&self) -> Vec<PathBuf> {
+        let named = |key: &str| self.table.get(key).and_then(Value::as_str);
+        let all = [named("data_dir").or(Some("data")), named("events_dir"), named("tls")];
+        let all = all.into_iter().flatten().map(|path| resolved(&self.directory.join(path)));
+        all.filter(|path| !resolved(&self.directory).starts_with(path)).collect()
+    }
+
     /// The number under `key` in a role's table.
     pub fn number(&self, role: &str, key: &str) -> Option<u32> {
         self.role(role)?.get(key)?.as_integer()?.try_into().ok()

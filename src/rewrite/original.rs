@@ -1,12 +1,13 @@
 //! The protocol that is to be scaled, with the Rust around it and its deployment.
 
-use super::deployment::DeploymentFile;
+use super::deployment::{DeploymentFile, relative};
 use crate::check::{render_diagnostic, styled};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
 use anabranch_dsl::ir::{Protocol, Relation, Routing, Tokens};
 use anabranch_dsl::resolve::imported;
-use anabranch_rewriter::plan::search::Sizes;
+use anabranch_rewriter::plan::profile::Profile;
+use anabranch_rewriter::plan::search::{Sizes, Subject};
 use anabranch_rewriter::plan::{self, Derivation, Plan};
 use anabranch_rewriter::shard::Shard;
 use anabranch_verifier::eval::Items;
@@ -72,6 +73,22 @@ impl Original {
         let mut types =
             written.filter_map(|text| Some(text.trim_end_matches(['>', ' ']).rsplit(' ').next()?.to_owned()));
         types.find(|ty| self.items.has_method(ty, "key") == Some(false))
+    }
+
+    /// The protocol as deployed, with costs that are estimated from its rules.
+    pub fn estimated(&self, sizes: Sizes) -> Subject {
+        let base = self.as_deployed();
+        let mut profile = Profile::estimate(&base, &sizes.instances);
+        if self.machine_without_key().is_some() {
+            profile.set_hottest_command_key(1.0);
+        }
+        Subject::new(&base, profile, sizes)
+    }
+
+    /// A scaled protocol as a Rust file in the directory `out`.
+    pub fn scaled_file(&self, derivation: &Derivation, checked: &str, out: &Path) -> String {
+        let rust = plan::emit::rust(derivation, Some(checked));
+        crate::generated::with_original(&rust, &self.base, &relative(out, &self.file))
     }
 
     /// Applies a plan. A refusal is printed with its source locations.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// Find, check, build and measure the best deployment of a protocol for a number of machines
 ///
-/// Profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
+/// Prints an estimate from the rules. Then profiles the protocol, searches for a plan, compares the result with the original, and measures both. Writes the scaled
 /// protocol, its plan, a deployment, a crate that runs it, and a report. Your own files are not changed.
 #[derive(Parser, Debug)]
 #[command(name = "scale")]
@@ -36,6 +36,9 @@ pub struct Scale {
     /// The original's deployment file, whose settings are kept; by default the crate's deployment.toml
     #[arg(long, value_name = "FILE")]
     pub deployment: Option<PathBuf>,
+    /// Features of your crate to enable besides the default ones; the result has them by default
+    #[arg(long, short = 'F', value_name = "FEATURE,…", value_delimiter = ',')]
+    pub features: Vec<String>,
     /// How thoroughly to compare the result with the original protocol
     #[arg(long, value_enum, default_value_t)]
     pub check: Effort,

@@ -1,8 +1,10 @@
 //! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
 
 use super::doubt::Measurement;
-use super::package::{Main, Package, subtable};
+use super::manifest::{Main, subtable};
+use super::package::Package;
 use super::program::Program;
+use super::stored::Stored;
 use super::worker::Worker;
 use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
@@ -28,36 +30,40 @@ pub struct Bench<'a> {
     pub package: &'a Package,
     pub workload: &'a WorkloadFile,
     pub sizes: Sizes,
-}
-
-/// The result of profiling the original.
-pub struct Measured {
-    pub profile: Profile,
-    /// The requests that were sent, with their weights.
-    pub mix: Vec<(String, u32)>,
-    /// The share of the workload's commands for which a state machine returns no key.
-    pub keyless: f64,
+    /// The directory of `--out`.
+    pub out: &'a Path,
 }
 
 impl Bench<'_> {
     /// Profiles the original.
-    pub fn profile(&self) -> Result<Measured> {
-        let worker = Worker::build(&self.program("profiled", None))?;
+    pub fn profile(&self) -> Result<Stored> {
+        let profiled = self.profile_with(&Worker::build(&self.program("profiled", None), false)?)?;
+        Ok(Stored::new(&self.original.base, self.setting(), profiled))
+    }
+
+    /// A worker without probes reports no figures for rules.
+    pub fn profile_with(&self, worker: &Worker) -> Result<Profiled> {
         let job = |directory| Job::Profile(self.measuring(vec![self.unchanged()], directory));
-        let profiled = worker
-            .run(job, |said| if let Said::Profiled(profiled) = said { Some(profiled) } else { None })?;
-        let (mut profile, [hottest, keyless]) = (self.summed(&profiled), profiled.command_keys());
-        profile.set_hottest_command_key(hottest.max(keyless));
-        Ok(Measured { profile, mix: profiled.mix, keyless })
+        worker.run(job, |said| if let Said::Profiled(profiled) = said { Some(profiled) } else { None })
     }
 
-    /// Builds the original and the scaled protocol into one program.
-    pub fn build(&self, derivation: &Derivation) -> Result<Worker> {
-        Worker::build(
-            &self.program("measured", Some((&derivation.protocol.name, &emit::rust(derivation, None)))),
-        )
+    /// A checksum of what a profile depends on, apart from the rules and the Rust code.
+    pub fn setting(&self) -> String {
+        let inputs = self.original.base.relations.iter().filter(|relation| is_input(relation));
+        let inputs = Vec::from_iter(inputs.map(|relation| (&relation.name, relation.columns.len())));
+        let (workload, features) = (self.workload.text(), &self.package.features);
+        crate::generated::checksum(&format!("{workload}{}{inputs:?}{features:?}", self.unchanged()))
     }
 
+    /// Builds the original and the scaled protocol into one program. See [`Worker::build`].
+    pub fn build(&self, derivation: &Derivation, must_unwind: bool) -> Result<Worker> {
+        let rules = emit::rust(derivation, None);
+        let purpose = if must_unwind { "compared" } else { "measured" };
+        Worker::build(&self.program(purpose, Some((&derivation.protocol.name, &rules))), must_unwind)
+    }
+
+    /// Compares the compiled protocols. The comparison catches the panics of the user's functions, so if one of them
+    /// aborts the worker, another worker is built.
     pub fn compare(
         &self,
         worker: &Worker,
@@ -65,9 +71,21 @@ impl Bench<'_> {
         budget: usize,
         crashes: bool,
     ) -> Result<Compared> {
-        let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
-        let job = |directory| Job::Compare { deployments: self.measuring(both, directory), budget, crashes };
-        worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
+        let compare = |worker: &Worker| {
+            let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
+            let job =
+                |directory| Job::Compare { deployments: self.measuring(both, directory), budget, crashes };
+            worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
+        };
+        match compare(worker) {
+            Err(error) if super::worker::has_aborted(&error) => {
+                println!(
+                    "A panic aborted the comparison. Building everything again with `panic = \"unwind\"`, to compare only."
+                );
+                compare(&self.build(&chosen.derivation, true)?)
+            }
+            compared => compared,
+        }
     }
 
     /// Measures the original, and the scaled protocol with the partitions of each prediction.
@@ -91,14 +109,14 @@ impl Bench<'_> {
     }
 
     fn program<'a>(&'a self, purpose: &str, scaled: Option<(&'a str, &'a str)>) -> Program<'a> {
-        let Bench { original, package, .. } = self;
+        let Bench { original, package, out, .. } = self;
         Program {
             original,
             package,
             name: format!("{}-{purpose}", package.name),
+            out,
             main: Main::Worker,
             scaled,
-            features: Vec::new(),
         }
     }
 
@@ -146,7 +164,7 @@ impl Bench<'_> {
     }
 
     /// Sums the nodes' figures by instance.
-    fn summed(&self, profiled: &Profiled) -> Profile {
+    pub fn summed(&self, profiled: &Profiled) -> Profile {
         let base = &self.original.base;
         let instances = self.sizes.instances.values().copied().max().unwrap_or(1).max(2) as usize;
         let add = |figures: &mut Vec<f64>, instance: usize, figure: f64| {
@@ -184,6 +202,8 @@ impl Bench<'_> {
         }
         profile.timed = timed.into_iter().map(|(rules, ns)| Timed { rules: rules.to_vec(), ns }).collect();
         profile.count_messages(base);
+        let [hottest, keyless] = profiled.command_keys();
+        profile.set_hottest_command_key(hottest.max(keyless));
         profile
     }
 }

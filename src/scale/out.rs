@@ -1,19 +1,25 @@
 //! The directory that `scale` writes: the scaled protocol, its plan and deployment, a crate that runs it, and the report.
 
+use super::manifest::Main;
 use super::measure::{Bench, durability};
-use super::package::{Main, Package};
+use super::package::{Package, cargo};
 use super::program::Program;
 use super::report::Report;
+use super::stored::Stored;
+use super::worker::Worker;
+use super::{mirror, profiles};
 use crate::exit::{CommandError, Result};
+use crate::generated::{checksum, has_written};
 use crate::rewrite::choose::Chosen;
-use crate::rewrite::deployment::{self, resolved};
-use crate::rewrite::{has_written, header, put, read_plan};
+use crate::rewrite::deployment::{self, relative, resolved};
+use crate::rewrite::{put, read_plan};
 use anabranch_measure::workload_file::DURABILITIES;
 use anabranch_rewriter::plan::{self, Plan};
 use std::path::{Path, PathBuf};
 use toml::Table;
 
 const PLAN: &str = ".plan.toml";
+const PROFILE: &str = "profile.json";
 const CHECKSUM: &str = "# If you edit this file, `anabranch scale` leaves it alone. Checksum: ";
 
 pub struct Out(PathBuf);
@@ -63,31 +69,31 @@ impl Out {
         }
     }
 
-    pub fn write(
-        &self,
-        bench: &Bench<'_>,
-        chosen: &Chosen,
-        report: &Report<'_>,
-        is_kept: bool,
-    ) -> Result<()> {
+    /// The profile of an earlier run, if it had the same setting.
+    pub fn profile(&self, bench: &Bench<'_>) -> Option<Stored> {
+        Stored::parse(
+            &std::fs::read_to_string(self.0.join(PROFILE)).ok()?,
+            &bench.original.base,
+            &bench.setting(),
+        )
+    }
+
+    /// Writes the results. `worker` is the program that was measured.
+    pub fn write(&self, report: &Report<'_>, profile: &Stored, worker: &Worker, is_kept: bool) -> Result<()> {
+        let (bench, chosen) = (report.bench, &report.scaled.chosen);
         let (out, Bench { original, package, .. }) = (&self.0, bench);
         let (name, plan) = (&chosen.derivation.protocol.name, &chosen.found.plan);
         let text = self.deployment(bench, chosen);
-        let rules = header::rust(original, &chosen.derivation, &chosen.checked, out);
-        let settings: Table = text.parse().unwrap_or_default();
-        let needed = [("tls", "tls"), ("storage", "log-storage"), ("gateway", "gateway")]
-            .into_iter()
-            .filter(|(key, _)| settings.contains_key(*key));
-        let features = needed.map(|(_, feature)| feature).collect();
-        Program {
-            original,
-            package,
-            name: name.clone(),
-            main: Main::Cli,
-            scaled: Some((name, &rules)),
-            features,
-        }
-        .write(out)?;
+        let rules = original.scaled_file(&chosen.derivation, &chosen.checked, out);
+        let scaled = Some((name.as_str(), rules.as_str()));
+        self.write_crate(
+            &Program { original, package, name: name.clone(), out, main: Main::Cli, scaled },
+            worker,
+        )?;
+        put(
+            &out.join(PROFILE),
+            serde_json::to_vec(profile).map_err(|e| CommandError::failure(e.to_string()))?,
+        )?;
         let plan_file = out.join(format!("{name}{PLAN}"));
         if !is_kept {
             // Data may still be stored under the previous plan.
@@ -105,7 +111,7 @@ impl Out {
             println!("{} was edited, so it is left as it is", deployment_file.display());
             deployment_file.add_extension("new");
         }
-        put(&deployment_file, format!("{text}\n{CHECKSUM}{}\n", header::checksum(&text)))?;
+        put(&deployment_file, format!("{text}\n{CHECKSUM}{}\n", checksum(&text)))?;
         put(&out.join("report.html"), report.html())?;
         put(&out.join("gain.svg"), report.gain_chart())?;
         put(&out.join(".gitignore"), "/target\n/data-*\n")?;
@@ -119,8 +125,52 @@ impl Out {
             deployment_file.display()
         );
         deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
-        println!("\nTo run it: cd {} && cargo run --release -- deploy {name}.toml", out.display());
+        let profile = profiles::name(package);
+        let profile = if profile == "release" { "--release".into() } else { format!("--profile {profile}") };
+        println!("\nTo run it: cd {} && cargo run {profile} -- deploy {name}.toml", out.display());
         Ok(())
+    }
+
+    /// Writes the crate, with the versions and the target directory of the measured program.
+    fn write_crate(&self, program: &Program<'_>, worker: &Worker) -> Result<()> {
+        let (out, package, lock) = (&self.0, program.package, self.0.join("Cargo.lock"));
+        program.write(out, |_| true)?;
+        put(&lock, crate::source::read(&worker.lock_file())?)?;
+        // This renames the copy's own packages and removes those of the worker. No version changes.
+        let update = |options: &[&str]| {
+            let mut command = cargo();
+            command.args(["update", "--workspace"]).args(options).current_dir(&package.directory);
+            command.arg("--manifest-path").arg(resolved(out).join("Cargo.toml"));
+            command.output().is_ok_and(|output| output.status.success())
+        };
+        if !update(&["--offline"]) && !update(&[]) {
+            println!("note: Cargo cannot update {} now; the first build will", lock.display());
+        }
+        let locked = crate::source::read_normalized(&lock)?;
+        program.write(out, |name| locked.contains(&format!("\nname = \"{name}\"\n")))?;
+
+        // Cargo reads the configuration only in this directory, and re-creates the target directory after `cargo clean`.
+        // The link serves `--manifest-path`, and scripts that expect the program in `target`.
+        let (link, config) = (out.join("target"), out.join(".cargo/config.toml"));
+        if link.exists() && !link.is_symlink() {
+            println!(
+                "note: {} has a build of its own; remove it and run `scale` again to share the crate's",
+                link.display()
+            );
+            return Ok(());
+        }
+        let target = relative(out, &package.target);
+        if std::fs::read_to_string(&config).ok().is_none_or(|old| has_written(&old)) {
+            let directory = toml::Value::from(target.display().to_string());
+            put(
+                &config,
+                format!(
+                    "# Written by `anabranch scale`, which has compiled the dependencies there.\n[build]\ntarget-dir = {directory}\n"
+                ),
+            )?;
+        }
+        let _ = std::fs::remove_file(&link);
+        mirror::symlink(&target, &link)
     }
 
     /// A workload may raise the durability of the deployment, but not lower it.
@@ -153,5 +203,5 @@ fn is_plan(file: &Path) -> bool {
 
 fn is_edited(text: &str) -> bool {
     let written = text.rsplit_once(&format!("\n{CHECKSUM}"));
-    written.is_none_or(|(body, checksum)| header::checksum(body) != checksum.trim_end())
+    written.is_none_or(|(body, recorded)| checksum(body) != recorded.trim_end())
 }

@@ -2,14 +2,17 @@
 //!
 //! A dependent crate would not work, because rules may call private functions.
 
-use super::package::{Main, Package, subtable};
+use super::manifest::{FACADE, INNER, Layout, Main};
+use super::mirror::{self, Files, Mirror};
+use super::package::Package;
+use super::profiles;
 use crate::exit::{CommandError, Result};
+use crate::rewrite::Original;
 use crate::rewrite::deployment::{relative, resolved};
-use crate::rewrite::{Original, put};
 use crate::source;
 use anabranch_dsl::ir::Call;
 use proc_macro2::{TokenStream, TokenTree};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -21,11 +24,11 @@ pub struct Program<'a> {
     pub package: &'a Package,
     /// The name of the package and its binary.
     pub name: String,
+    /// The directory of `--out`.
+    pub out: &'a Path,
     pub main: Main,
     /// The scaled protocol's name and the text of its file. Without one, the original gets probes.
     pub scaled: Option<(&'a str, &'a str)>,
-    /// The features of the command line that the deployment needs.
-    pub features: Vec<&'static str>,
 }
 
 /// Where a file calls `main!`: the macro's path, and its arguments.
@@ -45,126 +48,121 @@ pub fn find_main(text: &str) -> Option<(Range<usize>, Range<usize>)> {
 }
 
 impl Program<'_> {
-    /// Writes the package into a directory. Files that stay the same are not touched, so that Cargo rebuilds nothing.
-    pub fn write(&self, to: &Path) -> Result<()> {
+    /// Writes the copy into a directory. `has_package` says which packages are among its dependencies.
+    pub fn write(&self, to: &Path, has_package: impl Fn(&str) -> bool) -> Result<()> {
         let (package, to) = (self.package, &resolved(to));
-        let (Some(root), Some(sources)) = (package.root(), package.sources()) else { return Ok(()) };
-        let mirror = to.join("crate");
-        let mirrored = |path: &Path| mirror.join(path.strip_prefix(&package.directory).unwrap_or(path));
-        let mut files = BTreeMap::new();
-        self.read_sources(sources, &mut files)?;
-        if let Some(binary) = package.binary.iter().find(|binary| !files.contains_key(*binary)) {
-            files.insert(binary.clone(), source::read(binary)?.into_bytes());
+        let mut left_out = vec![package.target.clone(), resolved(self.out)];
+        left_out.extend(self.original.deployment.iter().flat_map(|file| file.private_directories()));
+        let mut sources = Files::new();
+        package.sources().map_or(Ok(()), |directory| mirror::read_all(directory, &left_out, &mut sources))?;
+        if let Some(binary) = package.binary.iter().find(|binary| !sources.contains_key(*binary)) {
+            sources.insert(binary.clone(), source::read(binary)?.into_bytes());
         }
+        let mirror = Mirror::new(to.join("crate"), &package.workspace, self.reached(&sources), left_out);
+        let scaled_file = self.scaled.map(|(name, _)| to.join(format!("{name}.rs")));
+        self.edit(&mut sources, &mirror, scaled_file.as_deref());
+        let needs_cli = self.needs_cli(&sources);
+
+        let layout = Layout {
+            package,
+            name: &self.name,
+            inner_name: self.inner_name(),
+            outer: to,
+            inner: mirror.place(&package.directory),
+            binary: package.binary.as_ref().map_or(to.join("main.rs"), |binary| mirror.place(binary)),
+            library: package.library.as_ref().map(|(_, root)| mirror.place(root)),
+            script: package.script.as_ref().map(|script| mirror.place(script)),
+        };
+        let mut files = Files::from_iter(sources.into_iter().map(|(path, text)| (mirror.place(&path), text)));
+        let mut add = |path: PathBuf, text: String| files.insert(path, text.into_bytes());
+        if package.binary.is_none() {
+            let main = format!("//! {WRITTEN}\n\nanabranch_cli::main!({});\n", self.default_protocols()?);
+            add(layout.binary.clone(), self.with_protocols(main));
+        }
+        if package.library.is_some() {
+            add(to.join(FACADE), format!("//! {WRITTEN}\n\nextern crate {INNER};\npub use {INNER}::*;\n"));
+        }
+        let features = self.original.deployment.as_ref().map(|file| file.features()).unwrap_or_default();
+        let inner = layout.inner(self.main, needs_cli, &features)?;
+        let outer =
+            layout.outer(self.main, &features, profiles::of(package, &layout.inner_name, has_package))?;
+        add(layout.inner.join("Cargo.toml"), format!("# {WRITTEN}\n{inner}"));
+        add(to.join("Cargo.toml"), format!("# {WRITTEN}\n{outer}"));
+        files.extend(scaled_file.zip(self.scaled).map(|(file, (_, text))| (file, text.into())));
+        mirror.write(&files)
+    }
+
+    /// Cargo tells the builds of workspace members apart by name, and all copies share a target directory.
+    fn inner_name(&self) -> String {
+        let Program { package, name, .. } = self;
+        let out = relative(&package.directory, self.out).to_string_lossy().into_owned();
+        let is_plain = out.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+        match self.main {
+            Main::Worker => format!("{name}-copy"),
+            Main::Cli if is_plain => format!("{}-in-{out}", package.name),
+            Main::Cli => format!("{}-in-{}", package.name, &crate::generated::checksum(&out)[..8]),
+        }
+    }
+
+    /// The package, its build script, and the paths that these name with `../`.
+    fn reached(&self, sources: &Files) -> BTreeSet<PathBuf> {
+        let Package { directory, script, .. } = self.package;
+        let mut scripts = Files::from_iter(
+            script.iter().filter_map(|path| Some((path.clone(), std::fs::read(path).ok()?))),
+        );
+        for modules in
+            script.iter().filter_map(|path| path.parent()).filter(|parent| !directory.starts_with(parent))
+        {
+            // Cargo reports a module that cannot be read.
+            let _ = mirror::read_all(modules, &[], &mut scripts);
+        }
+        let rust =
+            sources.iter().chain(&scripts).filter(|(path, _)| path.extension().is_some_and(|e| e == "rs"));
+        let named = rust.flat_map(|(path, text)| {
+            mirror::reached_by(
+                &String::from_utf8_lossy(text),
+                &[path.parent().unwrap_or(directory), directory],
+            )
+        });
+        named.chain(scripts.keys().cloned()).chain([directory.clone()]).collect()
+    }
+
+    /// Adds the probes or the scaled protocol to the sources, and the protocols to `main!`.
+    fn edit(&self, sources: &mut Files, mirror: &Mirror, scaled_file: Option<&Path>) {
         let mut edit = |path: &Path, change: &dyn Fn(String) -> String| {
-            let file: &mut Vec<u8> = files.entry(path.to_owned()).or_default();
+            let file = sources.entry(path.to_owned()).or_default();
             *file =
                 change(String::from_utf8_lossy(file).trim_start_matches('\u{feff}').to_owned()).into_bytes();
         };
-        if self.scaled.is_none() {
-            edit(&resolved(&self.original.file), &|_| self.with_probes());
+        let own = resolved(&self.original.file);
+        match scaled_file {
+            None => edit(&own, &|_| self.with_probes()),
+            Some(file) => {
+                // A child of the original's module may use its private functions. An earlier mirror may still have
+                // links on the way, so the path is not resolved.
+                let directory = mirror.place(&own).with_file_name("");
+                let depth = directory.components().count() + 1 - file.components().count();
+                let path = "../".repeat(depth) + &file.file_name().unwrap_or_default().to_string_lossy();
+                let module = format!(
+                    "\n/// The scaled protocol. Clients use its module.\n#[path = {path:?}]\npub mod scaled_by_anabranch;\n"
+                );
+                edit(&own, &|text| text + &module);
+            }
         }
-        let scaled_file = self.scaled.map(|(name, _)| to.join(format!("{name}.rs")));
-        if let Some(file) = &scaled_file {
-            // A child of the original's module may use its private functions.
-            let own = resolved(&self.original.file);
-            let path = relative(&mirrored(own.parent().unwrap_or(sources)), file);
-            let module = format!(
-                "\n/// The scaled protocol. Clients use its module.\n#[path = {path:?}]\npub mod scaled_by_anabranch;\n"
-            );
-            edit(&own, &|text| text + &module);
-        }
-        edit(root, &|text| text + &self.appendix());
-        if let Some(binary) = &package.binary {
-            edit(binary, &|text| self.with_protocols(text));
-        }
-        let uses_cli = |(path, text): (&PathBuf, &Vec<u8>)| {
-            let is_other_binary = Some(path) != package.binary.as_ref()
-                && (path.ends_with("main.rs") || path.starts_with(sources.join("bin")));
+        self.package.root().into_iter().for_each(|root| edit(root, &|text| text + &self.appendix()));
+        self.package.binary.iter().for_each(|binary| edit(binary, &|text| self.with_protocols(text)));
+    }
+
+    /// Whether the edited sources of the library or of the chosen binary use `anabranch_cli`.
+    fn needs_cli(&self, sources: &Files) -> bool {
+        let binaries = self.package.sources().unwrap_or(&self.package.directory).join("bin");
+        sources.iter().any(|(path, text)| {
+            let is_other_binary = Some(path) != self.package.binary.as_ref()
+                && (path.ends_with("main.rs") || path.starts_with(&binaries));
             path.extension().is_some_and(|e| e == "rs")
                 && !is_other_binary
                 && has_ident(&String::from_utf8_lossy(text), "anabranch_cli")
-        };
-        let needs_cli = files.iter().any(uses_cli);
-        let mut files: BTreeMap<PathBuf, Vec<u8>> =
-            files.into_iter().map(|(path, text)| (mirrored(&path), text)).collect();
-        let binary = package.binary.as_ref().map_or(to.join("main.rs"), |binary| mirrored(binary));
-        if package.binary.is_none() {
-            let main = self.with_protocols(format!(
-                "//! {WRITTEN}\n\nanabranch_cli::main!({});\n",
-                self.default_protocols()?
-            ));
-            files.insert(binary.clone(), main.into_bytes());
-        }
-        let mut manifest = package.manifest(&self.name, to, &binary, self.main, needs_cli)?;
-        if !self.features.is_empty() {
-            let cli = subtable(subtable(&mut manifest, "dependencies"), Main::Cli.package());
-            let mut features =
-                cli.get("features").and_then(toml::Value::as_array).cloned().unwrap_or_default();
-            features.retain(|own| !self.features.contains(&own.as_str().unwrap_or_default()));
-            features.extend(self.features.iter().map(|&feature| feature.into()));
-            cli.insert("features".into(), features.into());
-        }
-        files.insert(to.join("Cargo.toml"), format!("# {WRITTEN}\n{manifest}").into_bytes());
-        files.extend(scaled_file.zip(self.scaled).map(|(file, (_, text))| (file, text.into())));
-        files.extend(
-            std::fs::read(package.workspace.join("Cargo.lock"))
-                .ok()
-                .map(|lock| (to.join("Cargo.lock"), lock)),
-        );
-        remove_others(&mirror, &files);
-        for (path, contents) in
-            files.iter().filter(|(path, new)| std::fs::read(path).ok().as_ref() != Some(new))
-        {
-            put(path, contents)?;
-        }
-        self.link_the_rest(&mirror, to)?;
-        link_beside_manifest(&mirror, to, &files)
-    }
-
-    fn read_sources(&self, directory: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
-        let failed =
-            |path: &Path, e| CommandError::failure(format!("{} cannot be read: {e}", path.display()));
-        for path in entries(directory).into_iter().filter(|path| !self.is_left_out(path)) {
-            if path.is_dir() {
-                self.read_sources(&path, files)?;
-            } else if path.is_file() {
-                files.insert(path.clone(), std::fs::read(&path).map_err(|e| failed(&path, e))?);
-            }
-        }
-        Ok(())
-    }
-
-    fn is_left_out(&self, path: &Path) -> bool {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with('.')
-            || name.starts_with("Cargo.")
-            || path == self.package.target
-            || path.join("Cargo.toml").exists()
-    }
-
-    /// Links the package's other files that its sources name, such as a README in `include_str!`. Links all files if
-    /// there is a build script.
-    fn link_the_rest(&self, mirror: &Path, to: &Path) -> Result<()> {
-        let mut files = BTreeMap::new();
-        self.package.sources().map_or(Ok(()), |sources| self.read_sources(sources, &mut files))?;
-        let has_build_script = self.package.directory.join("build.rs").exists();
-        for path in entries(&self.package.directory)
-            .into_iter()
-            .filter(|path| !self.is_left_out(path) && !to.starts_with(path))
-        {
-            let name = path.file_name().unwrap_or_default();
-            let mention = format!("/{}", name.display());
-            let is_named = has_build_script
-                || files.values().any(|text| String::from_utf8_lossy(text).contains(&mention));
-            let link = mirror.join(name);
-            if is_named && link.symlink_metadata().is_err() {
-                std::os::unix::fs::symlink(relative(mirror, &path), &link).map_err(|e| {
-                    CommandError::failure(format!("{} cannot be written: {e}", link.display()))
-                })?;
-            }
-        }
-        Ok(())
+        })
     }
 
     /// The protocol's file, with `@profile` at the start of the macro's input. Lines keep their numbers.
@@ -237,43 +235,8 @@ impl Program<'_> {
     }
 }
 
-/// A build script, and code that uses `CARGO_MANIFEST_DIR`, look for directories beside the manifest. Files are not linked,
-/// since a result of the same name would be written through the link.
-fn link_beside_manifest(mirror: &Path, to: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
-    let sources = files.values().map(|text| String::from_utf8_lossy(text).into_owned());
-    let script = std::fs::read_to_string(mirror.join("build.rs"));
-    let readers = Vec::from_iter(sources.filter(|text| text.contains("CARGO_MANIFEST_DIR")).chain(script));
-    for path in entries(mirror).into_iter().filter(|path| path.is_dir()) {
-        let name = path.file_name().unwrap_or_default();
-        let mentions = ["\"", "/"].map(|end| format!("{}{end}", name.display()));
-        let link = to.join(name);
-        if readers.iter().any(|text| mentions.iter().any(|mention| text.contains(mention)))
-            && link.symlink_metadata().is_err()
-        {
-            std::os::unix::fs::symlink(relative(to, &path), &link)
-                .map_err(|e| CommandError::failure(format!("{} cannot be written: {e}", link.display())))?;
-        }
-    }
-    Ok(())
-}
-
 fn has_ident(text: &str, wanted: &str) -> bool {
     let mut idents = Default::default();
     text.parse().iter().for_each(|tokens| anabranch_dsl::check::walk::idents(tokens, &mut idents));
     idents.contains(wanted)
-}
-
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
-}
-
-/// Removes the links and the outdated files of an earlier copy. Links are not followed.
-fn remove_others(directory: &Path, keep: &BTreeMap<PathBuf, Vec<u8>>) {
-    for path in entries(directory).into_iter().filter(|path| !keep.contains_key(path)) {
-        match path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
-            true => remove_others(&path, keep),
-            // A leftover file is harmless unless the sources name it.
-            false => drop(std::fs::remove_file(&path)),
-        }
-    }
 }

@@ -75,7 +75,7 @@ impl Report<'_> {
             original.name, after.nodes, after.gain.value
         ));
         page.paragraph(&format!(
-            "With a machine for each node, `{}` carries {} the load of the original, which runs on {}. {}",
+            "With a machine for each node, `{}` would carry {} the load of the original, which runs on {}. {}",
             after.name,
             after.gain,
             before.nodes,

@@ -1,8 +1,11 @@
 //! Builds a copy of the user's crate as a worker, and gives it jobs.
 
-use super::package::{PROFILE, cargo};
+use super::package::{Package, cargo};
+use super::profiles;
 use super::program::Program;
 use crate::exit::{CommandError, Result};
+use crate::rewrite::put;
+use crate::workload::Scratch;
 use anabranch_measure::observed::Observed;
 use anabranch_scale_worker::{Availability, Job, Outages, Said};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -10,30 +13,10 @@ use serde::Serialize;
 use serde_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
-
-/// A directory that is removed when this is dropped.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    /// Removes any leftovers of an interrupted run at `path`.
-    pub fn new(path: PathBuf) -> Scratch {
-        let _ = std::fs::remove_dir_all(&path);
-        Scratch(path)
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 /// Shows progress: a spinner on a terminal, and otherwise an occasional line.
 struct Progress {
@@ -69,7 +52,8 @@ pub struct Worker {
 
 impl Worker {
     /// Writes a program below Cargo's target directory, and builds it there.
-    pub fn build(program: &Program<'_>) -> Result<Worker> {
+    /// With `must_unwind`, panics unwind whatever the profile says.
+    pub fn build(program: &Program<'_>, must_unwind: bool) -> Result<Worker> {
         let package = program.package;
         let directory = package.target.join("anabranch-scale").join(&program.name);
         let failed = |e: std::io::Error| {
@@ -81,10 +65,24 @@ impl Worker {
         lock.try_lock().map_err(|_| {
             CommandError::failure(format!("another `anabranch scale` is working on `{}`", package.name))
         })?;
-        program.write(&directory)?;
+        program.write(&directory, |_| true)?;
+        seed_lock_file(package, &directory)?;
         let log = directory.join("cargo.log");
         let mut command = cargo();
-        command.args(["build", "--profile", PROFILE, "--message-format", "json", "--bin", &program.name]);
+        let profile = profiles::name(package);
+        command.args([
+            "build",
+            "--workspace",
+            "--profile",
+            profile,
+            "--message-format",
+            "json",
+            "--bin",
+            &program.name,
+        ]);
+        if must_unwind {
+            command.args(["--config", &format!("profile.{profile}.panic = 'unwind'")]);
+        }
         command
             .arg("--manifest-path")
             .arg(directory.join("Cargo.toml"))
@@ -97,7 +95,7 @@ impl Worker {
             .stderr(File::create(&log).map_err(failed)?);
         let mut child = command.spawn().map_err(failed)?;
         let (mut progress, mut errors, mut executable) = (Progress::new(), String::new(), None);
-        progress.show("compiling; the first build takes some minutes".into());
+        progress.show("compiling".into());
         let lines = child
             .stdout
             .take()
@@ -119,7 +117,9 @@ impl Worker {
                 Some(_) => {
                     "the scaled protocol is a module at the end of the original's file: make what its rules use `pub(crate)`"
                 }
-                None => "make `cargo build` succeed first",
+                None => {
+                    "check that `cargo build` succeeds. If it needs features, pass `--features`; name a file outside the workspace by a literal path"
+                }
             };
             let message = format!(
                 "the copy of `{}` in {} does not compile:\n{errors}  help: {help}",
@@ -129,6 +129,11 @@ impl Worker {
             return Err(CommandError::failure(message));
         };
         Ok(Worker { executable, directory, _lock: lock })
+    }
+
+    /// The lock file of this build.
+    pub fn lock_file(&self) -> PathBuf {
+        self.directory.join("Cargo.lock")
     }
 
     /// Runs the job that `job` makes for an empty directory. `pick` takes the expected result from the last line.
@@ -200,6 +205,28 @@ impl Worker {
     }
 }
 
+/// Gives a worker the versions in the user's lock file. Cargo then adds to the copy, which stays until the user's changes.
+fn seed_lock_file(package: &Package, directory: &Path) -> Result<()> {
+    let (seed, lock) = (directory.join("Cargo.lock.seed"), directory.join("Cargo.lock"));
+    match std::fs::read(package.workspace.join("Cargo.lock")) {
+        Ok(own) if std::fs::read(&seed).ok().as_ref() != Some(&own) => {
+            put(&lock, &own).and_then(|()| put(&seed, &own))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a job ended with SIGABRT, as it does on a panic under `panic = "abort"`.
+pub fn has_aborted(error: &CommandError) -> bool {
+    error.message == ABORTED
+}
+
+const ABORTED: &str = "the measuring program aborted";
+
 fn no_result(status: ExitStatus) -> CommandError {
-    CommandError::failure(format!("the measuring program gave no result ({status})"))
+    const SIGABRT: i32 = 6;
+    CommandError::failure(match status.signal() {
+        Some(SIGABRT) => ABORTED.into(),
+        _ => format!("the measuring program gave no result ({status})"),
+    })
 }

@@ -175,7 +175,14 @@ pub(super) fn limits(rules: &Rules, given: &[String]) -> Result<BTreeMap<String,
     Ok(others.chain(named).collect())
 }
 
+/// Without the rewriter, the model checker tries both orders of deliveries that have different keys.
+#[cfg(not(feature = "rewrite"))]
+pub(super) fn keys(_: &Rules) -> anabranch_verifier::explore::keys::Keys {
+    Default::default()
+}
+
 /// The keys that divide the protocol, from the rewriter. Deliveries with different keys commute.
+#[cfg(feature = "rewrite")]
 pub(super) fn keys(protocol: &Rules) -> anabranch_verifier::explore::keys::Keys {
     anabranch_rewriter::analysis::apart::apart(protocol).unwrap_or_default()
 }

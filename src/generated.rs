@@ -1,10 +1,7 @@
 //! The header of a generated protocol, which lets `check` notice that the original has changed since.
 
-use super::Original;
-use super::deployment::relative;
 use crate::source;
 use anabranch_dsl::ir::Protocol;
-use anabranch_rewriter::plan::{Derivation, emit};
 use std::path::{Path, PathBuf};
 
 const ORIGINAL: &str = "//! Original: ";
@@ -16,12 +13,11 @@ pub fn has_written(text: &str) -> bool {
     })
 }
 
-/// The scaled protocol as a Rust file in the directory `out`.
-pub fn rust(original: &Original, derivation: &Derivation, checked: &str, out: &Path) -> String {
-    let (name, path) = (&original.base.name, relative(out, &original.file));
-    let line =
-        format!("\n//!\n{ORIGINAL}`{name}`, checksum {}, in {:?}\n", rules_checksum(&original.base), path);
-    emit::rust(derivation, Some(checked)).replacen('\n', &line, 1)
+/// Adds the line that names the original, which is in the file at `path`, to the Rust text of a scaled protocol.
+#[cfg(feature = "rewrite")]
+pub fn with_original(rust: &str, original: &Protocol, path: &Path) -> String {
+    let (name, checksum) = (&original.name, rules_checksum(original));
+    rust.replacen('\n', &format!("\n//!\n{ORIGINAL}`{name}`, checksum {checksum}, in {path:?}\n"), 1)
 }
 
 /// FNV-1a, which stays the same in every release.
