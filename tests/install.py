@@ -4,8 +4,8 @@
     tests/install.py [--quick] [registry] [git]
 
 `registry` installs from the `.crate` files of the last commit, served as a local registry. `git` installs from
-the checkout's `file://` URL. Each then runs `new`, tests the crate, rewrites it and benchmarks it. `--quick`
-builds without optimisation. This takes too long for CI: run it before a release.
+the checkout's `file://` URL. Each then runs `new`, tests, benchmarks and scales the crate, and deploys the result.
+`--quick` builds without optimisation. This takes too long for CI: run it before a release.
 """
 
 import argparse
@@ -65,27 +65,58 @@ def publish(registry: Path, package: Package, directories: list[Path]) -> None:
     shutil.copy(crate, registry)
 
 
+def deploy(scaled: Path, env: dict[str, str]) -> None:
+    """Runs the result of `scale`, and stores and reads a value."""
+    program = ["cargo", "run", "--locked", "--release", "--"]
+    env = {**os.environ, **env}
+    command = [*program, "deploy", "kv_scaled.toml", "--format", "json"]
+    with subprocess.Popen(
+        command, cwd=scaled, env=env, stdout=subprocess.PIPE, text=True
+    ) as nodes:
+        try:
+            if not any('"running"' in line for line in nodes.stdout or []):
+                raise SystemExit("the scaled deployment does not start")
+            call = [*program, "call", "kv_scaled.toml"]
+            run(*call, "put", "colour", "green", cwd=scaled, env=env)
+            value = subprocess.check_output(
+                [*call, "get", "colour"], cwd=scaled, env=env, text=True
+            )
+        finally:
+            nodes.terminate()
+            nodes.communicate()
+    if "green" not in value:
+        raise SystemExit(f"the scaled deployment responds with {value}")
+
+
 def use(work: Path, name: str, source: list[str], quick: bool) -> None:
     """Installs the command from a source, and uses it."""
     home, prefix, crate = work / "cargo-home", work / name, work / f"{name}_store"
     env = {"CARGO_HOME": str(home), "CARGO_TARGET_DIR": str(work / "target")}
     install = ["cargo", "install", "--locked", "--root", str(prefix), *source]
-    tools = ["cargo", "anabranch"]
     if quick:
-        env |= {"CARGO_PROFILE_DEV_DEBUG": "false", "CARGO_INCREMENTAL": "0"}
+        env |= {
+            "CARGO_PROFILE_DEV_DEBUG": "false",
+            "CARGO_INCREMENTAL": "0",
+            "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
+        }
         install.append("--debug")
         for tool in ("lang", "rewriter", "verifier"):
             install += ["--config", f"profile.dev.package.anabranch-{tool}.opt-level=0"]
-        tools = ["cargo", "run", "--features", "tools", "--"]
     run(*install, "anabranch-cli", cwd=work, env=env)
     anabranch = prefix / "bin/anabranch"
+    commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True)
+    version = subprocess.check_output([anabranch, "--version"], text=True)
+    if f"({commit[:8]})" not in version:
+        raise SystemExit(f"--version does not name the commit: {version}")
     run(anabranch, "new", crate, cwd=work, env=env)
     manifest = (crate / "Cargo.toml").read_text()
     if str(home) in manifest or "anabranch = { path" in manifest:
         raise SystemExit(f"the new crate depends on a path:\n{manifest}")
     run("cargo", "test", cwd=crate, env=env)
-    run(anabranch, "rewrite", "src/lib.rs", "--auto", "--out", "scaled", cwd=crate)
-    run(*tools, "bench", "kv", "--clients", "16", cwd=crate, env=env)
+    run(anabranch, "rewrite", "src/lib.rs", "--auto", "--out", "rewritten", cwd=crate)
+    run("cargo", "anabranch", "bench", "kv", "--clients", "16", cwd=crate, env=env)
+    run(anabranch, "scale", "src/lib.rs", "--nodes", "6", cwd=crate, env=env)
+    deploy(crate / "scaled", env)
 
 
 def main() -> None:
