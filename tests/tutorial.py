@@ -19,7 +19,7 @@ from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-WRAPPER = '#!/bin/sh\necho "$*" >> "$RUSTC_LOG"\nexec "$@"\n'
+WRAPPER = '#!/bin/sh\necho "$*" >> "$COMPILATIONS"\nexec "$@"\n'
 # What the page's other blocks contain, and the file for each.
 FILES = {
     "anabranch_cli::main!": "src/main.rs",
@@ -29,7 +29,7 @@ FILES = {
     "[roles.": "deployment.toml",
 }
 # Commands that run until they are stopped, and what each prints once it serves.
-SERVERS = {" -- deploy ": "running", " -- gateway ": "http://"}
+SERVERS = {" -- deploy ": "Ctrl-C stops it", " -- gateway ": "http://"}
 
 
 class Reader:
@@ -51,7 +51,7 @@ class Reader:
             "PATH": f"{work / 'bin'}{os.pathsep}{os.environ['PATH']}",
             "ANABRANCH_PATH": str(ROOT),
             "RUSTC_WRAPPER": str(work / "rustc"),
-            "RUSTC_LOG": str(self.log),
+            "COMPILATIONS": str(self.log),
         }
 
     def write(self, file: str, text: str) -> None:
@@ -82,9 +82,10 @@ class Reader:
                 words, cwd=self.directory, env=self.env, stdout=file, stderr=file
             )
         self.servers.append(server)
+        deadline = time.monotonic() + 300
         while ready not in output.read_text().partition("Running `")[2]:
-            if server.poll() is not None:
-                raise SystemExit(f"`{line}` exited:\n{output.read_text()}")
+            if server.poll() is not None or time.monotonic() > deadline:
+                raise SystemExit(f"`{line}` does not serve:\n{output.read_text()}")
             time.sleep(0.2)
 
     def stop_servers(self) -> None:

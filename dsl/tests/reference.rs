@@ -49,7 +49,7 @@ fn every_program_gives_its_expected_diagnostics() {
         ("docs/modules.md", 2),
         ("docs/diagnostics.md", 1),
         ("docs/internals/compiler.md", 3),
-        ("docs/tutorial.md", 4),
+        ("docs/tutorial.md", 3),
         ("docs/cookbook.md", 20),
     ] {
         let mut programs = blocks(&page(name).1);
