@@ -60,7 +60,14 @@ pub fn run(args: &Scale) -> Result {
     let original = &Original::read(&args.file, args.protocol.as_deref(), args.deployment.as_deref())?;
     let workload = args.workload.as_deref().map(|path| read_workload(path, &original.base)).transpose()?;
     let workload = workload.unwrap_or_default();
-    let package = Package::of(original, &args.features)?;
+    let features = if args.features.is_empty() { Out::features(&args.out) } else { args.features.clone() };
+    if features != args.features {
+        println!(
+            "Keeping `--features {}` from the last run; `--features ''` removes them.",
+            features.join(",")
+        );
+    }
+    let package = Package::of(original, &features)?;
     let out = Out::check(&args.out, &package)?;
     let kept = if args.replan { None } else { out.plan(&original.base.name)? };
     let sizes = sizes(original, &workload, kept.as_ref())?;
@@ -92,7 +99,7 @@ pub fn run(args: &Scale) -> Result {
     let show = |found: &Found, derivation: &Derivation| {
         print!("{derivation}");
         println!("predicted: {:.2}× on {} nodes", found.prediction.gain, found.prediction.nodes);
-        if !derivation.protocol.is_sharded() {
+        if !derivation.protocol.is_sharded() && comparison.budget().is_some() {
             stage("Comparing the result with the original, from source");
         }
     };
@@ -120,7 +127,10 @@ pub fn run(args: &Scale) -> Result {
         if is_by_command && !is_stored {
             check_command_keys(&stored.profiled)?;
         }
-        stage("Building the result, and comparing the compiled protocols");
+        stage(match comparison.budget() {
+            Some(_) => "Building the result, and comparing the compiled protocols",
+            None => "Building the result",
+        });
         let worker = bench.build(&chosen.derivation, false)?;
         if is_by_command && is_stored {
             // `Machine::key` may have changed since the profile was stored.

@@ -165,6 +165,7 @@ fn bad_input_is_refused_before_anything_is_built() {
     dir.run("scale src/lib.rs --nodes 4 --workload w.toml").is(2, "w.toml:3:");
     dir.run("scale src/lib.rs --nodes 4 --out src/scaled").is(2, "among the crate's sources");
     dir.run("scale src/lib.rs --nodes 4 --features fast").is(2, "has no feature `fast`");
+    dir.run("scale src/lib.rs --nodes 1").is(1, "uses all nodes already");
     dir.run("scale src/lib.rs --nodes 4 --out .").is(2, "was not written by `scale`");
     dir.write("deployment.toml", "protocol = \"store\"\n[roles.server]\ninstances = 2\n");
     dir.write("w.toml", "instances.server = 1\n");
@@ -196,6 +197,11 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
         "{report}"
     );
 
+    Said::of(dir.command("cp", "-a scaled before").output().unwrap()).is(0, "");
+    let config = dir.read("scaled/.cargo/config.toml") + "jobs = 2\n";
+    dir.write("scaled/.cargo/config.toml", &config);
+    dir.write("scaled/.gitignore", "/mine\n");
+
     // After an edit, and with more nodes, the plan stays: stored data depends on it.
     dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
     dir.run("check scaled/store_scaled.rs").is(0, "no longer matches");
@@ -203,14 +209,19 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     assert!(second.contains("from the profile in") && !second.contains("and profiling"), "{second}");
     assert_eq!(dir.read("scaled/store_scaled.plan.toml"), plan);
     assert!(dir.read("scaled/store_scaled.rs").contains("v / 2"));
+    assert_eq!((dir.read("scaled/.cargo/config.toml"), &*dir.read("scaled/.gitignore")), (config, "/mine\n"));
 
     // The written crate runs the written deployment.
     let build = "build --quiet --locked --profile tools --manifest-path scaled/Cargo.toml";
     Said::of(dir.command(env!("CARGO"), build).output().unwrap()).is(0, "");
     let program = dir.0.with_file_name("target").join("tools/store_scaled");
     let [put, get] = deploy_and_call(&dir, &program, ["put 1 2", "get 1"]);
-    put.is(0, "");
     get.is(0, "Some(");
+
+    // A copy of the earlier result shares the target directory, but not the later program.
+    Said::of(dir.command(env!("CARGO"), &build.replace("scaled/", "before/")).output().unwrap()).is(0, "");
+    let [earlier] = deploy_and_call(&dir, &program, ["put 1 1"]);
+    assert_eq!(earlier.is(0, "").text, put.is(0, "").text, "`digest(1)` is the later `digest(2 / 2)`");
 
     dir.write("src/rules.rs", &STORE.replace("reply put(req, sum) <~;", ""));
     dir.write("w.toml", "[[request]]\nname = \"put\"\n");
@@ -295,6 +306,7 @@ fn a_member_of_a_workspace_is_scaled() {
     std::fs::copy(Path::new(ROOT).join("Cargo.lock"), dir.0.join("Cargo.lock")).unwrap();
     dir.run("scale services/store/src/lib.rs --nodes 3 --features rules --check none")
         .is(0, "cargo run --release");
+    dir.run("scale services/store/src/lib.rs --nodes 2").is(2, "Keeping `--features rules`");
 
     // The result needs no flag, has no override for an absent package, and shares the dependencies that were built.
     let cargo = |words: &str| Said::of(dir.command(env!("CARGO"), words).output().unwrap());

@@ -32,6 +32,13 @@ pub fn plan(bench: &Bench<'_>, limits: &Limits, kept: Option<&(Plan, Derivation)
         derivation.iter().for_each(|derivation| show(derivation, &found.prediction));
         return Ok(());
     }
+    if limits.nodes == Some(search.original().nodes) {
+        let message = format!(
+            "no plan raises the throughput of `{}`: it uses all nodes already\n  help: pass a larger `--nodes`",
+            original.base.name
+        );
+        return Err(CommandError { exit: Exit::Violation, message });
+    }
     let offers = choose::offers(&search, limits, &found);
     if !can_change(original, limits) {
         choose::explain_no_gain(original, &found, &offers);

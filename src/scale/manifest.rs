@@ -42,6 +42,8 @@ pub struct Layout<'a> {
     pub name: &'a str,
     /// The name of the inner package.
     pub inner_name: String,
+    /// Becomes the build metadata of the outer package's version.
+    pub checksum: Option<String>,
     pub outer: &'a Path,
     pub inner: PathBuf,
     pub binary: PathBuf,
@@ -70,6 +72,11 @@ impl Layout<'_> {
         let facade = self.library.as_ref().map(|_| self.outer.join(FACADE));
         let mut manifest = self.common(self.name, self.outer, facade.as_deref());
         self.depend(&mut manifest, self.outer, Some(cli_features))?;
+        if let Some(checksum) = &self.checksum {
+            let version = text(&self.package.metadata["version"]);
+            let release = version.split('+').next().unwrap_or_default();
+            manifest["package"]["version"] = format!("{release}+{checksum}").into();
+        }
         if main == Main::Worker {
             // `--bin` must select only the inner binary.
             manifest["bin"][0]["name"] = format!("{}-unused", self.name).into();

@@ -38,7 +38,7 @@ impl Bench<'_> {
     /// Profiles the original.
     pub fn profile(&self) -> Result<Stored> {
         let profiled = self.profile_with(&Worker::build(&self.program("profiled", None), false)?)?;
-        Ok(Stored::new(&self.original.base, self.setting(), profiled))
+        Ok(Stored::new(&self.original.base, self.setting(), self.package.features.clone(), profiled))
     }
 
     /// A worker without probes reports no figures for rules.

@@ -48,6 +48,12 @@ impl Out {
         }
     }
 
+    /// The features with which the result in a directory was built.
+    pub fn features(path: &Path) -> Vec<String> {
+        let json = std::fs::read_to_string(path.join(PROFILE)).unwrap_or_default();
+        serde_json::from_str::<Stored>(&json).map(|stored| stored.features).unwrap_or_default()
+    }
+
     fn files(&self) -> impl Iterator<Item = PathBuf> + use<> {
         std::fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path())
     }
@@ -114,7 +120,9 @@ impl Out {
         put(&deployment_file, format!("{text}\n{CHECKSUM}{}\n", checksum(&text)))?;
         put(&out.join("report.html"), report.html())?;
         put(&out.join("gain.svg"), report.gain_chart())?;
-        put(&out.join(".gitignore"), "/target\n/data-*\n")?;
+        if !out.join(".gitignore").exists() {
+            put(&out.join(".gitignore"), "/target\n/data-*\n")?;
+        }
         println!("{}: the report", out.join("report.html").display());
         println!(
             "{}: the scaled protocol; its header lists what was checked and assumed",
@@ -160,7 +168,8 @@ impl Out {
             return Ok(());
         }
         let target = relative(out, &package.target);
-        if std::fs::read_to_string(&config).ok().is_none_or(|old| has_written(&old)) {
+        let is_unedited = |old: String| has_written(&old) && old.lines().count() <= 3;
+        if std::fs::read_to_string(&config).ok().is_none_or(is_unedited) {
             let directory = toml::Value::from(target.display().to_string());
             put(
                 &config,

@@ -8,7 +8,7 @@ use super::package::Package;
 use super::profiles;
 use crate::exit::{CommandError, Result};
 use crate::rewrite::Original;
-use crate::rewrite::deployment::{relative, resolved};
+use crate::rewrite::deployment::resolved;
 use crate::source;
 use anabranch_dsl::ir::Call;
 use proc_macro2::{TokenStream, TokenTree};
@@ -63,10 +63,15 @@ impl Program<'_> {
         self.edit(&mut sources, &mirror, scaled_file.as_deref());
         let needs_cli = self.needs_cli(&sources);
 
+        let checksum = self.checksum(&sources);
         let layout = Layout {
             package,
             name: &self.name,
-            inner_name: self.inner_name(),
+            inner_name: match &checksum {
+                Some(checksum) => format!("{}-{checksum}", package.name),
+                None => format!("{}-copy", self.name),
+            },
+            checksum,
             outer: to,
             inner: mirror.place(&package.directory),
             binary: package.binary.as_ref().map_or(to.join("main.rs"), |binary| mirror.place(binary)),
@@ -92,16 +97,13 @@ impl Program<'_> {
         mirror.write(&files)
     }
 
-    /// Cargo tells the builds of workspace members apart by name, and all copies share a target directory.
-    fn inner_name(&self) -> String {
-        let Program { package, name, .. } = self;
-        let out = relative(&package.directory, self.out).to_string_lossy().into_owned();
-        let is_plain = out.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-        match self.main {
-            Main::Worker => format!("{name}-copy"),
-            Main::Cli if is_plain => format!("{}-in-{out}", package.name),
-            Main::Cli => format!("{}-in-{}", package.name, &crate::generated::checksum(&out)[..8]),
-        }
+    /// Identifies a result. Results share a target directory, where Cargo tells workspace members apart only by name and
+    /// version, and users may copy a result to keep it.
+    fn checksum(&self, sources: &Files) -> Option<String> {
+        let (_, rules) = self.scaled.filter(|_| self.main == Main::Cli)?;
+        let texts = sources.values().map(|text| String::from_utf8_lossy(text));
+        let all = texts.fold(rules.to_owned(), |all, text| all + "\0" + &text);
+        Some(crate::generated::checksum(&all)[..12].into())
     }
 
     /// The package, its build script, and the paths that these name with `../`.

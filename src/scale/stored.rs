@@ -10,14 +10,16 @@ use std::collections::BTreeMap;
 pub struct Stored {
     /// A checksum of the workload, the deployment and the features.
     setting: String,
+    /// The value of `--features`.
+    pub features: Vec<String>,
     /// The text of each rule.
     rules: Vec<String>,
     pub profiled: Profiled,
 }
 
 impl Stored {
-    pub fn new(protocol: &Protocol, setting: String, profiled: Profiled) -> Stored {
-        Stored { setting, rules: texts(protocol), profiled }
+    pub fn new(protocol: &Protocol, setting: String, features: Vec<String>, profiled: Profiled) -> Stored {
+        Stored { setting, features, rules: texts(protocol), profiled }
     }
 
     /// Reads a profile for the current rules. `None` if it is from another setting, or cannot be read.

@@ -63,7 +63,10 @@ impl Worker {
             .and_then(|()| File::create(directory.join("lock")))
             .map_err(failed)?;
         lock.try_lock().map_err(|_| {
-            CommandError::failure(format!("another `anabranch scale` is working on `{}`", package.name))
+            CommandError::failure(format!(
+                "another `anabranch scale` is working on `{}`\n  help: wait for it, or stop it",
+                package.name
+            ))
         })?;
         program.write(&directory, |_| true)?;
         seed_lock_file(package, &directory)?;
