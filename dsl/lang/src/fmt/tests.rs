@@ -100,3 +100,39 @@ fn an_attribute_has_a_line_of_its_own() {
         "at a {\n    #[allow(repeats)]\n    on e(x) {\n        #[allow(cast, new-again)]\n        f(x) <=;\n    }\n}\n",
     );
 }
+
+#[test]
+fn a_comment_may_stand_between_any_two_tokens() {
+    let source = r#"anabranch::protocol! {
+        protocol desk;
+        use crate::{one, two};
+        role clerk, partitioned;
+        param wait: Duration = 500ms;
+        request take(who: String, n: u64) -> (ok: bool) else String at clerk by n;
+        module count(source, total) { view total(count(x)) <= source(x); }
+        at clerk {
+            durable table held(n: u64 => who: String);
+            timer late(n: u64) every 1s..5s while held(n, _);
+            #[allow(repeats)]
+            on take(req, who, n), !old held(n, _), if (if n < 9 { one() } else { two::<u8>() }) {
+                held(n, min(req => who)) <=;
+                on (late(n), held(n, _)) {}
+            }
+            forget on late(n), let m = match n { 0 => 1, _ => -n } { held(m, ..) <-; }
+            reply take(req, held[n] == Some(who)) <~ take(req, who, n);
+        }
+        never twice(n) <= held(n, a) at _, held(n, b) at _, if a != b;
+    }"#;
+    for token in crate::token::lex::lex(source).unwrap() {
+        for comment in
+            [" // note\n", "\n// note\n", " /* note */ ", "\n/* note\n */\n", " // note\n// more\n"]
+        {
+            let (before, after) = source.split_at(token.start);
+            let text = format!("{before}{comment}{after}");
+            assert_eq!(protocol_blocks(&text).unwrap().len(), 1, "{text}");
+            let once = format_file(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
+            assert_eq!(once.matches("note").count(), 1, "{once}");
+            assert_eq!(format_file(&once).unwrap(), once, "{text}");
+        }
+    }
+}

@@ -23,7 +23,15 @@ pub fn lay_out(items: &[Item], indent: usize, out: &mut String) {
             ItemKind::Statement(toks) => statement(toks, indent, out),
             ItemKind::Block(header, opening, inside) => {
                 statement(header, indent, out);
-                out.push_str(if header.is_empty() { "{" } else { " {" });
+                match header.last() {
+                    Some(last) if last.kind == Kind::LineComment => {
+                        out.push('\n');
+                        pad(out, indent);
+                    }
+                    Some(_) => out.push(' '),
+                    None => {}
+                }
+                out.push('{');
                 comments(header, opening, indent, out);
                 if !inside.is_empty() {
                     out.push('\n');

@@ -109,14 +109,11 @@ fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatErro
 pub(crate) fn blocks(source: &str, toks: &[Tok]) -> Result<Vec<(usize, usize)>, FormatError> {
     let partner = partners(source, toks)?;
     let mut found = Vec::new();
-    let mut at = 0;
-    while at + 2 < toks.len() {
-        match partner[at + 2] {
-            Some(close) if toks[at].is("protocol") && toks[at + 1].is("!") && toks[at + 2].is("{") => {
-                found.push((at + 2, close));
-                at = close;
-            }
-            _ => at += 1,
+    let code = Vec::from_iter((0..toks.len()).filter(|at| !toks[*at].is_comment()));
+    for &[name, bang, open] in code.array_windows() {
+        let is_nested = found.last().is_some_and(|(_, close)| name < *close);
+        if toks[name].is("protocol") && toks[bang].is("!") && toks[open].is("{") && !is_nested {
+            found.extend(partner[open].map(|close| (open, close)));
         }
     }
     Ok(found)
