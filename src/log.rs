@@ -7,7 +7,7 @@ use crate::deployment::running;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::Bytes;
 use anabranch::deploy::Deployment;
-use anabranch_log::{Batch, LogError, Logs, batch_bytes, protocol_named};
+use anabranch_log::{Batch, LogError, Logs, Page, batch_bytes, protocol_named};
 use serde_json::json;
 use std::io::{BufRead, stdin};
 use tokio::sync::mpsc::{Receiver, channel};
@@ -57,7 +57,7 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             let (mut next, mut waits, end) = (*from, 0, logs.end(&name.log).await);
             while next < *end.as_ref().unwrap_or(&u64::MAX) {
                 let page = logs.read(&name.log, next, end.is_ok()).await.map_err(failed)?;
-                page.batches.iter().try_for_each(|batch| print(batch, *format))?;
+                print_page(&name.log, next, &page, *format)?;
                 waits = if page.next == next { waits + 1 } else { 0 };
                 if waits > if end.is_ok() { WAITS } else { 0 } {
                     let why = end.map_or_else(
@@ -72,10 +72,14 @@ async fn carry_out(verb: &LogCommand, protocols: &Protocols) -> Result {
             }
         }
         LogCommand::Tail { name, from, format } => {
-            let mut tail = connect(name, protocols).await?.tail(&name.log, *from);
+            let (logs, mut next) = (connect(name, protocols).await?, *from);
             loop {
-                match tail.next().await {
-                    Ok(batch) => print(&batch, *format)?,
+                match logs.read(&name.log, next, true).await {
+                    Ok(mut page) => {
+                        page.batches.retain(|batch| !batch.records.is_empty());
+                        print_page(&name.log, next, &page, *format)?;
+                        next = page.next;
+                    }
                     // The stores may become reachable again.
                     Err(error) => {
                         eprintln!("{}: {error}; retrying", name.log);
@@ -151,6 +155,14 @@ fn lines() -> Receiver<Result<Bytes>> {
         }
     });
     lines
+}
+
+/// Prints a page that was requested from the offset `from`.
+fn print_page(log: &str, from: u64, page: &Page, format: Format) -> Result<()> {
+    if page.first > from {
+        eprintln!("warning: offsets {from} to {} of `{log}` were trimmed, and are skipped", page.first - 1);
+    }
+    page.batches.iter().try_for_each(|batch| print(batch, format))
 }
 
 fn print(batch: &Batch, format: Format) -> Result<()> {

@@ -196,7 +196,7 @@ impl Logs {
 
     /// Follows a log from the offset `from`, across leader changes.
     pub fn tail(&self, log: &str, from: u64) -> Tail {
-        Tail { logs: self.clone(), log: log.to_string(), next: from, ready: VecDeque::new() }
+        Tail { logs: self.clone(), log: log.to_string(), next: from, ready: VecDeque::new(), trimmed: 0 }
     }
 
     /// Drops all entries below an offset. Returns the log's new first offset once a majority of the stores has the
@@ -300,20 +300,31 @@ pub struct Tail {
     log: String,
     next: u64,
     ready: VecDeque<Batch>,
+    trimmed: u64,
 }
 
 impl Tail {
     /// Waits for the next batch with records. After an error, such as when no store is reachable, call it again to
-    /// continue from the same offset.
+    /// continue from the same offset. Offsets that were trimmed are skipped with a warning; see [`Tail::trimmed`].
     pub async fn next(&mut self) -> Result<Batch, LogError> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
                 return Ok(batch);
             }
             let page = self.logs.read(&self.log, self.next, true).await?;
+            if page.first > self.next {
+                let (log, from, to) = (&self.log, self.next, page.first - 1);
+                tracing::warn!("offsets {from} to {to} of `{log}` were trimmed, and a reader skips them");
+                self.trimmed += page.first - self.next;
+            }
             self.next = page.next;
             self.ready.extend(page.batches.into_iter().filter(|batch| !batch.records.is_empty()));
         }
+    }
+
+    /// The number of offsets that this reader has skipped so far, because they were trimmed.
+    pub fn trimmed(&self) -> u64 {
+        self.trimmed
     }
 }
 

@@ -70,6 +70,11 @@ impl Consumer {
         self.events.next().await
     }
 
+    /// The number of offsets that this consumer has skipped since it joined, because they were trimmed.
+    pub fn trimmed(&self) -> u64 {
+        self.events.trimmed()
+    }
+
     /// Records that a batch from [`Consumer::next`] and all earlier ones are complete, along with results that
     /// [`results`] can read. Returns the offset in the group's log that holds the position. [`LogError::Sealed`] means
     /// that another consumer has joined, and nothing was recorded.
