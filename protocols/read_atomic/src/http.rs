@@ -4,7 +4,7 @@
 use crate::State;
 use crate::client::{Client, Error, Figures, Id, VALUE};
 use crate::versions::{Counts, Versions};
-use anabranch_http::{Access, Answer, answer as respond};
+use anabranch_http::{Access, Answer, answer as respond, not_allowed};
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, StatusCode};
@@ -90,14 +90,17 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
             };
             respond(StatusCode::OK, word)
         }),
-        (&Method::DELETE, Some(_), Some(_)) => Ok(respond(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "a key cannot be deleted; an empty value can be written\n",
-        )),
-        _ => Ok(respond(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "there are GET, PUT, POST and DELETE; see docs/read-atomic.md\n",
-        )),
+        (&Method::DELETE, Some(_), Some(_)) => {
+            Ok(not_allowed("GET, HEAD, PUT", "a key cannot be deleted; an empty value can be written\n"))
+        }
+        (_, id, key) => {
+            let allowed = match (id, key) {
+                (None, _) => "GET, HEAD, POST",
+                (_, None) => "GET, HEAD, POST, DELETE",
+                _ => "GET, HEAD, PUT",
+            };
+            Ok(not_allowed(allowed, format!("this path takes {allowed}; see docs/read-atomic.md\n")))
+        }
     };
     done.unwrap_or_else(|error| match error {
         // A read has no effect, so its outcome is never unknown.

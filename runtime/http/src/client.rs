@@ -1,13 +1,15 @@
 //! A client for one URL, which keeps its credentials out of messages.
 
+use crate::proxy::Proxy;
 use crate::tls::Connector;
 use crate::token::Token;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::{Method, Request, Response, Uri};
+use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use std::cmp::Reverse;
@@ -16,7 +18,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -38,6 +40,7 @@ pub struct Endpoint {
     /// Path and query.
     target: String,
     tls: Option<Connector>,
+    proxy: Option<Proxy>,
     /// The URL's user and password, encoded for basic authentication.
     basic: Option<String>,
     token: Option<Token>,
@@ -49,6 +52,7 @@ pub struct Endpoint {
 /// A complete response.
 pub struct Received {
     status: u16,
+    headers: HeaderMap,
     body: Bytes,
     /// The token that was sent. Its file may have changed since.
     token: Option<String>,
@@ -61,6 +65,18 @@ impl Received {
         self.status
     }
 
+    /// A header's value, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// How long an overloaded server asks its clients to wait.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let text = self.header("retry-after").filter(|_| matches!(self.status, 429 | 503))?;
+        let until = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+        text.parse().ok().map(Duration::from_secs).or_else(until)
+    }
+
     /// The body.
     pub fn body(&self) -> &[u8] {
         &self.body
@@ -69,11 +85,16 @@ impl Received {
 
 impl Endpoint {
     /// Parses an `http://` or `https://` URL. HTTPS trusts the certificates in the PEM file `authority`, or else the
-    /// system's. A user and password in the URL are sent as basic authentication.
+    /// system's. A user and password in the URL are sent as basic authentication. Requests to other machines use the
+    /// proxy in `HTTP_PROXY` or `HTTPS_PROXY`, unless `NO_PROXY` lists the host.
     ///
     /// # Errors
     /// If the URL or the authority cannot be used. The message does not quote the URL.
     pub fn new(url: &str, authority: Option<&Path>) -> Result<Endpoint, String> {
+        Endpoint::with_proxies(url, authority, &Matcher::from_env())
+    }
+
+    fn with_proxies(url: &str, authority: Option<&Path>, proxies: &Matcher) -> Result<Endpoint, String> {
         let uri = url.parse::<Uri>().map_err(|error| format!("the URL is invalid: {error}"))?;
         let (secure, whole) = match (uri.scheme_str(), uri.authority()) {
             (Some("http"), Some(whole)) => (false, whole),
@@ -113,6 +134,7 @@ impl Endpoint {
             port,
             target,
             tls: if secure { Some(Connector::new(host, authority)?) } else { None },
+            proxy: if is_loopback(host) { None } else { Proxy::select(proxies, &uri)? },
             basic,
             token: None,
             secrets,
@@ -127,8 +149,7 @@ impl Endpoint {
 
     /// Whether requests carry a token or password to another machine without encryption.
     pub fn exposes_credentials(&self) -> bool {
-        let local = self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        (self.token.is_some() || self.basic.is_some()) && self.tls.is_none() && !local
+        (self.token.is_some() || self.basic.is_some()) && self.tls.is_none() && !is_loopback(&self.host)
     }
 
     /// Sends a GET request.
@@ -155,6 +176,28 @@ impl Endpoint {
     /// Makes text from a response fit for a message: one short line without credentials, which error pages often echo.
     pub fn quote(&self, received: &Received, text: &str) -> String {
         self.redacted(received.token.as_ref(), text)
+    }
+
+    /// Describes an unexpected status, with the body or with the target of a redirect.
+    pub fn describe(&self, received: &Received) -> String {
+        let status = received.status;
+        // The query of a redirect may hold secrets that this endpoint does not know.
+        let location = received.header("location").and_then(|location| location.split('?').next());
+        let Some(location) = location.filter(|_| (300..400).contains(&status)) else {
+            return format!(
+                "status {status}: {}",
+                self.quote(received, &String::from_utf8_lossy(&received.body))
+            );
+        };
+        let path = self.target.split('?').next().unwrap_or_default();
+        let remedy = match location.ends_with(&format!("{path}/")) {
+            true => "add a `/` to the end of the URL's path",
+            false => "use that URL",
+        };
+        format!(
+            "status {status}, a redirect to {}; redirects are not followed, so {remedy}",
+            self.quote(received, location)
+        )
     }
 
     fn redacted(&self, token: Option<&String>, text: &str) -> String {
@@ -184,10 +227,16 @@ impl Endpoint {
                 exchange(connection, request).await?
             }
         };
-        let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), most).collect().await;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, most).collect().await;
         let body = body.map_err(|error| format!("the response, which may have {most} bytes: {error}"))?;
-        Ok(Received { status, body: body.to_bytes(), token, connection })
+        Ok(Received {
+            status: head.status.as_u16(),
+            headers: head.headers,
+            body: body.to_bytes(),
+            token,
+            connection,
+        })
     }
 
     fn request(
@@ -199,7 +248,15 @@ impl Endpoint {
         let mut request = Request::builder()
             .method(method.clone())
             .uri(self.target.as_str())
-            .header(HOST, self.authority.as_str());
+            .header(HOST, self.authority.as_str())
+            .header(USER_AGENT, concat!("anabranch/", env!("CARGO_PKG_VERSION")));
+        // Without TLS, a proxy forwards the request itself.
+        if let Some(proxy) = self.proxy.as_ref().filter(|_| self.tls.is_none()) {
+            request = request.uri(format!("{self}{}", self.target));
+            if let Some(authorization) = &proxy.authorization {
+                request = request.header(PROXY_AUTHORIZATION, authorization);
+            }
+        }
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
@@ -222,8 +279,17 @@ impl Endpoint {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
-        let socket = TcpStream::connect((self.host.as_str(), self.port)).await;
-        let socket = socket.map_err(|error| format!("cannot connect: {error}"))?;
+        let socket = match &self.proxy {
+            Some(proxy) => {
+                let host =
+                    if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+                proxy.connect(self.tls.as_ref().map(|_| format!("{host}:{}", self.port))).await?
+            }
+            None => {
+                let socket = TcpStream::connect((self.host.as_str(), self.port)).await;
+                socket.map_err(|error| format!("cannot connect: {error}"))?
+            }
+        };
         let _ = socket.set_nodelay(true);
         let Some(tls) = &self.tls else { return handshake(socket).await };
         let stream =
@@ -236,6 +302,10 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.authority)
     }
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 async fn handshake<S>(stream: S) -> Result<Connection, String>
@@ -275,6 +345,47 @@ mod tests {
         assert_eq!(request.headers()[HOST], "localhost:8000");
         assert_eq!(request.headers()[AUTHORIZATION], "Basic YWRhOnBhc3Mvd29yZA==");
         assert_eq!(request.uri().to_string(), "/hook/path-secret?code=query-secret&a=1");
+    }
+
+    #[test]
+    fn other_machines_are_reached_through_the_proxy() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let proxy = format!("http://me:pw@{}", listener.local_addr().unwrap());
+            let rules = Matcher::builder().all(proxy).no("inner.invalid").build();
+            let endpoint = |url| Endpoint::with_proxies(url, None, &rules).unwrap();
+            assert!(endpoint("http://inner.invalid/").proxy.is_none() && endpoint(URL).proxy.is_none());
+            let respond = async |response: &str| {
+                let (mut socket, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(socket.read_u8().await.unwrap());
+                }
+                socket
+                    .write_all(format!("HTTP/1.1 {response}\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                    .await
+                    .unwrap();
+                String::from_utf8(head).unwrap().to_lowercase()
+            };
+            let app = endpoint("http://app.invalid/flows");
+            let (received, head) = tokio::join!(app.get(0), respond("307 X\r\nlocation: /flows/?code=1"));
+            assert!(head.starts_with("get http://app.invalid/flows http/1.1"), "{head}");
+            assert!(
+                head.contains("proxy-authorization: basic") && head.contains("user-agent: anabranch/"),
+                "{head}"
+            );
+            let described = app.describe(&received.unwrap());
+            assert!(described.contains("add a `/`") && !described.contains("code"), "{described}");
+
+            let (received, _) = tokio::join!(app.get(0), respond("429 X\r\nretry-after: 120"));
+            assert_eq!(received.unwrap().retry_after(), Some(Duration::from_secs(120)));
+            let tunnel = app.proxy.as_ref().unwrap().connect(Some("app.invalid:443".into()));
+            let (refused, head) = tokio::join!(tunnel, respond("407 X"));
+            assert!(
+                head.starts_with("connect app.invalid:443 ") && refused.unwrap_err().ends_with("status 407")
+            );
+        });
     }
 
     #[test]

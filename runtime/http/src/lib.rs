@@ -4,11 +4,13 @@
 //!   are sending as broken, and never read the error response.
 //! - The server rejects cross-site requests, which a browser on this machine could send. [`HOSTS`] lists further
 //!   trusted host names.
+//! - It treats `HEAD` as `GET`, and responds to `GET /healthz` itself, without a token.
 //!
 //! [`Access`] adds a token and TLS to a server. [`Endpoint`] is the matching client.
 
 mod access;
 mod client;
+mod proxy;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
 mod token;
@@ -20,7 +22,7 @@ pub use token::Token;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
@@ -40,6 +42,13 @@ const DROPPED: usize = 1 << 30;
 /// How long a client may stall while it sends a request or reads a response.
 const STALLED: Duration = Duration::from_secs(30);
 
+/// How long a connection may stay idle. A load balancer must close it first, or it may send a request just as the server
+/// closes; AWS's does so after 60 seconds.
+const IDLE: Duration = Duration::from_secs(120);
+
+/// The path for health checks.
+const HEALTH: &str = "/healthz";
+
 /// The environment variable with the comma-separated host names under which a proxy forwards requests.
 pub const HOSTS: &str = "ANABRANCH_HOSTS";
 
@@ -47,6 +56,13 @@ pub const HOSTS: &str = "ANABRANCH_HOSTS";
 pub fn answer(status: StatusCode, body: impl Into<Bytes>) -> Answer {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
+    response
+}
+
+/// The response to a method that a path does not support. `allowed` lists those that it does, as in `GET, HEAD`.
+pub fn not_allowed(allowed: &'static str, body: impl Into<Bytes>) -> Answer {
+    let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, body);
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }
 
@@ -118,9 +134,16 @@ where
     F: Fn(Request<Bytes>) -> R + Clone + Send + 'static,
     R: Future<Output = Answer> + Send + 'static,
 {
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         let (gate, respond) = (gate.clone(), respond.clone());
         async move {
+            // hyper remembers the method, and leaves the body out.
+            if request.method() == Method::HEAD {
+                *request.method_mut() = Method::GET;
+            }
+            if request.method() == Method::GET && request.uri().path() == HEALTH {
+                return Ok(for_browsers(answer(StatusCode::OK, "ok\n")));
+            }
             let admitted = gate.admit(request).await;
             let response = match admitted {
                 Ok(request) => {
@@ -134,6 +157,7 @@ where
     });
     let served = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
+        .header_read_timeout(IDLE)
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
@@ -161,7 +185,7 @@ impl Gate {
         // An unauthenticated request's body is read, but not stored.
         let body = whole(body, if authenticated.is_ok() { self.most } else { 0 }).await;
         authenticated?;
-        let body = body.map_err(|why| (StatusCode::BAD_REQUEST, why))?;
+        let body = body?;
         if let Err(site) = check_site(&parts.headers, self.here, &self.hosts) {
             let mut why = format!("pages of other sites may not ask, and this request names {site:?}\n");
             // Any site can send the origin `null`, so do not suggest trusting it.
@@ -190,14 +214,15 @@ fn for_browsers(mut response: Answer) -> Answer {
 }
 
 /// Reads a complete body of at most `most` bytes.
-async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, String> {
+async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, Refusal> {
+    let broken = |why: String| (StatusCode::BAD_REQUEST, format!("the body did not arrive: {why}\n"));
     let (mut taken, mut dropped) = (Vec::new(), 0);
     let next = async |body: &mut Incoming| {
         let frame = tokio::time::timeout(STALLED, body.frame()).await;
-        frame.map_err(|_| format!("the body did not arrive: nothing came for {STALLED:?}\n"))
+        frame.map_err(|_| broken(format!("nothing came for {STALLED:?}")))
     };
     while let Some(frame) = next(&mut body).await? {
-        let frame = frame.map_err(|error| format!("the body did not arrive: {error}\n"))?;
+        let frame = frame.map_err(|error| broken(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
         if dropped == 0 && taken.len() + data.len() <= most {
             taken.extend_from_slice(&data);
@@ -210,7 +235,7 @@ async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, String> {
     }
     match dropped {
         0 => Ok(taken.into()),
-        _ => Err(format!("a body has at most {most} bytes\n")),
+        _ => Err((StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {most} bytes\n"))),
     }
 }
 
@@ -252,7 +277,7 @@ mod tests {
             let address = listener.local_addr().expect("an address");
             tokio::spawn(serve(listener, 1000, async |request| answer(StatusCode::OK, request.into_body())));
             let mut socket = TcpStream::connect(address).await.expect("it listens");
-            for (length, says) in [(40 << 20, "HTTP/1.1 400"), (1000, "HTTP/1.1 200"), (1001, "HTTP/1.1 400")]
+            for (length, says) in [(40 << 20, "HTTP/1.1 413"), (1000, "HTTP/1.1 200"), (1001, "HTTP/1.1 413")]
             {
                 let head = format!("PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
                 socket.write_all(head.as_bytes()).await.expect("it reads");
@@ -261,6 +286,38 @@ mod tests {
                 let read = socket.read(&mut answered).await.expect("it answers");
                 let answered = String::from_utf8_lossy(&answered[..read]).into_owned();
                 assert!(answered.starts_with(says), "{length}: {answered}");
+            }
+        });
+    }
+
+    #[test]
+    fn head_is_get_without_a_body_and_health_checks_need_no_token() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let address = listener.local_addr().expect("an address");
+            let access = Access::default().with_token(Token::new("secret").expect("a token"));
+            let respond = async |request: Request<Bytes>| match request.method() {
+                &Method::GET => answer(StatusCode::OK, "page"),
+                _ => not_allowed("GET, HEAD", ""),
+            };
+            tokio::spawn(serve_with(listener, access, 1000, respond));
+            let ask = async |line: &str, token: &str| {
+                let mut socket = TcpStream::connect(address).await.expect("it listens");
+                let head =
+                    format!("{line} HTTP/1.1\r\nAuthorization: Bearer {token}\r\nConnection: close\r\n\r\n");
+                socket.write_all(head.as_bytes()).await.expect("it reads");
+                let mut response = String::new();
+                socket.read_to_string(&mut response).await.expect("it responds");
+                response
+            };
+            let head = ask("HEAD /", "secret").await;
+            assert!(head.starts_with("HTTP/1.1 200") && head.contains("content-length: 4"), "{head}");
+            assert!(head.ends_with("\r\n\r\n"), "{head}");
+            assert!(ask("PUT /", "secret").await.contains("allow: GET, HEAD"));
+            assert!(ask("GET /healthz", "wrong").await.starts_with("HTTP/1.1 200"));
+            for line in ["HEAD /", "POST /healthz", "GET /healthz/x"] {
+                assert!(ask(line, "wrong").await.starts_with("HTTP/1.1 401"), "{line}");
             }
         });
     }

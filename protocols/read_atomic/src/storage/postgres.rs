@@ -15,10 +15,11 @@ use std::io::{self, Error, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio_postgres::config::Host;
+use tokio::task::AbortHandle;
+use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::{CancelToken, Client, Row};
 
 /// The server's timeout for a write, so that a write cannot take effect long after its caller has stopped waiting.
 const WRITES_WITHIN: Duration = Duration::from_secs(20);
@@ -49,6 +50,8 @@ pub struct Postgres {
     target: url::Target,
     /// Reopened after a failure.
     connection: Mutex<Option<Client>>,
+    /// The backend of the last connection, and the task that talks to it.
+    backend: Mutex<Option<(CancelToken, AbortHandle)>>,
     /// The SQL that begins a transaction and sets its timeouts.
     begin: String,
     /// Whether the table has been found or created.
@@ -127,6 +130,7 @@ impl Postgres {
         let postgres = Postgres {
             target: url::parse(url)?,
             connection: Mutex::new(None),
+            backend: Mutex::new(None),
             begin,
             begun: AtomicBool::new(false),
             progress: Progress::default(),
@@ -183,7 +187,18 @@ impl Postgres {
         Error::new(error.kind(), format!("PostgreSQL at {hosts}{}: {error}", ports.join("")))
     }
 
+    /// Ends the last connection, and cancels what its backend is doing. No timeout covers a `commit` that waits for a
+    /// synchronous standby, and such a backend does not notice that its client has gone. A pooler passes the cancellation on.
+    async fn abandon(&self) {
+        let Some((token, task)) = self.backend.lock().await.take() else { return };
+        if !task.is_finished() {
+            let _ = tokio::time::timeout(IDLE_TIMEOUT / 5, token.cancel_query(self.target.tls.clone())).await;
+            task.abort();
+        }
+    }
+
     async fn dial(&self) -> io::Result<Client> {
+        self.abandon().await;
         let url::Target { config, fallback, tls } = &self.target;
         let mut connected = config.connect(tls.clone()).await;
         if let Some(mode) = *fallback
@@ -192,6 +207,13 @@ impl Postgres {
             let mut other = config.clone();
             other.ssl_mode(mode);
             let second = other.connect(tls.clone()).await;
+            if let (Err(error), Ok(_), SslMode::Disable) = (&connected, &second, mode) {
+                let why = format!(
+                    "TLS failed, so the connection is not encrypted; `sslmode=require` forbids that: {}",
+                    why(error)
+                );
+                tracing::warn!("{}", self.named(Error::other(why)));
+            }
             // Keeps the first error, unless the second attempt got further.
             if !second.as_ref().is_err_and(depends_on_tls) {
                 connected = second;
@@ -199,11 +221,12 @@ impl Postgres {
         }
         let (client, talk) = connected.map_err(refused)?;
         let progress = self.progress.clone();
-        tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             if let Err(error) = progress.noted(talk).await {
                 tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
+        *self.backend.lock().await = Some((client.cancel_token(), task.abort_handle()));
         // Checks first, so that a user who may not create tables can use an existing one.
         let table = format!(
             "do $$ begin if to_regclass('anabranch') is null then \
@@ -253,7 +276,11 @@ impl Postgres {
             let result = self.transact(&open, statement, parameters).await;
             Ok::<_, Error>((open, result))
         };
-        let (open, result) = self.progress.wait(talk).await.map_err(|e| self.named(e))?;
+        let talked = self.progress.wait(talk).await;
+        if talked.is_err() {
+            self.abandon().await;
+        }
+        let (open, result) = talked.map_err(|e| self.named(e))?;
         // Drops the connection after an error, which may be specific to it: it may be read-only, or lead to a standby.
         *connection = result.is_ok().then_some(open);
         Ok(result)

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod names;
+mod profile;
 
 use super::{Answer, Change, OWN, Storage, tls};
 use anabranch::Bytes;
@@ -18,10 +19,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use ureq::tls::TlsConfig;
+use ureq::config::ConfigBuilder;
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::typestate::AgentScope;
 use ureq::{Agent, Proxy};
 
-/// How long a request may take.
+/// How long a request may stall. A large object may take longer as a whole.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a signature is valid.
 const VALIDITY: Duration = Duration::from_secs(15 * 60);
@@ -92,22 +95,39 @@ impl Reply {
         if self.is_success() {
             return Ok(self.body);
         }
-        Err(failed(format!("status {}: {}", self.status, String::from_utf8_lossy(&self.body))))
+        // Other elements echo parts of the request, such as its security token.
+        let xml = String::from_utf8_lossy(&self.body);
+        let part = |name: &str| Some(format!(", {name}: {}", element(&xml, name)?));
+        let parts = String::from_iter(["Code", "Message", "RequestId"].into_iter().filter_map(part));
+        Err(failed(format!("status {}{parts}", self.status)))
     }
 }
 
-fn agent(proxy: Option<Proxy>, connect_timeout: Option<Duration>) -> Agent {
+/// The authorities in the file `bundle`, or else the system's. A system without any gets the built-in ones.
+fn authorities(bundle: Option<String>) -> io::Result<RootCerts> {
+    let found = match bundle {
+        Some(path) => tls::certificates(&path)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    };
+    let found = Vec::from_iter(found.iter().map(|der| Certificate::from_der(der).to_owned()));
+    Ok(if found.is_empty() { RootCerts::WebPki } else { RootCerts::new_with_certs(&found) })
+}
+
+fn agent(proxy: Option<Proxy>, authorities: RootCerts) -> ConfigBuilder<AgentScope> {
+    let tls =
+        TlsConfig::builder().unversioned_rustls_crypto_provider(tls::provider()).root_certs(authorities);
     Agent::config_builder()
-        .tls_config(TlsConfig::builder().unversioned_rustls_crypto_provider(tls::provider()).build())
+        .tls_config(tls.build())
         .proxy(proxy)
-        .timeout_connect(connect_timeout)
-        .timeout_global(Some(TIMEOUT))
+        .timeout_resolve(Some(TIMEOUT))
+        .timeout_connect(Some(TIMEOUT))
+        .timeout_per_read(Some(TIMEOUT))
+        .timeout_per_write(Some(TIMEOUT))
         .http_status_as_error(false)
         // A redirect would address another object or host.
         .max_redirects(0)
+        .max_idle_connections(TOGETHER)
         .max_idle_connections_per_host(TOGETHER)
-        .build()
-        .into()
 }
 
 /// Whether a lifecycle rule deletes objects whose names begin with `prefix`.
@@ -135,11 +155,14 @@ impl S3 {
             let help = "write s3://BUCKET or s3://BUCKET/PREFIX, without segments `.` and `..`";
             return Err(wrong(format!("invalid S3 location {place:?}\n  help: {help}")));
         }
-        let account = Account::open(get)?;
+        let authorities = authorities(get("AWS_CA_BUNDLE").filter(|path| !path.is_empty()))?;
+        let account = Account::open(get, &authorities)?;
         let region = account.region.clone().unwrap_or_else(|| "us-east-1".into());
         // Stores other than Amazon's seldom have a host name for each bucket.
         let (endpoint, style) = match account.endpoint.clone() {
             Some(url) => (url, UrlStyle::Path),
+            // Amazon's certificate covers one label before its own name.
+            None if name.contains('.') => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::Path),
             None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
         };
         let url = endpoint.parse().map_err(|e| wrong(format!("AWS_ENDPOINT_URL {endpoint:?}: {e}")))?;
@@ -151,7 +174,7 @@ impl S3 {
             bucket,
             account,
             prefix,
-            agent: agent(Proxy::try_from_env(), None),
+            agent: agent(Proxy::try_from_env(), authorities).build().into(),
             skew: AtomicI64::new(0),
             keeps_empty_segments: OnceLock::new(),
         })))

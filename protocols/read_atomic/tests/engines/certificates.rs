@@ -33,6 +33,37 @@ impl Certificates {
         all
     }
 
+    /// A self-signed certificate of X.509 version 1 for the key `NAME.key`, in PEM format. rcgen makes only version 3.
+    pub fn version_1(&self, name: &str) -> String {
+        use base64::prelude::{BASE64_STANDARD, Engine};
+        use rcgen::{PublicKeyData, SigningKey};
+        let der = |tag: u8, parts: &[&[u8]]| {
+            let content = parts.concat();
+            let length = match u16::try_from(content.len()).expect("short").to_be_bytes() {
+                [0, short @ ..128] => vec![short],
+                [0, byte] => vec![0x81, byte],
+                [high, low] => vec![0x82, high, low],
+            };
+            [vec![tag], length, content].concat()
+        };
+        let key =
+            KeyPair::from_pem(&std::fs::read_to_string(self.path(&format!("{name}.key"))).expect("read"))
+                .expect("a key");
+        let ecdsa_with_sha256 = der(0x30, &[&der(6, &[&[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2]])]);
+        let subject =
+            der(0x30, &[&der(0x31, &[&der(0x30, &[&der(6, &[&[0x55, 4, 3]]), &der(0x0c, &[b"old"])])])]);
+        let validity = der(0x30, &[&der(0x17, &[b"200101000000Z"]), &der(0x17, &[b"490101000000Z"])]);
+        let serial = der(2, &[&[1]]);
+        let signed = der(
+            0x30,
+            &[&serial, &ecdsa_with_sha256, &subject, &validity, &subject, &key.subject_public_key_info()],
+        );
+        let signature = der(3, &[&[0], &key.sign(&signed).expect("signed")]);
+        let encoded = BASE64_STANDARD.encode(der(0x30, &[&signed, &ecdsa_with_sha256, &signature]));
+        let lines = Vec::from_iter(encoded.as_bytes().chunks(64).map(String::from_utf8_lossy)).join("\n");
+        format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n")
+    }
+
     pub fn path(&self, file: &str) -> String {
         self.0.path().join(file).display().to_string()
     }

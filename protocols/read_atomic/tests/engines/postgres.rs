@@ -155,3 +155,42 @@ fn tls_checks_what_the_url_asks_for() {
         assert_connects(&url(account, query), refusal);
     }
 }
+
+#[test]
+fn a_commit_that_waits_for_a_standby_leaves_no_backend() {
+    let Some(mut server) = Postgres::start("postgres-standby") else { return };
+    let url = server.url();
+    sql(&url, "create table anabranch (name text collate \"C\" primary key, value bytea not null)");
+    server.reconfigure(&["synchronous_standby_names=absent".into()]);
+    sql(&url, "select 1");
+    let runtime = runtime();
+    let storage = runtime.block_on(storage::Postgres::connect(&url, true)).expect("connected");
+    let error =
+        runtime.block_on(storage.write(vec![("k".into(), Bytes::from("1"))])).expect_err("not replicated");
+    assert!(error.to_string().contains("no response"), "{error}");
+    let began = Instant::now();
+    while sql(&url, "select count(*) from pg_stat_activity where wait_event = 'SyncRep'") != "0" {
+        assert!(began.elapsed() < Duration::from_secs(30), "the backend still waits");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_certificate_of_version_1_encrypts_if_nothing_is_verified() {
+    let files = Certificates::new("postgres-version-1");
+    let Some(mut server) = Postgres::start("postgres-tls-version-1") else { return };
+    files.write("old.pem", files.version_1("server"));
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        server.reconfigure(&[
+            "ssl=on".to_string(),
+            format!("ssl_max_protocol_version={version}"),
+            format!("ssl_cert_file={}", files.path("old.pem")),
+            format!("ssl_key_file={}", files.path("server.key")),
+        ]);
+        let url = server.url();
+        sql(&url, "select 1");
+        assert_connects(&format!("{url}?sslmode=require"), None);
+        let verified = format!("{url}?sslmode=verify-ca&sslrootcert={}", files.path("ca.pem"));
+        assert_connects(&verified, Some("UnsupportedCertVersion"));
+    }
+}

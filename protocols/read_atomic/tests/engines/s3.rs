@@ -146,6 +146,64 @@ fn bad_settings_are_refused_at_the_start() {
     }
 }
 
+/// Writes a shared configuration file, and returns its path.
+fn config(folder: &TempDir, text: &str) -> String {
+    let path = folder.path().join("config");
+    std::fs::write(&path, text).expect("written");
+    path.display().to_string()
+}
+
+#[test]
+fn no_role_takes_the_place_of_a_profile_that_fails() {
+    let (folder, (url, store)) = (TempDir::create("profiles"), start(Store::default()));
+    let file = config(
+        &folder,
+        "[profile broken]\ncredential_process = /bin/false\n[profile regional]\nregion = eu-west-1\n",
+    );
+    let role = format!("{url}/container");
+    let with = |profile| {
+        let variables = [
+            ("AWS_CONFIG_FILE", &*file),
+            ("AWS_PROFILE", profile),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &role),
+        ];
+        open(&url, "bucket", &variables).map(drop).map_err(|error| error.to_string())
+    };
+    assert!(with("misspelt").is_err_and(|why| why.contains("names `misspelt`")));
+    assert!(with("broken").is_err_and(|why| why.contains("S3 needs credentials")));
+    assert_eq!(store.issued.load(Ordering::Relaxed), 0);
+    assert_eq!(with("regional"), Ok(()));
+}
+
+#[test]
+fn the_endpoint_for_s3_comes_before_the_general_one() {
+    let (folder, (general, _), (url, store)) =
+        (TempDir::create("endpoints"), start(Store::default()), start(Store::default()));
+    let file = config(
+        &folder,
+        &format!(
+            "[default]\naws_access_key_id = key\naws_secret_access_key = secret\nendpoint_url = {general}\nservices = own\n\
+             [services own]\nsts =\n  endpoint_url = {general}\ns3 =\n  # a comment\n  endpoint_url = {url}\n"
+        ),
+    );
+    let by_variable = [KEYS[0], KEYS[1], ("AWS_ENDPOINT_URL_S3", &url)];
+    let by_profile = [("AWS_CONFIG_FILE", &*file), ("AWS_ENDPOINT_URL", "")];
+    for (key, variables) in [("variable", &by_variable[..]), ("profile", &by_profile)] {
+        let storage = open(&general, "bucket", variables).expect(key);
+        runtime().block_on(storage.write(vec![(key.into(), "1".into())])).expect("written");
+        assert!(store.objects.all().contains_key(key));
+    }
+}
+
+#[test]
+fn errors_do_not_echo_the_security_token() {
+    let (url, _) = start(Store::default());
+    let storage =
+        open(&url, "bucket", &[KEYS[0], KEYS[1], ("AWS_SESSION_TOKEN", "expired-secret")]).expect("opened");
+    let error = runtime().block_on(storage.read(vec!["k".into()])).expect_err("refused").to_string();
+    assert_eq!(error, "S3: status 400, Code: ExpiredToken, Message: It has expired., RequestId: 7");
+}
+
 #[derive(Default)]
 struct Store {
     objects: Memory,
@@ -244,6 +302,13 @@ async fn answer(store: &Store, request: Request<Incoming>) -> (StatusCode, Bytes
         .map(|seconds| store.time(seconds).strftime("%Y%m%dT%H%M%SZ").to_string());
     if !(earliest..=latest).contains(&signed) {
         return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>".into());
+    }
+    if token.starts_with("expired") {
+        let fields = "<Code>ExpiredToken</Code><Message>It has expired.</Message><RequestId>7</RequestId>";
+        return (
+            StatusCode::BAD_REQUEST,
+            format!("<Error>{fields}<Token-0>{token}</Token-0></Error>").into(),
+        );
     }
     *store.last_signer.lock().expect("no panic") =
         format!("{} {token}", scope.split('/').next().unwrap_or_default());

@@ -1,6 +1,7 @@
 //! Finds and renews AWS credentials. `reqsign` knows the sources, and this module gives it files, processes and HTTP.
 
-use super::agent;
+use super::profile::SharedFiles;
+use super::{TIMEOUT, agent};
 use hyper::body::Bytes;
 use reqsign_aws_core::{Credential, DefaultCredentialProvider, SharedConfig};
 use reqsign_core::crypto::CryptoProvider;
@@ -19,6 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use ureq::http::{Request, Response};
+use ureq::tls::RootCerts;
 use ureq::{Agent, Proxy};
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -30,7 +32,7 @@ const ROLES: [&str; 3] = [
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
 ];
 /// The other environment variables that are passed on.
-const VARIABLES: [&str; 17] = [
+const VARIABLES: [&str; 18] = [
     "AWS_CONFIG_FILE",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
@@ -39,6 +41,7 @@ const VARIABLES: [&str; 17] = [
     "AWS_EC2_METADATA_SERVICE_ENDPOINT",
     "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE",
     "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
     "AWS_ENDPOINT_URL_STS",
     "AWS_PROFILE",
     "AWS_REGION",
@@ -76,7 +79,7 @@ struct State {
 
 impl Account {
     /// Loads the first credentials. `get` reads the environment.
-    pub fn open(get: impl Fn(&str) -> Option<String>) -> io::Result<Account> {
+    pub fn open(get: impl Fn(&str) -> Option<String>, authorities: &RootCerts) -> io::Result<Account> {
         let names = [KEY, SECRET].into_iter().chain(ROLES).chain(VARIABLES);
         let envs: HashMap<String, String> = names
             .filter_map(|name| Some((name.to_string(), get(name).filter(|value| !value.is_empty())?)))
@@ -94,14 +97,26 @@ impl Account {
         if ROLES.iter().any(|name| envs.contains_key(*name)) {
             provider = provider.no_imds();
         }
+        let files = (!has_keys).then(|| SharedFiles::read(&envs));
+        if let Some((name, _)) =
+            envs.get("AWS_PROFILE").zip(files.as_ref()).filter(|(name, files)| !files.has_profile(name))
+        {
+            let message = format!(
+                "S3: AWS_PROFILE names `{name}`, but neither ~/.aws/config nor ~/.aws/credentials has that profile"
+            );
+            return Err(Error::new(ErrorKind::InvalidInput, message));
+        }
+        let endpoint =
+            ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().find_map(|name| envs.get(*name).cloned());
+        let limited = |proxy| agent(proxy, authorities.clone()).timeout_global(Some(TIMEOUT));
         let home_dir = envs.get("HOME").map(PathBuf::from);
         let mut context = Context::new()
             .with_env(StaticEnv { home_dir, envs })
             .with_command_execute(System)
             .with_crypto(System)
             .with_http_send(Http {
-                remote: agent(Proxy::try_from_env(), None),
-                local: agent(None, Some(Duration::from_secs(1))),
+                remote: limited(Proxy::try_from_env()).build().into(),
+                local: limited(None).timeout_connect(Some(Duration::from_secs(1))).build().into(),
             });
         // With keys in the environment no file is read, so that a profile for another store cannot redirect the requests.
         if !has_keys {
@@ -109,11 +124,17 @@ impl Account {
         }
         let profile = block_on(SharedConfig::new().load(&context))
             .map_err(|error| Error::new(ErrorKind::InvalidInput, format!("S3: the AWS profile: {error}")))?;
+        // Nor may a role take the place of a profile whose own source fails.
+        let sources =
+            ["aws_access_key_id", "aws_secret_access_key", "credential_process", "web_identity_token_file"];
+        if sources.iter().any(|key| profile.get(key).is_some()) {
+            provider = provider.no_ecs().no_imds();
+        }
         let source = Source { context, provider: provider.build() };
         let state = Mutex::new(State { credential: source.load()?, rejected: false, renewed_at: None });
-        let (region, endpoint) =
-            (profile.region().map(String::from), profile.endpoint_url().map(String::from));
-        Ok(Account { region, endpoint, source, state })
+        let of_service = || files?.s3_endpoint(profile.get("services")?);
+        let endpoint = endpoint.or_else(of_service).or(profile.endpoint_url().map(String::from));
+        Ok(Account { region: profile.region().map(String::from), endpoint, source, state })
     }
 
     /// The credentials for the next request. Blocks while they are renewed.
