@@ -70,7 +70,13 @@ pub fn run(args: &Workflows, protocols: &Protocols, flags: &ArgMatches) -> Resul
         WorkflowsCommand::Show { name } => show(&Asked::new(&name.deployment, protocols)?, &name.run),
         WorkflowsCommand::Cancel { name, force } => {
             let what = if *force { "is being terminated without compensation" } else { "is being cancelled" };
-            done(name, asked(name, "cancel", &[Value::Bool(*force)])?, what, "begins just now: try again")
+            done(name, asked(name, "cancel", &[Value::Bool(*force)])?, what, "begins just now: try again")?;
+            // The state of a run whose effect or compensation fails says so, and names the remedy.
+            let (state, _) = doing(&items(&Asked::new(&name.deployment, protocols)?.find(&name.run)?)[3]);
+            if !force && state.contains("cancel --force") {
+                println!("warning: it {state}");
+            }
+            Ok(Exit::Ok)
         }
         WorkflowsCommand::Retry { name } => {
             let running = "waits for a step, and does not fail";
@@ -209,7 +215,7 @@ impl Asked {
             let value = kept::decode_value(&schema, bytes).ok()?;
             Some(schema.print(&value, self.protocol.roles()))
         });
-        known.or_else(|| json_of(value)).unwrap_or_else(|| format!("{} bytes", bytes.len()))
+        json_of(value).or(known).unwrap_or_else(|| format!("{} bytes", bytes.len()))
     }
 
     /// Formats the result of a step. The types of signal values come from the program that defines the function.

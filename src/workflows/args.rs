@@ -67,7 +67,7 @@ pub enum WorkflowsCommand {
         /// The run to cancel.
         #[command(flatten)]
         name: RunName,
-        /// End the run without compensation and release its row locks; for a function that always fails
+        /// End the run without compensation and release its row locks; for an effect or a compensation that always fails
         #[arg(long)]
         force: bool,
     },
@@ -94,8 +94,8 @@ pub enum WorkflowsCommand {
     /// Runs until Ctrl-C or SIGTERM. Unfinished runs resume after a restart.
     #[cfg(feature = "protocols")]
     Serve {
-        /// Each function with its URL: order=http://127.0.0.1:8000/
-        #[arg(value_name = "FUNCTION=URL", required = true)]
+        /// The URL of an app, which lists its functions, or one function with its URL: order=http://127.0.0.1:8000/
+        #[arg(value_name = "[FUNCTION=]URL", required = true)]
         functions: Vec<String>,
         /// Data directory
         #[arg(long, value_name = "FOLDER", default_value = "workflows")]

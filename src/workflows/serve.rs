@@ -8,7 +8,7 @@ use crate::http_flags::{self, file, file_flag};
 use crate::node;
 use anabranch::deploy::Deployment;
 use anabranch::json::Json;
-use anabranch_workflows::{Definition, Endpoint, Workflow, Workflows, http, protocol};
+use anabranch_workflows::{Apps, Definition, Endpoint, Workflow, Workflows, http, protocol};
 use clap::{ArgMatches, Command};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,8 +16,11 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// Functions by name.
-type Endpoints = BTreeMap<&'static str, Arc<Endpoint>>;
+/// The functions that the command line names, and the apps that list their own.
+struct Endpoints {
+    named: BTreeMap<&'static str, Arc<Endpoint>>,
+    apps: Option<Arc<Apps>>,
+}
 
 /// Adds the flags that `WorkflowsVerb::Serve` does not have.
 pub fn attach_flags(command: Command) -> Command {
@@ -63,6 +66,9 @@ pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMat
             stop.come().await;
             Ok(())
         };
+        if let Some(apps) = endpoints.apps.clone() {
+            tokio::spawn(async move { apps.watch().await });
+        }
         let scheme = access.scheme();
         print_line(&format!("serving the API and the status page at {scheme}://{address}/; Ctrl-C stops it"));
         let worked = tokio::select! {
@@ -79,40 +85,44 @@ fn deployment(path: &Path) -> Result<Deployment> {
 }
 
 fn definitions(endpoints: &Endpoints) -> Vec<Definition> {
-    endpoints
-        .iter()
-        .map(|(&name, endpoint)| Workflow::<Json, Json>::new(name).at_endpoint(endpoint.clone()))
-        .collect()
+    let named = endpoints.named.iter();
+    let named =
+        named.map(|(&name, endpoint)| Workflow::<Json, Json>::new(name).at_endpoint(endpoint.clone()));
+    named.chain(endpoints.apps.as_ref().map(Apps::definition)).collect()
 }
 
-/// Parses `FUNCTION=URL`. A URL may hold secrets, so messages never quote one.
+/// Parses each `URL` or `FUNCTION=URL`. A URL may hold secrets, so messages never quote one.
 fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
     let token = http_flags::token(flags, "function-token-file", "ANABRANCH_FUNCTION_TOKEN")?;
-    let mut endpoints = Endpoints::new();
-    for (index, text) in functions.iter().enumerate() {
+    let (mut named, mut apps) = (BTreeMap::new(), Vec::new());
+    for (number, text) in (1..).zip(functions) {
         // Without a name, the first `=` may be in the URL's query.
-        let Some((name, url)) = text.split_once('=').filter(|(name, _)| !name.contains("://")) else {
-            let number = index + 1;
-            let help = "write it as order=http://127.0.0.1:8000/";
-            return Err(CommandError::usage(format!(
-                "function {number} lacks a name or a URL\n  help: {help}"
-            )));
+        let (name, url) = match text.split_once('=').filter(|(name, _)| !name.contains("://")) {
+            Some((name, url)) => (Some(name), url),
+            None if text.contains("://") => (None, text.as_str()),
+            None => {
+                let help =
+                    "write an app as http://127.0.0.1:8000/, or one function as order=http://127.0.0.1:8000/";
+                return Err(CommandError::usage(format!("function {number} lacks a URL\n  help: {help}")));
+            }
         };
-        let wrong = |why: &str| CommandError::usage(format!("the function `{name}`: {why}"));
+        let what = name.map_or(format!("app {number}"), |name| format!("the function `{name}`"));
+        let wrong = |why: &str| CommandError::usage(format!("{what}: {why}"));
         let mut endpoint = Endpoint::new(url, file(flags, "function-ca")).map_err(|why| wrong(&why))?;
         if let Some(token) = &token {
             endpoint = endpoint.with_token(token.clone());
         }
         if endpoint.exposes_credentials() {
-            tracing::warn!(
-                "the function `{name}` at {endpoint} receives its credentials unencrypted: use https://"
-            );
+            tracing::warn!("{what} at {endpoint} receives its credentials unencrypted: use https://");
         }
+        let Some(name) = name else {
+            apps.push(endpoint);
+            continue;
+        };
         // Functions live as long as the program.
-        let name: &'static str = Box::leak(name.to_string().into_boxed_str());
-        if endpoints.insert(name, Arc::new(endpoint)).is_some() {
+        if named.insert(&*name.to_string().leak(), Arc::new(endpoint)).is_some() {
             return Err(wrong("two functions have this name"));
         }
     }
-    Ok(endpoints)
+    Ok(Endpoints { named, apps: (!apps.is_empty()).then(|| Apps::new(apps)) })
 }

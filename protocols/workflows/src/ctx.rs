@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Maximum duration of an external step under a timeout. It expires before the node's own limit, which ignores the
+/// Maximum duration of a Rust function's external step under a timeout. It expires before the node's own limit, which ignores the
 /// timeout.
 const LONGEST: Duration = TURN_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
@@ -185,6 +185,18 @@ impl Way {
         };
         poll_fn(outside).await;
     }
+
+    /// Like [`give`](Way::give), for a step that may have had its effect: cancellation must wait for its result.
+    pub async fn give_in_flight(&self) {
+        let was = std::mem::replace(&mut locked(&self.past).scope.sheltered, true);
+        self.give().await;
+        locked(&self.past).scope.sheltered = was;
+    }
+
+    /// Declares that the step is about to fail without any effect, so that cancellation may replace it.
+    pub fn fails_without_effect(&self) {
+        locked(&self.past).fails_between_steps = true;
+    }
 }
 
 /// A function's access to state, time and external effects. Each method is a *step*: its result is recorded once, and
@@ -269,14 +281,15 @@ impl Ctx {
             Ok(value) => Ok(Step::Ran(kept::encode(&value))),
             Err(error) => Err(format!("`{name}`: {error}")),
         };
+        let longest = if locked(&self.past).is_remote { Duration::MAX } else { LONGEST };
         let step = match self.time_left() {
             None => done().await,
             Some(0) => Ok(Step::Late),
             // Deterministic simulation has no runtime, and its operations take no time.
             Some(_) if Handle::try_current().is_err() => done().await,
-            Some(ms) => match timeout(Duration::from_millis(ms).min(LONGEST), done()).await {
+            Some(ms) => match timeout(Duration::from_millis(ms).min(longest), done()).await {
                 Ok(done) => done,
-                Err(_) if ms <= millis(LONGEST) => Ok(Step::Late),
+                Err(_) if ms <= millis(longest) => Ok(Step::Late),
                 Err(_) => Err(format!("`{name}`: no response within {LONGEST:?}")),
             },
         };

@@ -4,7 +4,9 @@
 //! comes next. To the engine, it is a Rust function that records each response as a step and then executes it through a
 //! [`Ctx`]. So replay sends no requests, and both kinds of functions have the same guarantees.
 
+mod apps;
 mod command;
+mod history;
 mod invocation;
 mod remote;
 mod row;
@@ -12,6 +14,7 @@ mod transaction;
 mod version1;
 mod version2;
 
+pub use apps::Apps;
 pub(crate) use remote::Remote;
 
 use crate::ctx::Ctx;
@@ -72,13 +75,20 @@ impl<A: Data, R: Data> Workflow<A, R> {
     pub fn at_endpoint(self, endpoint: Arc<Endpoint>) -> Definition {
         let signature = self.signature(Some(Remote::new(endpoint)));
         let function = signature.clone();
-        let begin = move |ctx: Ctx, arguments: &Bytes| -> Result<Running, String> {
-            let arguments =
-                function.arguments.decode(arguments).map_err(|why| format!("its arguments: {why}"))?;
-            Ok(Box::pin(run(ctx, function.clone(), arguments)))
-        };
+        let begin = move |ctx: Ctx, arguments: &Bytes| begin(ctx, function.clone(), arguments);
         Definition::new(signature, Box::new(begin)).hears_anything()
     }
+}
+
+/// Begins an execution of an HTTP function.
+pub(crate) fn begin(ctx: Ctx, function: Arc<Signature>, arguments: &Bytes) -> Result<Running, String> {
+    let arguments = function.arguments.decode(arguments).map_err(|why| format!("its arguments: {why}"))?;
+    Ok(Box::pin(run(ctx, function, arguments)))
+}
+
+/// The name under which a run receives the value number `index` of a signal that is sent repeatedly.
+pub(crate) fn repeated(signal: &str, index: u64) -> String {
+    format!("{signal}\x1e{index}")
 }
 
 /// A run has version 1 until its function first responds in version 2.

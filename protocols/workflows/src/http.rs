@@ -5,12 +5,13 @@
 //! Without a token ([`serve_with`]), every client that reaches the address has full access. Pages of other sites are refused.
 
 use crate::elsewhere;
-use crate::failure::final_error;
+use crate::failure::{Failure, final_error};
 use crate::replay::{ANY, answer_to, args_of, result_of};
 use crate::service::{Listed, Refused, Workflows};
-use crate::step::{Given, NoResult, Run, State, Text, is_free};
+use crate::signature::Shape;
+use crate::step::{BY_FORCE, Given, NoResult, Run, State, Text, is_free};
 use anabranch::core::data::Schema;
-use anabranch::json::{parse, read};
+use anabranch::json::{Json, parse, read};
 use anabranch::kept;
 use anabranch_http::{Access, Answer};
 use hyper::body::Bytes;
@@ -92,7 +93,29 @@ async fn taken(
     Err((StatusCode::CONFLICT, format!("{run:?} {}", if over { "is over" } else { running })))
 }
 
+/// The methods of a path, if it is part of the API.
+fn methods(path: &str) -> Option<&'static str> {
+    match Vec::from_iter(path.split('/').skip(1))[..] {
+        ["" | "runs"] => Some("GET, HEAD"),
+        ["call", _, _] => Some("POST, PUT"),
+        ["runs", _] => Some("GET, HEAD, DELETE"),
+        ["runs", _, "retry"] | ["runs", _, "signal", ..] => Some("POST"),
+        _ => None,
+    }
+}
+
+/// Makes sure that a function is known if any app has it.
+async fn look_for(workflows: &Workflows, function: &str) -> Result<(), Wrong> {
+    let unavailable =
+        |why| (StatusCode::SERVICE_UNAVAILABLE, format!("no function `{function}` is known, and {why}"));
+    workflows.look_for(function).await.map_err(unavailable)
+}
+
 async fn respond(workflows: &Workflows, request: Request<Bytes>) -> Answer {
+    let is_other = |allowed: &&str| !allowed.split(", ").any(|method| method == request.method());
+    if let Some(allowed) = methods(request.uri().path()).filter(is_other) {
+        return anabranch_http::not_allowed(allowed, format!("this path takes {allowed}\n"));
+    }
     let (status, kind, body) = match answer(workflows, request).await {
         Ok((status, Some(value))) => (status, "application/json", value.to_string() + "\n"),
         Ok((status, None)) => (status, "text/html; charset=utf-8", include_str!("page.html").to_string()),
@@ -123,6 +146,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
     match (&parts.method, &path[..]) {
         (&Method::GET, [""]) => Ok((StatusCode::OK, None)),
         (&Method::POST | &Method::PUT, ["call", function, run]) => {
+            look_for(workflows, function).await?;
             let shape = workflows.inside(&args_of(function)).ok_or_else(|| {
                 wrong(format!(
                     "there is no function `{function}`, or this process does not know what it takes"
@@ -186,6 +210,7 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                 return Err(wrong("a signal's name must not be empty or contain a `/`"));
             }
             let function = find(workflows, run).await?.function;
+            look_for(workflows, &function).await?;
             let known = |signal: &str| workflows.inside(&answer_to(signal, &function));
             let shape = known(signal).or_else(|| known(ANY)).ok_or_else(|| {
                 if workflows.inside(&args_of(&function)).is_none() {
@@ -199,6 +224,20 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
             let value = shape
                 .encode(&sent(&shape.schema, &body)?)
                 .map_err(|why| wrong(format!("`{signal}` takes `{}`: {why}", shape.schema)))?;
+            let mut parameters = parts.uri.query().unwrap_or_default().split('&');
+            if let Some(id) = parameters.find_map(|parameter| parameter.strip_prefix("repeat=")) {
+                if id.is_empty() || known(ANY).is_none() {
+                    return Err(wrong(
+                        "`repeat` takes the identifier of this send, and needs an HTTP function",
+                    ));
+                }
+                let sent = json!({ "id": percent_decode_str(id).decode_utf8_lossy(), "value": shape.decode(&value).map_err(wrong)? });
+                let value = kept::encode(&Json(sent.to_string()));
+                // The name gets a number.
+                workflows.fits_request(run.len() + signal.len() + 21 + value.len()).map_err(too_large)?;
+                return taken(workflows, run, workflows.signal_repeatedly(run, signal, value), "is over")
+                    .await;
+            }
             workflows.fits_request(run.len() + signal.len() + value.len()).map_err(too_large)?;
             let took = workflows.signal_raw(run, signal, value);
             taken(workflows, run, took, &format!("has another answer to {signal:?}")).await
@@ -210,7 +249,15 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
             let running = "begins just now: try again";
             match parts.uri.query() {
                 Some("force") => taken(workflows, run, workflows.end(run), running).await,
-                None => taken(workflows, run, workflows.cancel(run), running).await,
+                None => {
+                    let accepted = taken(workflows, run, workflows.cancel(run), running).await?;
+                    Ok(match find(workflows, run).await.map(|found| found.state) {
+                        Ok(State::Fails(why)) if why.ends_with(BY_FORCE) => {
+                            (accepted.0, Some(json!({ "warning": why })))
+                        }
+                        _ => accepted,
+                    })
+                }
                 Some(other) => Err(wrong(format!("`?force` is known here, and not `?{other}`"))),
             }
         }
@@ -236,7 +283,8 @@ fn sent(schema: &Schema, body: &[u8]) -> Result<Value, Wrong> {
 
 /// Decodes a value if its type is known, and otherwise shows its length.
 fn told(workflows: &Workflows, name: &str, bytes: &[u8]) -> Value {
-    let known = workflows.inside(name).and_then(|shape| shape.decode(bytes).ok());
+    // The app of an HTTP function may not have listed it yet.
+    let known = workflows.inside(name).unwrap_or(Shape::of::<Json>()).decode(bytes).ok();
     known.unwrap_or_else(|| json!(format!("{} bytes", bytes.len())))
 }
 
@@ -296,8 +344,11 @@ fn describe(workflows: &Workflows, run: &str, found: &Run) -> Value {
         "run": run, "function": &*found.function, "since": found.born, "state": word, "about": about, "steps": steps,
     });
     match &found.state {
-        State::Done(result) => match final_error(result) {
-            Some(message) => all["error"] = json!(message),
+        State::Done(result) => match Failure::decode(result) {
+            Some(Failure { message, detail }) => {
+                all["error"] = json!(message);
+                detail.into_iter().for_each(|detail| all["detail"] = detail);
+            }
             None => all["result"] = told(workflows, &result_of(&found.function), result),
         },
         // A run that was cancelled before it started has no arguments.

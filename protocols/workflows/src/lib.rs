@@ -53,7 +53,7 @@ mod workers;
 
 pub use anabranch_http::{Access, Endpoint, Token};
 pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
-pub use elsewhere::said;
+pub use elsewhere::{Apps, said};
 pub use failure::final_error;
 pub use replay::{Definition, Workflow, protocol, with_rules};
 pub use service::{Listed, Refused, Workflows};

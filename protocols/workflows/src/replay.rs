@@ -5,11 +5,12 @@
 //! If the future is lost, for example in a crash, a new one replays the recorded steps to reach the same point.
 
 use crate::ctx::{Ctx, Signal, TimedOut};
-use crate::elsewhere::Remote;
+use crate::elsewhere::{self, Apps, Remote};
 use crate::rules::workflows;
 use crate::signature::{Shape, Signature, Signatures};
 use crate::step::{
-    ABORT, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write, marked, shown,
+    ABORT, BETWEEN_STEPS, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write,
+    marked, shown,
 };
 use crate::workers::Elsewhere;
 use anabranch::calls::{CallId, Function, equip, panic_message};
@@ -31,6 +32,9 @@ use std::time::Duration;
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of functions that a node runs concurrently.
 const AT_ONCE: usize = 1024;
+/// The same if all are HTTP functions. Most then only wait for their turn at a slow function, and must leave room for
+/// the others.
+const REMOTE_AT_ONCE: usize = 16 * AT_ONCE;
 /// Maximum number of suspended functions that are kept. The others are replayed.
 pub(crate) const KEPT: usize = 10_000;
 
@@ -81,6 +85,8 @@ impl<A: Data, R: Data> Workflow<A, R> {
 /// A workflow function, bound to its name.
 pub struct Definition {
     signature: Arc<Signature>,
+    /// If this is set, the definition stands for all functions of these apps, and has no name.
+    pub(crate) apps: Option<Arc<Apps>>,
     /// The types of its arguments, result and signals, for tools.
     pub(crate) shapes: Vec<(String, Shape)>,
     begin: Begin,
@@ -94,7 +100,7 @@ impl Definition {
             (args_of(signature.name), signature.arguments.clone()),
             (result_of(signature.name), signature.result.clone()),
         ];
-        Definition { signature, shapes, begin }
+        Definition { signature, apps: None, shapes, begin }
     }
 
     /// Declares that the function waits for `signal`, so that `anabranch workflows signal` and the HTTP API can send
@@ -158,6 +164,7 @@ pub fn with_rules(
 ) -> &'static dyn Protocol {
     let worker = Arc::new(Worker::new(definitions));
     let elsewhere = Arc::new(Elsewhere::default());
+    let at_once = if worker.signatures.are_remote() { REMOTE_AT_ONCE } else { AT_ONCE };
     let function = |name, may: bool| {
         let turn = move |(run, born, at, now, told): Advance| Turn { run, born, at, now, may, told };
         let (here, pure, elsewhere) = (worker.clone(), worker.clone(), elsewhere.clone());
@@ -165,7 +172,7 @@ pub fn with_rules(
             let (here, elsewhere, turn) = (here.clone(), elsewhere.clone(), turn(args));
             async move {
                 let is_here = match &turn.told {
-                    Told::All(function, ..) => here.all.contains_key(&**function),
+                    Told::All(function, ..) => here.signatures.get(function).is_some(),
                     _ => !elsewhere.keeps(&turn),
                 };
                 let next =
@@ -174,7 +181,7 @@ pub fn with_rules(
                 Ok::<_, String>(next.unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)))
             }
         });
-        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(AT_ONCE)
+        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(at_once)
     };
     let mut advance = function("advance", false).early();
     for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
@@ -200,18 +207,22 @@ impl Worker {
     /// # Panics
     /// If two functions have the same name.
     pub fn new(definitions: impl IntoIterator<Item = Definition>) -> Worker {
-        let (mut all, mut signatures) = (BTreeMap::new(), BTreeMap::new());
+        let (mut all, mut signatures, mut apps) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for definition in definitions {
+            if let Some(more) = definition.apps {
+                apps.push(more);
+                continue;
+            }
             let name = definition.signature.name;
             signatures.insert(name, definition.signature.clone());
             assert!(all.insert(name, definition).is_none(), "there are two workflows `{name}`");
         }
-        Worker { all, signatures: Arc::new(signatures), kept: Mutex::default() }
+        Worker { all, signatures: Signatures::new(signatures, apps), kept: Mutex::default() }
     }
 
     /// The names of the worker's functions.
     pub fn functions(&self) -> Vec<Text> {
-        self.all.keys().map(|&name| name.into()).collect()
+        self.signatures.names().into_iter().map(Text::from).collect()
     }
 
     /// Runs a function to its next step. If two turns of one run overlap, the one whose call began later wins.
@@ -287,11 +298,18 @@ impl Worker {
         log: Vec<(u64, Text, Given)>,
         at: u64,
     ) -> Result<Replay, String> {
-        let definition =
-            self.all.get(function).ok_or_else(|| format!("the program has no workflow `{function}`"))?;
+        let signature = self
+            .signatures
+            .get(function)
+            .ok_or_else(|| format!("the program has no workflow `{function}`"))?;
+        let is_remote = signature.remote.is_some();
         let (steps, functions) = (without_rolled_back(log), self.signatures.clone());
-        let past = Arc::new(Mutex::new(Past { run, born, functions, at, steps, ..Past::default() }));
-        let running = (definition.begin)(Ctx::new(past.clone()), args)?;
+        let past =
+            Arc::new(Mutex::new(Past { run, born, functions, is_remote, at, steps, ..Past::default() }));
+        let running = match self.all.get(function) {
+            Some(definition) => (definition.begin)(Ctx::new(past.clone()), args)?,
+            None => elsewhere::begin(Ctx::new(past.clone()), signature, args)?,
+        };
         Ok(Replay { past, running, over: false })
     }
 }
@@ -420,6 +438,10 @@ pub(crate) struct Past {
     pub born: u64,
     /// The functions that this one can call by name.
     pub functions: Signatures,
+    /// Whether this is an HTTP function. Its requests have a time limit of their own, and may span turns.
+    pub is_remote: bool,
+    /// Whether the failure that is about to be reported has had no effect.
+    pub fails_between_steps: bool,
     /// The node's time at the start of this turn.
     pub now: u64,
     /// Whether the function may perform one external effect in this turn.
@@ -538,6 +560,7 @@ impl Past {
     /// Fails an external step. Under a timeout, the retry must come by the deadline, so that the timeout can end the
     /// step.
     pub fn fail_outside(&mut self, why: String) {
+        let why = if self.fails_between_steps { format!("{BETWEEN_STEPS}{why}") } else { why };
         self.next.get_or_insert(match self.scope.limit {
             Some(until) => Ok(Next::Fails(why, until)),
             None => Err(why),

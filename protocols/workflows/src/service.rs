@@ -1,8 +1,9 @@
 //! [`Workflows`], the handle with which a program embeds a node, or connects to nodes, and controls runs.
 
 use crate::ctx::Signal;
+use crate::elsewhere::{Apps, repeated};
 use crate::failure::final_error;
-use crate::replay::{Definition, Worker, Workflow, protocol};
+use crate::replay::{ANY, Definition, Worker, Workflow, answer_to, args_of, protocol, result_of};
 use crate::rules::workflows::{self, Client};
 use crate::signature::Shape;
 use crate::step::{Given, NoResult, Run, State, Text, Told};
@@ -12,6 +13,7 @@ use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::{LocalCluster, SupervisedCluster};
+use anabranch::json::Json;
 use anabranch::{Bytes, Data, StartError, kept};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,17 +45,23 @@ pub struct Workflows {
     deployment: Deployment,
     /// The protocol, with the functions that this process knows.
     protocol: &'static dyn Protocol,
-    /// The argument, result and signal types of those functions.
-    shapes: BTreeMap<String, Shape>,
+    shapes: Shapes,
+}
+
+/// The argument, result and signal types of the functions that a process knows.
+#[derive(Default)]
+struct Shapes {
+    defined: BTreeMap<String, Shape>,
+    /// All values of their functions are JSON.
+    apps: Vec<Arc<Apps>>,
 }
 
 /// Returns the protocol with these functions, and their types.
-fn with(
-    definitions: impl IntoIterator<Item = Definition>,
-) -> (&'static dyn Protocol, BTreeMap<String, Shape>) {
+fn with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Protocol, Shapes) {
     let definitions: Vec<Definition> = definitions.into_iter().collect();
-    let shapes = definitions.iter().flat_map(|definition| definition.shapes.clone()).collect();
-    (protocol(definitions), shapes)
+    let defined = definitions.iter().flat_map(|definition| definition.shapes.clone()).collect();
+    let apps = definitions.iter().filter_map(|definition| definition.apps.clone()).collect();
+    (protocol(definitions), Shapes { defined, apps })
 }
 
 impl fmt::Display for NoResult {
@@ -138,7 +146,7 @@ impl Workflows {
             node: None,
             deployment: deployment.clone(),
             protocol: workflows::protocol(),
-            shapes: BTreeMap::new(),
+            shapes: Shapes::default(),
         })
     }
 
@@ -185,8 +193,24 @@ impl Workflows {
     }
 
     /// Looks up the type of a function's arguments, result or signal.
-    pub(crate) fn inside(&self, name: &str) -> Option<&Shape> {
-        self.shapes.get(name)
+    pub(crate) fn inside(&self, name: &str) -> Option<Shape> {
+        let listed = || {
+            let prefixes = [args_of(""), result_of(""), answer_to(ANY, "")];
+            let function = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?;
+            let is_defined = self.shapes.defined.contains_key(&args_of(function));
+            let found = self.shapes.apps.iter().find_map(|apps| apps.get(function));
+            found.filter(|_| !is_defined).map(|_| Shape::of::<Json>())
+        };
+        self.shapes.defined.get(name).cloned().or_else(listed)
+    }
+
+    /// Asks the apps for a function, unless it is known. Fails if it stays unknown and an app does not respond.
+    pub(crate) async fn look_for(&self, function: &str) -> Result<(), String> {
+        let is_unknown = || self.inside(&args_of(function)).is_none();
+        for apps in self.shapes.apps.iter().filter(|_| is_unknown()) {
+            apps.refresh().await;
+        }
+        self.shapes.apps.iter().filter(|_| is_unknown()).find_map(|apps| apps.error()).map_or(Ok(()), Err)
     }
 
     /// Starts a run. Once this returns, the run is durable, and continues after any crash.
@@ -284,6 +308,21 @@ impl Workflows {
 
     pub(crate) async fn signal_raw(&self, key: &str, signal: &str, value: Bytes) -> bool {
         again(|| self.client.signal(key.into(), signal.into(), value.clone())).await
+    }
+
+    /// Appends a value to a signal that is sent repeatedly. It takes the first name that has no other value, so sending
+    /// an equal value again changes nothing. Returns false if the run is not running.
+    pub(crate) async fn signal_repeatedly(&self, key: &str, signal: &str, value: Bytes) -> bool {
+        let mut index = 0_u64;
+        while !self.signal_raw(key, &repeated(signal, index), value.clone()).await {
+            index += 1;
+            // A run that has ended refuses every name.
+            let is_over = |run: Run| matches!(run.state, State::Done(_) | State::Cancelled);
+            if index >= 16 && index.is_power_of_two() && self.show(key).await.is_none_or(is_over) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Cancels a run and its children. At its next interruptible step, the function ends or handles the cancellation

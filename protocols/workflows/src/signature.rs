@@ -1,6 +1,6 @@
 //! What a program knows about its functions without their Rust types.
 
-use crate::elsewhere::Remote;
+use crate::elsewhere::{Apps, Remote};
 use anabranch::core::data::Schema;
 use anabranch::json::{read, write};
 use anabranch::{Bytes, Data, kept};
@@ -9,7 +9,46 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The functions of a program, by name.
-pub(crate) type Signatures = Arc<BTreeMap<&'static str, Arc<Signature>>>;
+#[derive(Clone, Default)]
+pub(crate) struct Signatures {
+    defined: Arc<BTreeMap<&'static str, Arc<Signature>>>,
+    /// Where further functions are found.
+    apps: Arc<[Arc<Apps>]>,
+}
+
+impl Signatures {
+    pub fn new(defined: BTreeMap<&'static str, Arc<Signature>>, apps: Vec<Arc<Apps>>) -> Signatures {
+        Signatures { defined: Arc::new(defined), apps: apps.into() }
+    }
+
+    pub fn get(&self, name: &str) -> Option<Arc<Signature>> {
+        self.defined.get(name).cloned().or_else(|| self.apps.iter().find_map(|apps| apps.get(name)))
+    }
+
+    /// Like [`get`](Self::get), but asks the apps again for a name that is unknown.
+    pub async fn find(&self, name: &str) -> Option<Arc<Signature>> {
+        for apps in self.apps.iter() {
+            if self.get(name).is_none() {
+                apps.refresh().await;
+            }
+        }
+        self.get(name)
+    }
+
+    pub fn names(&self) -> Vec<&'static str> {
+        self.defined.keys().copied().chain(self.apps.iter().flat_map(|apps| apps.names())).collect()
+    }
+
+    /// Whether more functions may be found later.
+    pub fn can_grow(&self) -> bool {
+        !self.apps.is_empty()
+    }
+
+    /// Whether there are HTTP functions, and no others.
+    pub fn are_remote(&self) -> bool {
+        (self.can_grow() || !self.defined.is_empty()) && self.defined.values().all(|one| one.remote.is_some())
+    }
+}
 
 pub(crate) struct Signature {
     pub name: &'static str,

@@ -202,6 +202,9 @@ impl State {
     pub fn of(step: Option<(u64, Text)>, trouble: Option<String>) -> State {
         match (step, trouble) {
             (Some((_, name)), _) => State::Waits(shown(&name).into()),
+            (None, Some(why)) if why.starts_with("it was cancelled, ") => {
+                State::Fails(format!("{why}. Its compensation is retried until it succeeds; {BY_FORCE}"))
+            }
             (None, Some(why)) => State::Fails(why),
             (None, None) => State::Runs,
         }
@@ -210,7 +213,12 @@ impl State {
     /// The state of a run whose cancellation has not been delivered yet.
     pub fn stops(trouble: Option<String>) -> State {
         match trouble {
-            Some(why) => State::Fails(format!("it is being cancelled, and {why}")),
+            Some(why) if why.starts_with(BETWEEN_STEPS) => {
+                State::Fails(format!("it is being cancelled, and {why}"))
+            }
+            Some(why) => State::Fails(format!(
+                "it is being cancelled, and {why}. The step may have had an effect, so it is retried until it succeeds; {BY_FORCE}"
+            )),
             None => State::Stops("is being cancelled, and waits for its step".into()),
         }
     }
@@ -249,6 +257,7 @@ impl Next {
             Next::Step(_, Step::Ran(_) | Step::Late, _) => force,
             Next::Step(_, Step::Wait(what, ..), _) if is_child(what) => force,
             Next::Step(_, _, false) => true,
+            Next::Fails(why, _) if why.starts_with(BETWEEN_STEPS) => true,
             _ => force,
         }
     }
@@ -259,6 +268,12 @@ pub const NO_LIMIT: u64 = u64::MAX;
 
 /// The start of the error of a run whose function neither the node nor any worker has.
 pub const NO_WORKER: &str = "neither the node's program nor a worker has a workflow";
+
+/// The start of the error of an HTTP function that fails outside any external step, where cancellation may interrupt it.
+pub(crate) const BETWEEN_STEPS: &str = "between steps, ";
+
+/// The remedy for a run that cancellation cannot end.
+pub(crate) const BY_FORCE: &str = "`anabranch workflows cancel --force` ends the run without compensation";
 
 /// The error of a run whose worker has timed out.
 pub const WORKER_GONE: &str = "its worker is gone";

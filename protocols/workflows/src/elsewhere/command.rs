@@ -1,6 +1,7 @@
 //! The responses of version 2, and where each command is allowed.
 
 use super::ASK;
+use crate::failure::Failure;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,6 +14,8 @@ pub(super) struct Reply {
     /// Parsed one at a time, so that an error in a later command does not lose the performed step.
     #[serde(default)]
     pub commands: Vec<Value>,
+    /// The size that the arguments and the records may reach.
+    pub most_bytes: Option<usize>,
 }
 
 /// An external step that the function performed during the request.
@@ -23,11 +26,15 @@ pub(super) struct Performed {
     #[serde(default)]
     value: Value,
     error: Option<String>,
+    detail: Option<Value>,
+    /// The attempt has failed, and the step is to be attempted again after this many seconds.
+    pub retry: Option<f64>,
 }
 
 impl Performed {
     pub fn record(self) -> Value {
-        completed(json!({ "step": self.step }), self.error.map_or(Ok(self.value), Err))
+        let failure = self.error.map(|message| Failure { message, detail: self.detail });
+        completed(json!({ "step": self.step }), failure.map_or(Ok(self.value), Err))
     }
 }
 
@@ -47,10 +54,13 @@ impl Reply {
 }
 
 /// Adds a value or a final error to the record of a step, which is an object.
-pub(super) fn completed(mut record: Value, outcome: Result<Value, String>) -> Value {
+pub(super) fn completed(mut record: Value, outcome: Result<Value, Failure>) -> Value {
     match outcome {
         Ok(value) => record["value"] = value,
-        Err(message) => record["error"] = Value::String(message),
+        Err(Failure { message, detail }) => {
+            record["error"] = Value::String(message);
+            detail.into_iter().for_each(|detail| record["detail"] = detail);
+        }
     }
     record
 }
@@ -64,12 +74,13 @@ pub(super) enum Command {
     Add { table: String, key: Value, amount: i64 },
     Replace { table: String, key: Value, expected: Value, value: Value },
     Sleep { seconds: f64 },
-    Signal { name: String, within: Option<f64> },
+    Signal { name: String, within: Option<f64>, repeat: Option<bool> },
     Call { function: String, arguments: Value },
     Spawn { function: String, arguments: Value },
     Join { run: String },
     Cancel { run: String },
-    First { of: Vec<String> },
+    First { of: Vec<String>, repeat: Option<bool> },
+    Mark { name: String },
     Transaction,
     Commit,
     Abort,
@@ -77,7 +88,7 @@ pub(super) enum Command {
     Uninterrupted,
     End,
     Return { value: Value },
-    Fail { error: String },
+    Fail { error: String, detail: Option<Value> },
     Cancelled,
 }
 
@@ -108,6 +119,7 @@ impl Command {
             | Command::Add { .. }
             | Command::Replace { .. }
             | Command::Call { .. }
+            | Command::Mark { .. }
             | Command::Transaction => return None,
             Command::Commit | Command::Abort => {
                 (position != Position::Transaction, "this function has no open transaction")
@@ -143,7 +155,8 @@ impl Command {
             Command::Spawn { function, .. } => named(&format!("spawn {function}")),
             Command::Join { run } => keyed("join", json!(run)),
             Command::Cancel { run } => keyed("cancel", json!(run)),
-            Command::First { of } => keyed("first", json!(of)),
+            Command::First { of, .. } => keyed("first", json!(of)),
+            Command::Mark { name } => json!({ "mark": name }),
             Command::Transaction => named("transaction"),
             Command::Commit => named("commit"),
             Command::Abort => named("abort"),

@@ -3,9 +3,10 @@
 //! A run has one invocation of its own function, and one for each call inside a transaction.
 
 use super::command::{Command, Position, Reply};
-use super::{ASK, Said, VERSION_2, millis, row, version1};
+use super::history::History;
+use super::{ASK, Remote, Said, VERSION_2, millis, row, version1};
 use crate::ctx::{Ctx, Way};
-use crate::failure::{self, final_error};
+use crate::failure::Failure;
 use crate::replay::{Scope, locked};
 use crate::signature::{Signature, Signatures};
 use crate::step::{Op, Place, is_free};
@@ -21,14 +22,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
+/// The header with the number of records that the function has cached.
+const CACHED: &str = "anabranch-cached";
+/// The header with which a function asks for another timeout, in seconds.
+const TIMEOUT: &str = "anabranch-timeout";
+/// The header with which a function says that it has failed outside any external step.
+const NO_EFFECT: &str = "anabranch-no-effect";
+/// The status with which a function asks for the request again, adapted to its headers.
+const AGAIN: u16 = 409;
+/// How often a request is adapted. Each may reach another process of the function.
+const ADAPTATIONS: usize = 3;
+
 pub(super) struct Invocation {
     pub function: Arc<Signature>,
     /// The child runs that this invocation has spawned, by key.
     pub children: BTreeMap<String, Arc<Signature>>,
+    /// For each signal that is sent repeatedly, the number of values received.
+    pub received: BTreeMap<String, u64>,
+    /// The idempotency key of the step that its retry policy is repeating, and the number of its failed attempts.
+    pub retried: Option<(CallId, u64)>,
     functions: Signatures,
     run: String,
     arguments: Value,
-    steps: Vec<Value>,
+    history: History,
+    /// The function has not yet executed the code that follows this many steps.
+    replayed: usize,
     /// The remaining commands of the last response.
     commands: VecDeque<Value>,
 }
@@ -46,12 +64,20 @@ pub(super) enum Action {
     Run(String),
     Row(Place, Op),
     Sleep(Duration),
-    Signal(String, Duration),
+    Signal {
+        name: String,
+        within: Duration,
+        is_repeated: bool,
+    },
     Call(Arc<Signature>, Bytes),
     Spawn(Arc<Signature>, Bytes),
     Join(String, Arc<Signature>),
     Cancel(String, Arc<Signature>),
-    First(Vec<String>),
+    First {
+        names: Vec<String>,
+        is_repeated: bool,
+    },
+    Mark,
     Transaction,
     Commit,
     Abort,
@@ -66,19 +92,23 @@ pub(super) enum Action {
 #[derive(Serialize)]
 struct Request<'a> {
     version: u64,
+    revision: u64,
     function: &'a str,
     key: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     perform: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<u64>,
+    timeout: f64,
+    replayed: usize,
     arguments: &'a Value,
-    steps: &'a [Value],
 }
 
 /// Decodes a function's stored result for its caller: a value, or a final error.
-pub(super) fn outcome(function: &Signature, result: &[u8]) -> Result<Value, String> {
-    final_error(result).map_or_else(|| function.result.decode(result), Err)
+pub(super) fn outcome(function: &Signature, result: &[u8]) -> Result<Value, Failure> {
+    Failure::decode(result).map_or_else(|| Ok(function.result.decode(result)?), Err)
 }
 
 impl Invocation {
@@ -88,26 +118,32 @@ impl Invocation {
         Invocation {
             function,
             children: BTreeMap::new(),
+            received: BTreeMap::new(),
+            retried: None,
             functions,
             run: ctx.key(),
+            history: History::new(&arguments),
             arguments,
-            steps: Vec::new(),
+            replayed: 0,
             commands: VecDeque::new(),
         }
     }
 
     pub fn record(&mut self, step: Value) {
-        self.steps.push(step);
+        self.history.push_within_limit(step);
     }
 
     /// Records a step that did not end as the function assumed when it sent the commands after it.
     pub fn interrupt(&mut self, step: Value) {
         self.commands.clear();
-        self.steps.push(step);
+        self.history.push(&step);
+        (self.retried, self.replayed) = (None, self.history.len());
     }
 
     pub fn accept(&mut self, reply: Reply) {
-        self.steps.extend(reply.performed.map(|performed| performed.record()));
+        reply.performed.into_iter().for_each(|performed| self.history.push(&performed.record()));
+        (self.retried, self.history.limit) = (None, reply.most_bytes);
+        self.replayed = self.history.len() + reply.commands.len();
         self.commands = reply.commands.into();
     }
 
@@ -115,40 +151,78 @@ impl Invocation {
     pub async fn next(&mut self, ctx: &mut Ctx, position: Position) -> (Action, Value) {
         loop {
             // An invalid command is dropped with those after it. The function then sends it first, and `ask` reports it.
-            if let Some(command) = self.commands.pop_front()
-                && let Ok(checked) = self.check(&command, position)
-            {
-                return checked;
+            if let Some(command) = self.commands.pop_front() {
+                // The callee was known when the command was recorded. Dropping it now would change the run's steps.
+                if let Some(name) = self.unknown_callee(&command).filter(|_| self.functions.can_grow()) {
+                    return ctx
+                        .fail(format!("no app has listed the function `{name}` since the service started"))
+                        .await;
+                }
+                if let Ok(checked) = self.check(&command, position) {
+                    return checked;
+                }
             }
-            // This request stands for the code between two steps of a Rust function, which nothing interrupts, and
-            // which does not wait for the disk.
+            // This request stands for the code between two steps of a Rust function, which does not wait for the disk.
+            // Only its failure can be interrupted.
             let outer = ctx.enter(Scope::UNINTERRUPTED);
             let (this, way) = (&*self, ctx.way(ASK));
-            let said: Said = ctx.read(ASK, move || this.ask(Permit::Nothing, position, way)).await;
+            let said: Said =
+                ctx.read(ASK, move || this.ask(Permit::Nothing, position, !outer.sheltered, way)).await;
             ctx.enter(outer);
             self.accept(said.reply().unwrap_or_default());
         }
     }
 
-    /// Sends one request. After an error, the engine retries it.
-    pub async fn ask(&self, permit: Permit, position: Position, way: Way) -> Result<Said, String> {
+    /// Asks the function. After an error the engine retries this, unless it had no effect and `may_cancel`.
+    pub async fn ask(
+        &self,
+        permit: Permit,
+        position: Position,
+        may_cancel: bool,
+        way: Way,
+    ) -> Result<Said, String> {
         // Tools replay functions without a runtime, and must not send requests.
         if Handle::try_current().is_err() {
             return pending().await;
         }
         let remote = self.function.remote.as_ref().ok_or("only HTTP functions take requests")?;
-        let request = self.request(&permit)?;
-        let response = remote.post(request, way).await;
+        let response = self.exchange(remote, &permit, &way).await;
         let status = response.as_ref().ok().map(Received::status);
-        let said = response.and_then(|received| self.receive(&remote.endpoint, received, &permit, position));
-        said.map_err(|why| {
+        // In a block the next command may be `end`, which only functions that send this header can tell from a cancellation.
+        let has_no_effect = response.as_ref().is_ok_and(|received| received.header(NO_EFFECT).is_some())
+            || matches!(permit, Permit::Nothing) && position != Position::Block;
+        let said = async { self.receive(&remote.endpoint, response?, &permit, position).await };
+        said.await.map_err(|why| {
+            if may_cancel && has_no_effect {
+                way.fails_without_effect();
+            }
             let why = format!("`{}` at {}: {why}", self.function.name, remote.endpoint);
             tracing::warn!(run = ?self.run, status, "a request failed, and will be retried: {why}");
             why
         })
     }
 
-    fn request(&self, permit: &Permit) -> Result<String, String> {
+    /// Sends a request, and again if the function needs another timeout or more of the history.
+    async fn exchange(&self, remote: &Remote, permit: &Permit, way: &Way) -> Result<Received, String> {
+        let mut adaptations = 0;
+        loop {
+            let received = remote.post(|timeout| self.request(permit, timeout), way).await?;
+            let cached = received.header(CACHED).and_then(|count| count.parse().ok());
+            let seconds = received.header(TIMEOUT).and_then(|seconds| seconds.parse().ok());
+            seconds.into_iter().for_each(|seconds| remote.set_timeout(seconds));
+            let is_again = received.status() == AGAIN && adaptations < ADAPTATIONS;
+            // After a second miss, send everything.
+            let is_changed =
+                self.history.set_cached(cached.filter(|_| !is_again || adaptations == 0).unwrap_or(0));
+            if !is_again || !is_changed && seconds.is_none() {
+                return Ok(received);
+            }
+            remote.endpoint.keep(received);
+            adaptations += 1;
+        }
+    }
+
+    fn request(&self, permit: &Permit, timeout: f64) -> String {
         let (id, perform) = match permit {
             Permit::Nothing => (None, None),
             Permit::AnyStep(id) => (Some(id.to_string()), None),
@@ -156,35 +230,73 @@ impl Invocation {
         };
         let request = Request {
             version: 2,
+            revision: 1,
             function: self.function.name,
             key: &self.run,
             id,
             perform,
+            failed: self.retried.map(|(_, attempts)| attempts),
+            timeout,
+            replayed: self.replayed.min(self.history.len() + usize::from(perform.is_some())),
             arguments: &self.arguments,
-            steps: &self.steps,
         };
-        serde_json::to_string(&request).map_err(|error| error.to_string())
+        let mut json = serde_json::to_string(&request).expect("a request is plain data");
+        json.pop();
+        format!("{json},{}}}", self.history.fields())
     }
 
-    fn receive(
+    async fn receive(
         &self,
         endpoint: &Endpoint,
         received: Received,
         permit: &Permit,
         position: Position,
     ) -> Result<Said, String> {
+        match received.status() {
+            200 => {}
+            413 => {
+                let (status, bytes) = (endpoint.describe(&received), self.history.bytes);
+                return Err(format!(
+                    "{status}; the run's history of {bytes} bytes exceeds the host's request limit"
+                ));
+            }
+            _ => return Err(endpoint.describe(&received)),
+        }
+        let response = match parse(received.body()) {
+            Ok(response) => Ok(self.with_known_callees(response).await),
+            Err(why) => Err(why),
+        };
         let quote = |text: &str| endpoint.quote(&received, text);
         let body = || quote(&String::from_utf8_lossy(received.body()));
-        if received.status() != 200 {
-            return Err(format!("status {}: {}", received.status(), body()));
-        }
-        let said = parse(received.body()).and_then(|response| self.understand(&response, permit, position));
+        let said = response.and_then(|response| self.understand(&response, permit, position));
         let said = said.map_err(|why| format!("{}; the response was {}", quote(&why), body()))?;
         // A server of version 1 may handle one connection at a time, and an idle one would block it.
         if matches!(&said, Said::Did(name, _) if name == VERSION_2) {
             endpoint.keep(received);
         }
         Ok(said)
+    }
+
+    /// Cuts the commands off at the first call of a function that cannot be found, so that replay does not depend on
+    /// which functions are known then. If nothing would remain, the call stays, and is reported as invalid.
+    async fn with_known_callees(&self, mut response: Value) -> Value {
+        let has_performed = !response["performed"].is_null();
+        let Some(commands) = response.get_mut("commands").and_then(Value::as_array_mut) else {
+            return response;
+        };
+        for at in 0..commands.len() {
+            if let Some(name) = self.unknown_callee(&commands[at])
+                && self.functions.find(name).await.is_none()
+            {
+                commands.truncate(at.max(usize::from(!has_performed)));
+                break;
+            }
+        }
+        response
+    }
+
+    fn unknown_callee<'c>(&self, command: &'c Value) -> Option<&'c str> {
+        command["function"].as_str().filter(|name| self.functions.get(name).is_none())
     }
 
     /// Validates a response before it is recorded, so that a corrected function can continue the run.
@@ -208,6 +320,9 @@ impl Invocation {
             }
             (Some(performed), Permit::Step(name, _)) if performed.step != *name => {
                 return Err(format!("the request permitted only the step `{name}`"));
+            }
+            (Some(performed), Permit::AnyStep(_)) if performed.retry.is_some() => {
+                return Err("only a step that `perform` names can be retried by a policy".into());
             }
             (Some(_), _) => {}
             (None, _) => {
@@ -245,8 +360,9 @@ impl Invocation {
             Command::Signal { name, .. } if !is_free(&name) => {
                 return Err("a signal's name must not be empty or contain a `/`".into());
             }
-            Command::Signal { name, within } => {
-                Action::Signal(name, within.map_or(Duration::ZERO, |seconds| time(seconds.max(0.001))))
+            Command::Signal { name, within, repeat } => {
+                let within = within.map_or(Duration::ZERO, |seconds| time(seconds.max(0.001)));
+                Action::Signal { name, within, is_repeated: repeat == Some(true) }
             }
             Command::Call { function, arguments } => {
                 let (callee, arguments) = self.callee(&function, &arguments)?;
@@ -261,12 +377,13 @@ impl Invocation {
             }
             Command::Join { run } => Action::Join(run.clone(), self.child(&run)?),
             Command::Cancel { run } => Action::Cancel(run.clone(), self.child(&run)?),
-            Command::First { of } => {
+            Command::Mark { .. } => Action::Mark,
+            Command::First { of, repeat } => {
                 if of.is_empty() || of.iter().any(|name| !is_free(name) && !self.children.contains_key(name))
                 {
                     return Err("`first` needs at least one signal name or key of a spawned run".into());
                 }
-                Action::First(of)
+                Action::First { names: of, is_repeated: repeat == Some(true) }
             }
             Command::Transaction => Action::Transaction,
             Command::Commit => Action::Commit,
@@ -275,7 +392,7 @@ impl Invocation {
             Command::Uninterrupted => Action::Uninterrupted,
             Command::End => Action::End,
             Command::Return { value } => Action::Return(self.function.result.encode(&value)?),
-            Command::Fail { error } => Action::Return(failure::encode(error)),
+            Command::Fail { error, detail } => Action::Return(Failure { message: error, detail }.encode()),
             Command::Cancelled => Action::Cancelled,
         };
         Ok((action, label))
@@ -283,12 +400,14 @@ impl Invocation {
 
     fn callee(&self, name: &str, arguments: &Value) -> Result<(Arc<Signature>, Bytes), String> {
         let Some(callee) = self.functions.get(name) else {
-            return Err(format!("the service has no function `{name}`: restart it with that function"));
+            let remedy =
+                if self.functions.can_grow() { "no app lists it" } else { "restart it with that function" };
+            return Err(format!("the service has no function `{name}`: {remedy}"));
         };
         let encoded = callee.arguments.encode(arguments);
         let encoded =
             encoded.map_err(|why| format!("`{name}` takes `{}`: {why}", callee.arguments.schema))?;
-        Ok((callee.clone(), encoded))
+        Ok((callee, encoded))
     }
 
     fn child(&self, run: &str) -> Result<Arc<Signature>, String> {

@@ -1,5 +1,6 @@
 //! How the JSON rows of HTTP functions are stored.
 
+use crate::failure::Failure;
 use crate::step::{Given, Op, Place};
 use anabranch::json::Json;
 use anabranch::{Bytes, kept};
@@ -29,7 +30,7 @@ fn decode(bytes: &[u8]) -> Result<Value, String> {
 }
 
 /// The result of an operation as the function receives it: a value, or a final error.
-pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, String> {
+pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, Failure> {
     let found = match given {
         Given::Value(bytes) => Some(bytes),
         _ => None,
@@ -39,7 +40,7 @@ pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, String> {
         (_, None) => Ok(Value::Null),
         (Op::Add(_), Some(sum)) => kept::decode::<i64>(&sum)
             .map(Value::from)
-            .map_err(|_| "cannot add to a row that does not hold a 64-bit integer".to_string()),
-        (_, Some(bytes)) => decode(&bytes),
+            .map_err(|_| "cannot add to a row that does not hold a 64-bit integer".to_string().into()),
+        (_, Some(bytes)) => Ok(decode(&bytes)?),
     }
 }

@@ -4,7 +4,7 @@ use super::command::{Position, completed};
 use super::invocation::{Action, Invocation, outcome};
 use super::row;
 use crate::ctx::Ctx;
-use crate::failure::final_error;
+use crate::failure::{Failure, final_error};
 use crate::step::{Job, Op, Place, Write};
 use crate::tx::Tx;
 use anabranch::Bytes;
@@ -50,6 +50,7 @@ pub(super) async fn run(ctx: &mut Ctx, root: &mut Invocation) {
                 }
                 completed(call, outcome(&callee.function, &result))
             }
+            Action::Mark => label,
             Action::Transaction => {
                 levels.push(Level { savepoint: undo.len(), callee: None });
                 completed(label, Ok(Value::Null))
@@ -82,7 +83,7 @@ fn current<'a>(levels: &'a mut [Level], root: &'a mut Invocation) -> &'a mut Inv
     }
 }
 
-async fn apply(tx: &mut Tx<'_>, undo: &mut UndoLog, place: Place, op: Op) -> Result<Value, String> {
+async fn apply(tx: &mut Tx<'_>, undo: &mut UndoLog, place: Place, op: Op) -> Result<Value, Failure> {
     let before = tx.read(&place).await;
     let job = Job { owner: tx.ctx().owner(), at: 0, op };
     let (given, write) = job.apply(before.clone());

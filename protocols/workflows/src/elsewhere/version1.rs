@@ -21,7 +21,7 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<By
             Ok(ControlFlow::Continue(step)) => invocation.record(step),
             Ok(ControlFlow::Break(said)) => break said,
             // Version 1 has no time limits.
-            Err(_) => invocation.record(json!({ "cancelled": true })),
+            Err(_) => invocation.interrupt(json!({ "cancelled": true })),
         }
     };
     if let Some(reply) = last.reply() {
@@ -40,7 +40,7 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<By
 /// Executes the function's next step, and returns its record for `steps`, or else the response that ends version 1.
 async fn next(ctx: &mut Ctx, invocation: &Invocation) -> ControlFlow<Said, Value> {
     let way = ctx.way(ASK);
-    let said: Said = ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, way)).await;
+    let said: Said = ctx.run(ASK, |id| invocation.ask(Permit::AnyStep(id), Position::Top, true, way)).await;
     ControlFlow::Continue(match said {
         Said::Did(name, Json(value)) if name != VERSION_2 => {
             json!({ "step": name, "value": serde_json::from_str::<Value>(&value).unwrap_or_default() })
@@ -58,7 +58,7 @@ async fn next(ctx: &mut Ctx, invocation: &Invocation) -> ControlFlow<Said, Value
 }
 
 /// A signal's value, or null after `within`. A time of zero is no limit.
-pub(super) async fn signal(ctx: &mut Ctx, name: &str, within: Duration) -> Value {
+async fn signal(ctx: &mut Ctx, name: &str, within: Duration) -> Value {
     let answer: Option<Json> = ctx.answer(name, within).await;
     answer.and_then(|Json(text)| serde_json::from_str::<Value>(&text).ok()).unwrap_or_default()
 }

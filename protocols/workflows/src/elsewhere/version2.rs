@@ -2,12 +2,14 @@
 
 use super::command::{Position, completed};
 use super::invocation::{Action, Invocation, Permit, outcome};
-use super::{ASK, Said, row, transaction, version1};
+use super::{ASK, Said, millis, repeated, row, transaction};
 use crate::ctx::{Awaited, Ctx, Interrupt, interruptible};
+use crate::failure::Failure;
 use crate::replay::{Scope, locked};
 use crate::signature::Signature;
-use crate::step::{CANCEL, Given, Text};
+use crate::step::{CANCEL, Given, Text, is_child};
 use anabranch::Bytes;
+use anabranch::json::Json;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -17,23 +19,28 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Bytes {
     // For each open block, the scope around it. The function ends its blocks itself, even after an interruption.
     let mut blocks: Vec<Scope> = Vec::new();
     loop {
-        let (action, label) = invocation.next(ctx, position(&blocks)).await;
-        let action = match action {
-            Action::Return(result) => return result,
-            Action::Cancelled => return ctx.give_up().await,
-            action => action,
-        };
-        let ended = interruptible(&past, execute(ctx, invocation, &mut blocks, action, label)).await;
-        match ended {
-            Ok(()) => {}
-            Err(Interrupt::Cancelled) => invocation.interrupt(json!({ "cancelled": true })),
-            Err(Interrupt::TimedOut(timed_out)) => {
-                let limit = ctx.scope().limit;
-                let block = blocks.iter().rposition(|outer| outer.limit != limit);
-                let id = timed_out.unknown.map(|id| id.to_string());
-                invocation.interrupt(json!({ "timed_out": block, "id": id }));
+        let scope = ctx.scope();
+        let step = async {
+            match invocation.next(ctx, position(&blocks)).await {
+                (last @ (Action::Return(_) | Action::Cancelled), _) => return Some(last),
+                (action, label) => execute(ctx, invocation, &mut blocks, action, label).await,
             }
-        }
+            None
+        };
+        let record = match interruptible(&past, step).await {
+            Ok(None) => continue,
+            Ok(Some(Action::Return(result))) => return result,
+            Ok(Some(_)) => return ctx.give_up().await,
+            Err(Interrupt::Cancelled) => json!({ "cancelled": true }),
+            Err(Interrupt::TimedOut(timed_out)) => {
+                let block = blocks.iter().rposition(|outer| outer.limit != scope.limit);
+                let id = timed_out.unknown.or(invocation.retried.map(|(id, _)| id));
+                json!({ "timed_out": block, "id": id.map(|id| id.to_string()) })
+            }
+        };
+        // The interrupted step may have entered another scope.
+        ctx.enter(scope);
+        invocation.interrupt(record);
     }
 }
 
@@ -47,9 +54,9 @@ async fn execute(
     invocation: &mut Invocation,
     blocks: &mut Vec<Scope>,
     action: Action,
-    label: Value,
+    mut label: Value,
 ) {
-    let result: Result<Value, String> = match action {
+    let result: Result<Value, Failure> = match action {
         Action::Run(name) => return perform(ctx, invocation, &name, position(blocks)).await,
         Action::Transaction => {
             invocation.record(completed(label, Ok(Value::Null)));
@@ -65,7 +72,14 @@ async fn execute(
             ctx.sleep(time).await;
             Ok(Value::Null)
         }
-        Action::Signal(name, within) => Ok(version1::signal(ctx, &name, within).await),
+        Action::Signal { name, within, is_repeated } => {
+            let value = signal(ctx, invocation, name, within, is_repeated).await;
+            if value.is_none() {
+                label["late"] = true.into();
+            }
+            Ok(value.unwrap_or_default())
+        }
+        Action::Mark => return invocation.record(label),
         Action::Call(function, arguments) => {
             let key = ctx.begin_run(function.name, arguments).await;
             wait(ctx, "join", key, &function).await
@@ -77,8 +91,11 @@ async fn execute(
         }
         Action::Join(key, function) => wait(ctx, "join", Text::from(key), &function).await,
         Action::Cancel(key, function) => wait(ctx, CANCEL, Text::from(key), &function).await,
-        Action::First(names) => {
-            let names: Vec<Mail> = names.into_iter().map(Mail).collect();
+        Action::First { names, is_repeated } => {
+            let mail = |name: String| {
+                Mail(if is_repeated && !is_child(&name) { next_of(invocation, &name) } else { name })
+            };
+            let names: Vec<Mail> = names.into_iter().map(mail).collect();
             let awaited: Vec<&dyn Awaited> = names.iter().map(|name| name as &dyn Awaited).collect();
             let index = ctx.first(&awaited).await;
             Ok(Value::from(index))
@@ -106,19 +123,60 @@ async fn execute(
 
 /// Lets the function perform an external step. Its response also holds the commands that follow.
 async fn perform(ctx: &mut Ctx, invocation: &mut Invocation, name: &str, position: Position) {
-    let (asked, way) = (&*invocation, ctx.way(ASK));
-    let said: Said =
-        ctx.run(name, move |id| asked.ask(Permit::Step(name.to_string(), id), position, way)).await;
-    let reply = said.reply().unwrap_or_default();
-    if reply.performed.is_none() {
-        // The function was changed, and does something else first. The step must keep its idempotency key.
-        locked(&ctx.past()).did_not(name);
+    let (past, scope) = (ctx.past(), ctx.scope());
+    for attempt in 1.. {
+        let (asked, way, id) = (&*invocation, ctx.way(ASK), locked(&past).id(name));
+        let ask = move |id| asked.ask(Permit::Step(name.to_string(), id), position, false, way);
+        let said: Said = ctx.run(name, ask).await;
+        let reply = said.reply().unwrap_or_default();
+        let Some(seconds) = reply.performed.as_ref().and_then(|performed| performed.retry) else {
+            if reply.performed.is_none() {
+                // The function was changed, and does something else first. The step must keep its idempotency key.
+                locked(&past).did_not(name);
+            }
+            invocation.accept(reply);
+            break;
+        };
+        // A failed attempt may have had its effect, so cancellation waits for the last one. Time limits do not.
+        invocation.retried = Some((id, attempt));
+        ctx.enter(Scope { sheltered: true, ..scope });
+        let pause = Duration::from_millis(millis(seconds));
+        ctx.wait(&format!("retry of {name}"), Text::default(), pause).await;
+        locked(&past).did_not(name);
     }
-    invocation.accept(reply);
+    ctx.enter(scope);
+}
+
+/// The name of the next value of a signal that is sent repeatedly.
+fn next_of(invocation: &Invocation, signal: &str) -> String {
+    repeated(signal, invocation.received.get(signal).copied().unwrap_or(0))
+}
+
+/// A signal's value, or `None` after `within`. A time of zero is no limit.
+async fn signal(
+    ctx: &mut Ctx,
+    invocation: &mut Invocation,
+    name: String,
+    within: Duration,
+    is_repeated: bool,
+) -> Option<Value> {
+    let (step, mail) =
+        (format!("signal {name}"), if is_repeated { next_of(invocation, &name) } else { name.clone() });
+    let (at, given) = ctx.wait(&step, mail.into(), within).await;
+    if given == Given::Late {
+        return None;
+    }
+    let Json(text) = ctx.value(at, &step, given).await;
+    let mut value: Value = serde_json::from_str(&text).unwrap_or_default();
+    if !is_repeated {
+        return Some(value);
+    }
+    *invocation.received.entry(name).or_default() += 1;
+    Some(value.get_mut("value").map(Value::take).unwrap_or_default())
 }
 
 /// Waits for the end of a child. If this step cancelled the child, the value is null.
-async fn wait(ctx: &mut Ctx, step: &str, key: Text, function: &Signature) -> Result<Value, String> {
+async fn wait(ctx: &mut Ctx, step: &str, key: Text, function: &Signature) -> Result<Value, Failure> {
     let (_, given) = ctx.wait(step, key, Duration::ZERO).await;
     match given {
         Given::Value(result) => outcome(function, &result),
