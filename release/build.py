@@ -164,15 +164,7 @@ def try_wheels(out: Path, expected_version: str) -> None:
 
         example = shutil.copytree(ROOT / "python/examples/travel", work / "travel")
         apps = {"hotel": 8001, "flight": 8002, "trip": 8003}
-        functions = [
-            f"{app}.{name}"
-            for app in ("hotel", "flight")
-            for name in ("offer", "reserve", "report")
-        ]
-        urls = [
-            f"{name}=http://127.0.0.1:{apps[name.split('.')[0]]}/"
-            for name in [*functions, "trip.book"]
-        ]
+        urls = [f"http://127.0.0.1:{port}/" for port in apps.values()]
         commands = [
             ["uvicorn", f"{app}:app", f"--port={port}"] for app, port in apps.items()
         ]

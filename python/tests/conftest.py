@@ -1,11 +1,13 @@
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 import trustme
 from support import Certificates, Processes
+
+from anabranch import Client
 
 
 def pytest_configure() -> None:
@@ -19,6 +21,12 @@ def binary() -> str:
     if not path:
         pytest.skip("set ANABRANCH_BIN to the path of the `anabranch` command")
     return os.path.abspath(path)
+
+
+@pytest.fixture
+def serve(binary: str, serve_workflows: Callable[..., Client]) -> Callable[..., Client]:
+    """The package's own fixture, unless the test is skipped for lack of the command."""
+    return serve_workflows
 
 
 @pytest.fixture

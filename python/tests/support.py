@@ -1,5 +1,6 @@
 """Processes and servers for the tests. All of them listen on loopback."""
 
+import json
 import os
 import signal
 import socket
@@ -11,11 +12,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import uvicorn
 
-from anabranch import App
+from anabranch import App, Client
 
 T = TypeVar("T")
 
@@ -39,6 +40,20 @@ def until(probe: Callable[[], T | None]) -> T:
         assert time.monotonic() < deadline, "the awaited condition never held"
         time.sleep(0.01)
     return found
+
+
+def reaches(client: Client, key: str, state: str, about: str = "") -> dict[str, Any]:
+    def probe() -> dict[str, Any] | None:
+        shown = client.show(key)
+        return shown if shown["state"] == state and about in (shown["about"] or "") else None
+
+    return until(probe)
+
+
+def post(app: App, **request: Any) -> dict[str, Any]:
+    """Sends an app one request of the current revision, as Lambda would."""
+    fields = {"version": 2, "revision": 1, "key": "run", "arguments": None, "steps": [], **request}
+    return app.lambda_handler()({"httpMethod": "POST", "body": json.dumps(fields)}, None)
 
 
 def _ports() -> Iterator[int]:

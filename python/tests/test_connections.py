@@ -3,8 +3,10 @@
 import base64
 import json
 import os
+import socket
 import ssl
 import subprocess
+import threading
 from contextlib import closing
 from http.client import HTTPConnection, HTTPResponse
 from http.server import BaseHTTPRequestHandler
@@ -94,7 +96,8 @@ def test_failures_are_logged_without_secrets(processes: Processes, user: str) ->
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["https://user:SECRET@127.0.0.1/?code=SECRET"], "lacks a name"),
+        (["user:SECRET@127.0.0.1/"], "lacks a URL"),
+        (["ftp://user:SECRET@127.0.0.1/?code=SECRET"], "must begin with"),
         (["echo=ftp://user:SECRET@127.0.0.1/"], "must begin with"),
         (["echo=http://127.0.0.1/SECRET", "echo=http://127.0.0.1/SECRET"], "two functions"),
         (["echo=http://127.0.0.1/", "--token-file", "empty"], "the token is empty"),
@@ -156,3 +159,21 @@ def test_a_stored_value_is_not_html(processes: Processes) -> None:
         value = head_of(port, f"/{transaction.id}/page.html")
     assert (value.status, value.getheader("Content-Type")) == (200, "application/octet-stream")
     assert value.getheader("X-Content-Type-Options") == "nosniff"
+
+
+def test_a_connection_that_the_server_has_closed_is_not_used() -> None:
+    requests, closed = [], threading.Semaphore(0)
+
+    def serve(listener: socket.socket) -> None:
+        for _ in range(2):
+            with listener.accept()[0] as connection:
+                requests.append(connection.recv(4096).split()[0])
+                connection.sendall(b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nid")
+            closed.release()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, args=[listener], daemon=True).start()
+        transaction = Store(f"http://127.0.0.1:{listener.getsockname()[1]}").begin()
+        closed.acquire()
+        transaction.abort()
+    assert requests == [b"POST", b"DELETE"]

@@ -183,14 +183,19 @@ def test_a_timeout_is_raised_by_its_own_block(block: int, caught: str) -> None:
 
 
 def test_mistakes_in_definitions_are_refused() -> None:
-    async def coroutine(ctx: Context, _: None) -> None:
-        pass
+    def generator(ctx: Context, _: None) -> Any:
+        yield
 
     app = App("test")
     assert app.function(two_effects).name == "test.two_effects"
     with pytest.raises(ValueError, match="two functions"):
         app.function(two_effects)
-    with pytest.raises(TypeError, match="plain `def`"):
-        app.function(coroutine)
+    with pytest.raises(TypeError, match="must not `yield`"):
+        app.function(generator)
+    for body in (lambda ctx: 1, lambda ctx, item, count: 1, lambda ctx, _, *, mode: 1):
+        with pytest.raises(TypeError, match="a context and one argument"):
+            app.function(body)
+    with pytest.raises(ValueError, match="step_timeout"):
+        app.function(step_timeout=0)
     with pytest.raises(ValueError, match="dot"):
         App("a.b")

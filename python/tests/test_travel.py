@@ -16,11 +16,7 @@ from support import EXAMPLES, PATIENCE, Certificates, Process, Processes, free_p
 from anabranch import Client, FinalError
 
 TRAVEL = EXAMPLES / "travel"
-FUNCTIONS = {
-    "hotel": ["offer", "reserve", "report"],
-    "flight": ["offer", "reserve", "report"],
-    "trip": ["book"],
-}
+APPS = ["hotel", "flight", "trip"]
 TOKENS = {"ANABRANCH_TOKEN": "for-the-service", "ANABRANCH_FUNCTION_TOKEN": "for-the-functions"}
 KILLS = 50
 CLIENTS = 4
@@ -42,11 +38,11 @@ def server_command(server: str, module: str, port: int, tls: Certificates) -> li
 def start(processes: Processes, server: str, tls: Certificates) -> tuple[Process, list[Process]]:
     """Returns the service, and the servers of the functions."""
     servers, functions = [], []
-    for module, names in FUNCTIONS.items():
+    for module in APPS:
         port = free_port()
         command = [sys.executable, "-m", *server_command(server, module, port, tls)]
         servers.append(processes.start(command, port, **TOKENS))
-        functions += [f"{module}.{name}=https://127.0.0.1:{port}/" for name in names]
+        functions.append(f"https://127.0.0.1:{port}/")
     flags = ["--function-ca", tls.authority, "--tls-cert", tls.certificate, "--tls-key", tls.key]
     return processes.service("workflows", "serve", *functions, *flags, **TOKENS), servers
 

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 import pytest
-from support import PATIENCE, Processes, free_port, served, until
+from support import PATIENCE, Processes, free_port, reaches, served, until
 
 from anabranch import App, Cancelled, Client, Context, FinalError, Function, RunCancelledError, TimedOutError
 
@@ -44,14 +44,6 @@ def client(
 
 def run(client: Client, function: Function[Any, Any], key: str, argument: Any = None) -> Any:
     return client.run(function, key, argument, timeout=PATIENCE)
-
-
-def reaches(client: Client, key: str, state: str, about: str = "") -> dict[str, Any]:
-    def probe() -> dict[str, Any] | None:
-        shown = client.show(key)
-        return shown if shown["state"] == state and about in (shown["about"] or "") else None
-
-    return until(probe)
 
 
 @app.function

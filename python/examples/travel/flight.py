@@ -4,7 +4,7 @@ from typing import Any
 
 from anabranch import App, Context, FinalError
 
-app = App("flight")
+app = App("flight", typed=True)
 main = app.cloud_function()
 handler = app.lambda_handler()
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from anabranch import App, Context, FinalError
 
-app = App("hotel")
+app = App("hotel", typed=True)
 main = app.cloud_function()
 handler = app.lambda_handler()
 

@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from datetime import timedelta
+from functools import cached_property
 from typing import Any, Generic, TypeVar, cast, overload
 
+from ._codecs import PLAIN, Codec
+from ._effect import Effect, Retry
 from ._errors import TimedOutError
-from ._replay import Deadline, Replay, ReplayError
+from ._function import Function, encode_argument, name_of, result_codec
+from ._host import Host
+from ._json import dumps, seconds_of, text_of
+from ._log import RunLogger
+from ._replay import Deadline, Replay, value_of
+from ._table import Table
+from ._types import annotated_codec, codec_of, decode
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -16,82 +26,169 @@ V = TypeVar("V")
 Awaited = TypeVar("Awaited", bound="Child[Any] | str")
 
 
-@dataclass(frozen=True)
-class Function(Generic[A, R]):
-    """A function of an `App`, under the name that the service knows."""
+class BaseContext:
+    """What the contexts of plain and async functions share."""
 
-    name: str
-    body: Callable[[Context, A], R]
-
-    def __call__(self, ctx: Context, argument: A) -> R:
-        """Runs the body as a helper of the calling function, with the caller's tables."""
-        return self.body(ctx, argument)
-
-
-def name_of(function: Function[Any, Any] | str) -> str:
-    return function if isinstance(function, str) else function.name
-
-
-class Context:
-    """The steps of a workflow function. Each is recorded, and gives the same result on replay."""
-
-    def __init__(self, key: str, replay: Replay) -> None:
-        self.key = key
+    def __init__(self, replay: Replay, host: Host, typed: bool) -> None:
+        self.key = replay.request.key
         """The run's key. Inside a caller's transaction, the key of the caller's run."""
         self._replay = replay
-        self._blocks = 0
+        self._host = host
+        self._typed = typed
 
-    def run(self, name: str, action: Callable[[str], R]) -> R:
+    @property
+    def replaying(self) -> bool:
+        """Whether an earlier request has executed this code. Steps must not depend on it."""
+        return self._replay.is_replaying
+
+    @cached_property
+    def log(self) -> RunLogger:
+        """The logger `anabranch.FUNCTION`, silent during replay."""
+        return RunLogger(self._replay)
+
+    def patched(self, name: str) -> bool:
+        """Marks a change of the code. False only in runs that had passed this place before the change."""
+        self._replay.require("`patched`")
+        return self._replay.mark(text_of(name, "a marker's name"))
+
+    def _effect(self, name: str, action: Callable[[str], Any], declared: Any, retry: Retry | None) -> Effect:
+        if not callable(action):
+            raise TypeError(
+                f"the step `{name}` needs a function of the idempotency key, as in `lambda key: …`"
+            )
+        codec = annotated_codec(action, "return") if declared is None and self._typed else codec_of(declared)
+        return Effect(self._replay, text_of(name, "a step's name"), codec, retry)
+
+
+class Context(BaseContext):
+    """The steps of a workflow function. Each is recorded, and gives the same result on replay.
+
+    Only the thread that runs the function may use it. `type` declares the type of a value, as an annotation.
+    """
+
+    _blocks = 0
+
+    @overload
+    def run(
+        self, name: str, action: Callable[[str], Any], *, type: type[R], retry: Retry | None = None
+    ) -> R: ...
+    @overload
+    def run(
+        self,
+        name: str,
+        action: Callable[[str], Awaitable[R]],
+        *,
+        type: Any = None,
+        retry: Retry | None = None,
+    ) -> R: ...
+    @overload
+    def run(
+        self, name: str, action: Callable[[str], R], *, type: Any = None, retry: Retry | None = None
+    ) -> R: ...
+    def run(
+        self, name: str, action: Callable[[str], Any], *, type: Any = None, retry: Retry | None = None
+    ) -> Any:
         """Performs an external effect at least once, and records one result.
 
-        `action` receives an idempotency key. It is retried after any exception except `FinalError`.
+        `action` receives an idempotency key. It is retried after any exception except `FinalError`: for
+        ever, or as `retry` says. In a typed app, `type` defaults to the action's return annotation.
         """
-        return cast(R, self._replay.effect(name, action))
+        effect = self._effect(name, action, type, retry)
+        if effect.key is not None:
+            with effect.performing():
+                value = action(effect.key)
+                effect.set_result(
+                    self._host.schedule(value).result() if inspect.isawaitable(value) else value
+                )
+        return effect.result()
 
-    def table(self, name: str) -> Table[Any]:
+    @overload
+    def table(self, name: str, *, type: type[V]) -> Table[V]: ...
+    @overload
+    def table(self, name: str, *, type: Any = None) -> Table[Any]: ...
+    def table(self, name: str, *, type: Any = None) -> Table[Any]:
         """A table of this function's app. Other apps cannot reach it."""
-        return Table(name, self._replay)
+        return Table(text_of(name, "a table's name"), self._replay, codec_of(type))
 
-    def sleep(self, seconds: float) -> None:
+    def sleep(self, seconds: float | timedelta) -> None:
         """Waits, without a request in flight."""
-        self._replay.step("sleep", {"do": "sleep", "seconds": seconds})
+        self._replay.step("sleep", lambda: dumps({"do": "sleep", "seconds": seconds_of(seconds)}))
 
-    def signal(self, name: str, *, timeout: float | None = None) -> Any:
-        """Waits for the value of a signal. Returns None after `timeout` seconds."""
-        return self._replay.step(f"signal {name}", {"do": "signal", "name": name, "within": timeout})
+    def signal(
+        self,
+        name: str,
+        *,
+        timeout: float | timedelta | None = None,
+        default: Any = None,
+        repeat: bool = False,
+        type: Any = None,
+    ) -> Any:
+        """Waits for the value of a signal. Returns `default` after the `timeout`.
+
+        With `repeat`, each call takes the next of the values that clients send with `repeat`.
+        """
+        name = text_of(name, "a signal's name")
+        command = {"do": "signal", "name": name, "within": None if timeout is None else seconds_of(timeout)}
+        if default is not None:
+            self._replay.require("a signal's `default`")
+        record = self._replay.step(f"signal {name}", lambda: dumps(command | self._repeat(repeat)))
+        return (
+            default
+            if record.get("late")
+            else decode(codec_of(type), value_of(record), f"the signal `{name}`")
+        )
 
     @overload
     def call(self, function: Function[A, R], argument: A) -> R: ...
     @overload
-    def call(self, function: str, argument: Any = None) -> Any: ...
-    def call(self, function: Function[Any, Any] | str, argument: Any = None) -> Any:
+    def call(self, function: Function[Any, Any] | str, argument: Any = None, *, type: type[R]) -> R: ...
+    @overload
+    def call(self, function: str, argument: Any = None, *, type: Any = None) -> Any: ...
+    def call(self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None) -> Any:
         """Runs a function as a child run, or inside the open transaction, and returns its result."""
-        name = name_of(function)
-        return self._replay.step(f"call {name}", {"do": "call", "function": name, "arguments": argument})
+        codec = result_codec(function, type)
+        return decode(codec, self._invoke("call", function, argument), f"the result of `{name_of(function)}`")
 
     @overload
     def spawn(self, function: Function[A, R], argument: A) -> Child[R]: ...
     @overload
-    def spawn(self, function: str, argument: Any = None) -> Child[Any]: ...
-    def spawn(self, function: Function[Any, Any] | str, argument: Any = None) -> Child[Any]:
+    def spawn(
+        self, function: Function[Any, Any] | str, argument: Any = None, *, type: type[R]
+    ) -> Child[R]: ...
+    @overload
+    def spawn(self, function: str, argument: Any = None, *, type: Any = None) -> Child[Any]: ...
+    def spawn(
+        self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None
+    ) -> Child[Any]:
         """Starts a child run."""
-        name = name_of(function)
-        key = self._replay.step(f"spawn {name}", {"do": "spawn", "function": name, "arguments": argument})
-        return Child(key, self._replay)
+        codec = result_codec(function, type)
+        return Child(self._invoke("spawn", function, argument), self._replay, codec)
 
-    def first(self, *awaited: Awaited) -> Awaited:
-        """Waits until one of these children has ended or one of these signals has a value, and returns it."""
-        names = [one.key if isinstance(one, Child) else one for one in awaited]
-        index: int = self._replay.step("first", {"do": "first", "of": names}, key=names)
-        return awaited[index]
+    @overload
+    def first(self, *awaited: Awaited, repeat: bool = False) -> Awaited: ...
+    @overload
+    def first(self, awaited: Sequence[Awaited], /, *, repeat: bool = False) -> Awaited: ...
+    def first(self, *awaited: Any, repeat: bool = False) -> Any:
+        """Waits until one of these children has ended or one of these signals has a value, and returns it.
+
+        With `repeat`, a signal counts if `signal(name, repeat=True)` has a value to take.
+        """
+        choices = unpacked(awaited)
+        names = [
+            one.key if isinstance(one, BaseChild) else text_of(one, "a signal's name") for one in choices
+        ]
+        command = {"do": "first", "of": names}
+        return choices[
+            value_of(self._replay.step("first", lambda: dumps(command | self._repeat(repeat)), key=names))
+        ]
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """A strictly serializable transaction over the tables of this function and of those that it calls.
 
         It commits at the end of the block, and aborts on a `FinalError` or on an exception that the function
-        catches. Any other exception is retried, and the transaction keeps its locks meanwhile. Inside another
-        transaction, an abort undoes only the writes of this block.
+        catches. Any other exception is retried, and the transaction keeps its locks until the run is
+        cancelled. Inside another transaction, an abort undoes only the writes of this block.
         """
         replay = self._replay
         self._announce("transaction")
@@ -110,11 +207,11 @@ class Context:
                 replay.transaction_cancelled = False
 
     @contextmanager
-    def timeout(self, seconds: float) -> Iterator[None]:
+    def timeout(self, seconds: float | timedelta) -> Iterator[None]:
         """Raises `TimedOutError` if the block still waits or performs an external step after this time."""
         block = self._blocks
         try:
-            with self._block("timeout", seconds=seconds):
+            with self._block("timeout", seconds=seconds_of(seconds)):
                 yield
         except Deadline as deadline:
             if deadline.block != block:
@@ -135,85 +232,57 @@ class Context:
             yield
         finally:
             self._blocks -= 1
-            self._announce("end")
+            self._replay.end_block()
 
     def _announce(self, kind: str, **fields: float) -> None:
-        self._replay.step(kind, {"do": kind, **fields}, waits=False)
+        self._replay.step(kind, lambda: dumps({"do": kind, **fields}), waits=False)
+
+    def _invoke(self, kind: str, function: Function[Any, Any] | str, argument: Any) -> Any:
+        name = name_of(function)
+
+        def command() -> str:
+            arguments = encode_argument(function, argument, typed=self._typed)
+            return f'{{"do":"{kind}","function":{dumps(name)},"arguments":{arguments}}}'
+
+        return value_of(self._replay.step(f"{kind} {name}", command))
+
+    def _repeat(self, repeat: bool) -> dict[str, Any]:
+        if not repeat:
+            return {}
+        self._replay.require("`repeat`")
+        return {"repeat": True}
 
 
-def execute(function: Function[Any, Any], key: str, argument: Any, replay: Replay) -> str | None:
-    """Runs a function for one request."""
-
-    def body() -> Any:
-        try:
-            return function(Context(key, replay), argument)
-        except Deadline:
-            raise ReplayError("the run recorded a timeout, and the function now has none there") from None
-
-    return replay.execute(body)
+def unpacked(awaited: tuple[Any, ...]) -> Sequence[Any]:
+    """The arguments of `first`, which may be one list."""
+    return awaited[0] if len(awaited) == 1 and isinstance(awaited[0], list | tuple) else awaited
 
 
-class Child(Generic[R]):
-    """A run that this run has spawned."""
-
-    def __init__(self, key: str, replay: Replay) -> None:
+class BaseChild:
+    def __init__(self, key: str) -> None:
         self.key = key
         """The key by which clients signal or cancel the child."""
+
+
+class Child(BaseChild, Generic[R]):
+    """A run that this run has spawned."""
+
+    def __init__(self, key: str, replay: Replay, codec: Codec = PLAIN) -> None:
+        super().__init__(key)
         self._replay = replay
+        self._codec = codec
 
     def join(self) -> R:
         """Waits for the child's result."""
-        return cast(R, self._replay.step("join", {"do": "join", "run": self.key}, key=self.key))
+        return self._decoded(self._wait("join"))
 
     def cancel(self) -> R | None:
         """Cancels the child and waits for its end. Returns its result, if it has one anyway."""
-        return cast("R | None", self._replay.step("cancel", {"do": "cancel", "run": self.key}, key=self.key))
+        data = self._wait("cancel")
+        return None if data is None else self._decoded(data)
 
+    def _wait(self, kind: str) -> Any:
+        return value_of(self._replay.step(kind, lambda: dumps({"do": kind, "run": self.key}), key=self.key))
 
-class Table(Generic[V]):
-    """Rows of JSON values by key. Each access is one atomic step. None stands for an absent row."""
-
-    # Without this, Python would iterate by reading the keys 0, 1, 2 and so on.
-    __iter__ = None
-
-    def __init__(self, name: str, replay: Replay) -> None:
-        self._name = name
-        self._replay = replay
-
-    @overload
-    def get(self, key: str | int) -> V | None: ...
-    @overload
-    def get(self, key: str | int, default: V) -> V: ...
-    def get(self, key: str | int, default: V | None = None) -> V | None:
-        """Reads a row."""
-        value: V | None = self._step("get", key)
-        return default if value is None else value
-
-    def add(self, key: str | int, amount: int) -> int:
-        """Adds to a 64-bit integer, which starts at 0 and saturates. Returns the sum."""
-        return cast(int, self._step("add", key, amount=amount))
-
-    def replace(self, key: str | int, expected: V | None, value: V | None) -> bool:
-        """Writes a row if it has the expected value. Returns whether it had."""
-        return cast(bool, self._step("replace", key, expected=expected, value=value))
-
-    def __getitem__(self, key: str | int) -> V:
-        value = self.get(key)
-        if value is None:
-            raise KeyError(key)
-        return value
-
-    def __contains__(self, key: str | int) -> bool:
-        return self.get(key) is not None
-
-    def __setitem__(self, key: str | int, value: V) -> None:
-        self._step("put", key, value=value)
-
-    def __delitem__(self, key: str | int) -> None:
-        self._step("put", key, value=None)
-
-    def _step(self, kind: str, key: str | int, **fields: Any) -> Any:
-        if not isinstance(key, str | int):
-            raise TypeError(f"a row's key must be a str or an int, not {type(key).__name__}")
-        command = {"do": kind, "table": self._name, "key": key, **fields}
-        return self._replay.step(f"{kind} {self._name}", command, key=key, waits=kind != "put")
+    def _decoded(self, data: Any) -> R:
+        return cast(R, decode(self._codec, data, "a child's result"))

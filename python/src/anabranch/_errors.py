@@ -1,23 +1,67 @@
 """The exceptions that users raise or catch."""
 
+from __future__ import annotations
+
+from contextvars import ContextVar
+from weakref import WeakValueDictionary
+
+# The subclasses of `FinalError`, by `class_name`.
+CLASSES: WeakValueDictionary[str, type[FinalError]] = WeakValueDictionary()
+# Those that the current execution has defined. Each replay defines a function's local classes anew.
+LOCAL_CLASSES: ContextVar[dict[str, type[FinalError]]] = ContextVar("anabranch_local_classes")
+
+
+def class_name(cls: type) -> str:
+    return f"{cls.__module__}:{cls.__qualname__}"
+
 
 class FinalError(Exception):
     """An error that is recorded instead of retried.
 
     It ends the external step or the function that raises it, and is raised again in the caller or the
-    client. Only its message is kept, so callers cannot catch a subclass.
+    client. A subclass keeps its class and its attributes. A process that has not imported the subclass gets
+    the nearest base class that it has.
     """
+
+    def __init_subclass__(cls, **options: object) -> None:
+        super().__init_subclass__(**options)
+        CLASSES[class_name(cls)] = LOCAL_CLASSES.get({})[class_name(cls)] = cls
+
+
+class StepFailedError(FinalError):
+    """Raised by a step whose retry policy has given up. The message has the last error."""
+
+    def __init__(self, step: str, attempts: int, kind: str, reason: str) -> None:
+        super().__init__(f"`{step}` failed in attempt {attempts}: {kind}: {reason}")
+        self.step = step
+        self.attempts = attempts
+        self.kind = kind
+        """The name of the last error's class."""
+        self.reason = reason
+        """The last error's message."""
+
+
+class UnrecordableError(TypeError, ValueError):
+    """A value is not JSON, does not have its declared type, or is too large.
+
+    An external step that returns such a value records this error, so its effect is not repeated.
+    """
+
+
+class DecodeError(TypeError, ValueError):
+    """A recorded value does not have the type that the function declares."""
 
 
 class Cancelled(BaseException):
     """Raised in place of a step when the run, or a child that it awaits, is cancelled.
 
-    Like `asyncio.CancelledError`, it is not caught by `except Exception`.
+    If the run is failing between steps, it is raised in place of that failure. Like
+    `asyncio.CancelledError`, it is not caught by `except Exception`.
     """
 
 
 class TimedOutError(Exception):
-    """Raised by a `Context.timeout` block whose time has run out."""
+    """Raised by a `Context.timeout` block whose time has run out. If uncaught, it is a final error."""
 
     def __init__(self, unknown: str | None) -> None:
         super().__init__("the time limit has ended")

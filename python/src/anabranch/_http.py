@@ -1,11 +1,13 @@
 """The HTTP connections of both clients."""
 
 import os
+import select
 import ssl
 from collections import deque
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
+from time import monotonic
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -14,6 +16,8 @@ from ._token import Token
 
 NO_RESPONSE = 504
 CONNECT_SECONDS = 5
+# Servers and gateways drop idle connections, some without notice. Older services do so after 30 s.
+IDLE_SECONDS = 20
 
 
 class Reply(NamedTuple):
@@ -42,7 +46,7 @@ class Connections:
         self._prefix = parts.path.rstrip("/")
         self._tls = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
         self._token = Token(token, token_file, "ANABRANCH_TOKEN")
-        self._idle: deque[HTTPConnection] = deque()
+        self._idle: deque[tuple[HTTPConnection, float]] = deque()
         self._process = os.getpid()
 
     def request(self, method: str, path: str, body: bytes | None, timeout: float) -> Reply:
@@ -64,13 +68,13 @@ class Connections:
                 raise
             reason = f"no response from {self._address}: {error}"
             return Reply(NO_RESPONSE, reason.encode(), pending=sent and isinstance(error, TimeoutError))
-        self._idle.append(connection)
+        self._idle.append((connection, monotonic()))
         return reply
 
     def close(self) -> None:
         with suppress(IndexError):
             while True:
-                self._idle.pop().close()
+                self._idle.pop()[0].close()
 
     def _take(self, timeout: float) -> HTTPConnection:
         if self._process != os.getpid():
@@ -78,7 +82,22 @@ class Connections:
             self._process = os.getpid()
             self.close()
         with suppress(IndexError):
-            return self._idle.pop()
+            while True:
+                connection, since = self._idle.pop()
+                if monotonic() - since < IDLE_SECONDS and not _is_closed(connection):
+                    return connection
+                connection.close()
         if self._tls is None:
             return HTTPConnection(self._address, timeout=timeout)
         return HTTPSConnection(self._address, timeout=timeout, context=self._tls)
+
+
+def _is_closed(connection: HTTPConnection) -> bool:
+    """An idle connection becomes readable only when the server closes it."""
+    if connection.sock is None:
+        return True
+    if not hasattr(select, "poll"):
+        return bool(select.select([connection.sock], [], [], 0)[0])
+    poll = select.poll()
+    poll.register(connection.sock, select.POLLIN)
+    return bool(poll.poll(0))

@@ -2,34 +2,22 @@
 
 import asyncio
 import base64
+import importlib
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping
-from concurrent.futures import Executor
-from typing import Any, NamedTuple, Protocol
+from typing import Any
+
+from ._handler import Handler, Response
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 
-
-class Response(NamedTuple):
-    status: int
-    body: str
-
-    @property
-    def headers(self) -> dict[str, str]:
-        kind = "application/json" if self.status == 200 else "text/plain; charset=utf-8"
-        return {"content-type": kind, "x-content-type-options": "nosniff"}
+# The platforms' limits for a request and for a response. Google's is that of its first generation.
+LAMBDA_BYTES = 6 << 20
+CLOUD_FUNCTION_BYTES = 10_000_000
 
 
-class Handler(Protocol):
-    def refusal(self, method: str, authorization: str) -> Response | None:
-        """The response to a request whose body need not be read."""
-
-    def respond(self, body: bytes) -> Response:
-        """Runs a function, and blocks meanwhile."""
-
-
-async def asgi(handler: Handler, threads: Executor, scope: Message, receive: Receive, send: Send) -> None:
+async def asgi(handler: Handler, scope: Message, receive: Receive, send: Send) -> None:
     if scope["type"] == "lifespan":
         for phase in ("startup", "shutdown"):
             await receive()
@@ -47,12 +35,28 @@ async def asgi(handler: Handler, threads: Executor, scope: Message, receive: Rec
                 return
             body += message.get("body", b"")
             more = message.get("more_body", False)
-        response = await asyncio.get_running_loop().run_in_executor(threads, handler.respond, bytes(body))
+        response = await _respond(handler, bytes(body))
     content = response.body.encode(errors="replace")
     headers = {**response.headers, "content-length": str(len(content))}
     encoded = [(name.encode(), value.encode()) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": response.status, "headers": encoded})
     await send({"type": "http.response.body", "body": content})
+
+
+async def _respond(handler: Handler, body: bytes) -> Response:
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        loop = None
+    job = handler.prepare(body, loop)
+    if isinstance(job, Response):
+        return job
+    if loop is not None:
+        return await asyncio.wrap_future(job.start())
+    # The other event loop of ASGI servers. Its default limiter would be shared by all functions.
+    trio = importlib.import_module("trio")
+    response: Response = await trio.to_thread.run_sync(job.start().result, limiter=trio.CapacityLimiter(1))
+    return response
 
 
 def aws_lambda(handler: Handler, event: Mapping[str, Any]) -> dict[str, Any]:
@@ -62,7 +66,8 @@ def aws_lambda(handler: Handler, event: Mapping[str, Any]) -> dict[str, Any]:
     response = handler.refusal(method, headers.get("authorization", ""))
     if response is None:
         body = event.get("body") or ""
-        response = handler.respond(base64.b64decode(body) if event.get("isBase64Encoded") else body.encode())
+        content = base64.b64decode(body) if event.get("isBase64Encoded") else body.encode()
+        response = handler.respond(content, LAMBDA_BYTES)
     return {
         "statusCode": response.status,
         "headers": response.headers,
@@ -74,5 +79,5 @@ def aws_lambda(handler: Handler, event: Mapping[str, Any]) -> dict[str, Any]:
 def flask(handler: Handler, request: Any) -> tuple[str, int, dict[str, str]]:
     response = handler.refusal(request.method, request.headers.get("Authorization", ""))
     if response is None:
-        response = handler.respond(request.get_data())
+        response = handler.respond(request.get_data(), CLOUD_FUNCTION_BYTES)
     return response.body, response.status, response.headers

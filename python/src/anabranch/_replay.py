@@ -1,21 +1,30 @@
-"""One request of the function protocol: replays recorded steps, and collects the commands that follow.
+"""One execution of a function: replays recorded steps, and collects the commands that follow.
 
 `docs/workflows-protocol.md` specifies the messages.
 """
 
-import json
+import asyncio
+import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from threading import get_ident
+from types import FrameType
 from typing import Any, NoReturn
 
-from ._errors import Cancelled, FinalError
+from ._errors import LOCAL_CLASSES, Cancelled, FinalError, TimedOutError, UnrecordableError
+from ._failures import error_of, record_of
+from ._json import dumps, fresh
+from ._request import Record, Request
+from ._response import Outbox
+from ._suspension import Suspended, Suspension
+from ._tracing import replacing
 
-# A response is sent once its commands have this many characters, even if the function could go on.
-BATCH = 1 << 16
+# Writes a command as JSON. It is called only if the step is not recorded yet.
+Command = Callable[[], str]
 
-
-class Suspended(BaseException):
-    """Unwinds a function that cannot go on in this request."""
+CANCELLED = '{"do":"cancelled"}'
+CONCURRENCY = "to work in parallel, start child runs with `ctx.spawn`, or do so inside one `ctx.run`"
 
 
 class Deadline(BaseException):
@@ -30,128 +39,251 @@ class ReplayError(Exception):
     """The function no longer does what its run has recorded."""
 
 
-def dumps(value: object) -> str:
-    return json.dumps(value, allow_nan=False, separators=(",", ":"))
-
-
-def loads(text: str | bytes) -> Any:
-    """Sorts the keys of objects: the service does not keep their order, and a function may iterate over them."""
-    return json.loads(text, object_hook=lambda fields: dict(sorted(fields.items())))
-
-
 class Replay:
     """The state of one execution of a function, from its start until it returns or is suspended."""
 
-    def __init__(self, steps: list[dict[str, Any]], permit: str | None, permitted_step: str | None) -> None:
-        self._steps = deque(steps)
-        self._permit = permit
-        self._permitted_step = permitted_step
-        self._performing = False
-        # Serialised at once, because the function may change a value after passing it.
-        self._performed = "null"
-        self._commands: list[str] = []
-        self._size = 0
-        # The function can swallow `Suspended`, so the reason to stop is also kept here.
-        self._suspended = False
-        self.failure: Exception | None = None
+    def __init__(self, request: Request, request_limit: int | None) -> None:
+        self.request = request
+        self.outbox = Outbox(request.size, request_limit)
+        self.failure: BaseException | None = None
+        """Why the request fails, and will be retried."""
+        self.failed_attempt: BaseException | None = None
+        """An error that a retry policy has handled."""
+        self.suspension: Suspension | None = None
+        self.has_ended = False
+        self.has_attempted_effect = False
+        self.is_performing = False
         self.transactions = 0
         self.transaction_cancelled = False
+        self._steps = deque(request.steps)
+        self._taken = 0
+        self._marks: dict[str, bool] = {}
+        self._thread: int | None = None
+        self._task: object = None
+        self._cleanup = ExitStack()
+        # The exception that left the function, and the one that was being handled at the last recorded step.
+        self._escaped: Exception | None = None
+        self._handled: BaseException | None = None
+        # The same from a trial execution; see `deliver_cancellation_like`.
+        self._replaced: Exception | None = None
+        self._cancels_after_step = False
+        self._skip_marks()
 
-    def step(self, label: str, command: dict[str, Any], *, key: Any = None, waits: bool = True) -> Any:
-        """Returns a step's recorded value, or issues its command.
+    @property
+    def is_replaying(self) -> bool:
+        return not self.is_performing and (self.suspension is not None or self._taken < self.request.replayed)
+
+    def step(self, label: str, command: Command, *, key: Any = None, waits: bool = True) -> Record:
+        """Returns a step's record, or issues its command.
 
         Unless the step `waits` for a value, the function goes on. If the step is then interrupted, the
         service drops the commands after it.
         """
-        self._check_running()
+        self.check_running()
         if self._steps:
             return self._recorded(label, key)
-        self._commands.append(dumps(command))
-        self._size += len(self._commands[-1])
-        if waits or self._size > BATCH:
-            self._suspend()
-        return None
+        self._issue(f"the step `{label}`", command, needs_room=label not in ("end", "abort"))
+        if waits or self.outbox.is_full:
+            self.suspend()
+        return {}
 
-    def effect(self, name: str, action: Callable[[str], Any]) -> Any:
-        """Returns an external step's recorded value, performs the step, or asks for permission to."""
-        self._check_running()
-        permit = self._permit
-        if self._steps or self._commands or permit is None or self._permitted_step not in (None, name):
-            return self.step(name, {"do": "run", "step": name})
-        self._permit, self._performing = None, True
-        try:
-            self._performed = dumps({"step": name, "value": action(permit)})
-        except FinalError as error:
-            self._performed = dumps({"step": name, "error": str(error)})
-        except Exception as error:  # noqa: BLE001
-            # The function must not catch an error that a retry would not repeat.
-            self._suspend(error)
-        finally:
-            self._performing = False
-        # The first execution sees exactly what a replay will see.
-        return _value(loads(self._performed))
+    def end_block(self) -> None:
+        """The service needs `end` even if a cancellation was recorded in its place."""
+        self.check_running()
+        is_cancelled = self._is_cancelled_next()
+        if is_cancelled:
+            self._take()
+        self.step("end", lambda: '{"do":"end"}', waits=False)
+        if is_cancelled:
+            raise Cancelled
 
-    def execute(self, function: Callable[[], Any]) -> str | None:
-        """Runs the function. Returns the response, or None if there is nothing but the `failure`."""
+    def mark(self, name: str) -> bool:
+        """Whether the run has recorded this marker, or can record it now."""
+        self.check_running()
+        if name not in self._marks:
+            # A step that the service has permitted was announced by code without the marker.
+            is_announced = self.request.permitted_step is not None and self.outbox.is_empty
+            self._marks[name] = not self._steps and not is_announced
+            if self._marks[name]:
+                self.step(f"patched {name}", lambda: dumps({"do": "mark", "name": name}), waits=False)
+        return self._marks[name]
+
+    def permit(self, name: str, *, must_be_named: bool) -> str | None:
+        """The idempotency key of an external step, if this request may perform it now."""
+        self.check_running()
+        permitted = self.request.permitted_step
+        is_permitted = permitted == name or permitted is None and not must_be_named
+        if self._steps or not self.outbox.is_empty or not is_permitted or self.has_attempted_effect:
+            return None
+        return self.request.permit
+
+    def count_performed(self) -> None:
+        self._taken += 1
+
+    def require(self, feature: str) -> None:
+        if not self.request.revision:
+            self.suspend(RuntimeError(f"{feature} needs a newer `anabranch workflows serve`"))
+
+    def deliver_cancellation_like(self, trial: "Replay") -> None:
+        """Raises `Cancelled` where `trial`, which had only the records before the cancellation, failed.
+
+        The failure would pass the function's `except Cancelled`, and no step would follow to raise that.
+        """
+        self._replaced = trial._escaped
+        self._cancels_after_step = trial._escaped is not None and trial._escaped is trial._handled
+
+    @contextmanager
+    def executing(self, root: FrameType, task: object = None) -> Iterator[None]:
+        """Surrounds the function, which `root` calls, and turns its exceptions into commands or a failure."""
+        self._root, self._thread, self._task = root, get_ident(), task
+        classes = LOCAL_CLASSES.set({})
         try:
-            self._finish(function)
-        except Suspended:
-            pass
-        except Exception as error:  # noqa: BLE001
+            with self._ending(), ExitStack() as tracing:
+                if self._replaced is not None:
+                    tracing.enter_context(replacing(self._replaced, self._cancel_if_next))
+                with self._cleanup:
+                    yield
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            raise
+        except BaseException as error:  # noqa: BLE001
+            if isinstance(error, Exception):
+                self._escaped = error
             # A `finally` clause may trip over a function that was suspended halfway.
-            if not self._suspended:
+            if self.suspension is None:
                 self.failure = error
+        finally:
+            LOCAL_CLASSES.reset(classes)
+            self._thread = None
         if self.failure is not None:
             # A corrected function might not issue these commands. A performed step must be kept.
-            self._commands.clear()
-            if self._performed == "null":
-                return None
-        return f'{{"version":2,"performed":{self._performed},"commands":[{",".join(self._commands)}]}}'
+            self.outbox.commands.clear()
 
-    def _finish(self, function: Callable[[], Any]) -> None:
-        try:
-            last = {"do": "return", "value": function()}
-        except FinalError as error:
-            last = {"do": "fail", "error": str(error)}
-        except Cancelled:
-            last = {"do": "cancelled"}
-        self._check_running()
+    def end(self, what: str, command: Command) -> None:
+        """Issues the function's last command."""
+        if self.suspension is not None:
+            raise Suspended
+        self.check_running()
         # A cancellation after the last step changes nothing.
         for record in self._steps:
             if "step" in record:
                 raise ReplayError(f"the run recorded `{record['step']}`, and the function now ends before it")
-        self._commands.append(dumps(last))
+        self._issue(what, command, needs_room=False)
+        self.has_ended = True
 
-    def _check_running(self) -> None:
-        if self._suspended:
-            raise Suspended
-        if self._performing:
+    def check_running(self) -> None:
+        if get_ident() != self._thread:
+            if self._thread is None:
+                raise RuntimeError("this context belongs to a request that has ended")
+            self.refuse(
+                f"the context was used from another thread, so its steps have no order; {CONCURRENCY}"
+            )
+        if self._task is not None and asyncio.current_task() is not self._task:
+            self.refuse(f"the context was used from another task, so its steps have no order; {CONCURRENCY}")
+        if self.suspension is not None:
+            self.suspension.repeat()
+        if self.is_performing:
             raise RuntimeError("an external step must not use the context")
         if self.transaction_cancelled:
             # The service has aborted the transaction, so this step would take effect outside it.
             raise Cancelled
 
-    def _recorded(self, label: str, key: Any) -> Any:
-        record = self._steps.popleft()
-        if "cancelled" in record:
-            self.transaction_cancelled = self.transactions > 0
-            raise Cancelled
-        if "timed_out" in record:
-            raise Deadline(record["timed_out"], record["id"])
-        if (record["step"], record.get("key")) != (label, key):
-            was, now = _describe(record["step"], record.get("key")), _describe(label, key)
-            self._suspend(ReplayError(f"the run recorded {was}, and the function now does {now}"))
-        return _value(record)
+    def refuse(self, why: str) -> NoReturn:
+        """Fails the request, whether or not the function lets the error pass."""
+        error = RuntimeError(why)
+        if not self._is_cancelled_next():
+            self._stop(error)
+        raise error
 
-    def _suspend(self, failure: Exception | None = None) -> NoReturn:
-        self._suspended, self.failure = True, failure
+    def suspend(self, failure: BaseException | None = None) -> NoReturn:
+        self._stop(failure)
         raise Suspended
 
+    def _stop(self, failure: BaseException | None) -> None:
+        self.failure = self.failure or failure
+        self.suspension = self.suspension or Suspension(self._root, self._cleanup)
 
-def _value(record: dict[str, Any]) -> Any:
+    @contextmanager
+    def _ending(self) -> Iterator[None]:
+        try:
+            yield
+        except FinalError as error:
+            self._fail(record_of(error))
+        except TimedOutError as error:
+            self._fail({"error": f"TimedOutError: {error}"})
+        except Cancelled:
+            self.end("the cancellation", lambda: CANCELLED)
+        except Deadline:
+            raise ReplayError("the run recorded a timeout, and the function now has none there") from None
+        except Exception:
+            if self.suspension is not None or not self._is_cancelled_next():
+                raise
+            self.end("the cancellation", lambda: CANCELLED)
+
+    def _fail(self, record: Record) -> None:
+        self.end("the final error", lambda: dumps({"do": "fail", **self.for_service(record)}))
+
+    def for_service(self, record: Record) -> Record:
+        """Leaves out what an older service would refuse."""
+        return record if self.request.revision else {key: record[key] for key in record if key != "detail"}
+
+    def _issue(self, what: str, command: Command, *, needs_room: bool) -> None:
+        try:
+            if needs_room and self.outbox.is_empty:
+                self.outbox.check_history()
+            is_added = not (needs_room and self.outbox.is_full) and self.outbox.add(command())
+        except UnrecordableError as error:
+            if self._is_cancelled_next():
+                # The result cannot be recorded, and no step is left to deliver the cancellation.
+                self.outbox.add(CANCELLED)
+                return
+            # The function must not catch this: a replay, which builds no command, would not repeat it.
+            failure = UnrecordableError(f"{what} cannot be recorded: {error}")
+            self.suspend(failure.with_traceback(error.__traceback__))
+        if not is_added:
+            self.suspend()
+        self._taken += 1
+
+    def _recorded(self, label: str, key: Any) -> Record:
+        self._cancel_if_next()
+        record = self._take()
+        if "timed_out" in record:
+            raise Deadline(record["timed_out"], record["id"])
+        if record["step"] != label or record.get("key") != key:
+            was, now = _describe(record["step"], record.get("key")), _describe(label, key)
+            self.suspend(ReplayError(f"the run recorded {was}, and the function now does {now}"))
+        if self._cancels_after_step:
+            self._cancel_if_next()
+        if not self._steps:
+            self._handled = sys.exc_info()[1]
+        return record
+
+    def _is_cancelled_next(self) -> bool:
+        return bool(self._steps) and "cancelled" in self._steps[0]
+
+    def _cancel_if_next(self) -> None:
+        if self._is_cancelled_next() and get_ident() == self._thread:
+            self._take()
+            self._cancels_after_step = False
+            self.transaction_cancelled = self.transactions > 0
+            raise Cancelled
+
+    def _take(self) -> Record:
+        record = self._steps.popleft()
+        self._taken += 1
+        self._skip_marks()
+        return record
+
+    def _skip_marks(self) -> None:
+        """A marker is no step, so the function may stop asking for it."""
+        while self._steps and "mark" in self._steps[0]:
+            self._marks[self._steps.popleft()["mark"]] = True
+            self._taken += 1
+
+
+def value_of(record: Record) -> Any:
     if "error" in record:
-        raise FinalError(record["error"])
-    return record["value"]
+        raise error_of(record)
+    return fresh(record["value"])
 
 
 def _describe(label: str, key: Any) -> str:

@@ -1,0 +1,207 @@
+"""What an `async def` function can do: the steps of `Context`, each awaited before the next."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from contextvars import copy_context
+from datetime import timedelta
+from typing import Any, Generic, TypeVar, overload
+
+from ._context import BaseChild, BaseContext, Child, Context
+from ._effect import Retry
+from ._function import Function
+from ._host import Host
+from ._replay import CONCURRENCY, Replay
+from ._table import Table
+
+A = TypeVar("A")
+R = TypeVar("R")
+V = TypeVar("V")
+Awaited = TypeVar("Awaited", bound="AsyncChild[Any] | str")
+Step = Coroutine[Any, Any, R]
+
+
+class AsyncContext(BaseContext):
+    """The context of an `async def` function. `Context` describes the methods.
+
+    Only the function's own task may use it, for one step at a time.
+    """
+
+    def __init__(self, replay: Replay, host: Host, typed: bool) -> None:
+        super().__init__(replay, host, typed)
+        self._steps = Context(replay, host, typed)
+        # The step that was created and has not started, with its name.
+        self._pending: tuple[str, Step[Any]] | None = None
+
+    @overload
+    def run(
+        self, name: str, action: Callable[[str], Any], *, type: type[R], retry: Retry | None = None
+    ) -> Step[R]: ...
+    @overload
+    def run(
+        self,
+        name: str,
+        action: Callable[[str], Awaitable[R]],
+        *,
+        type: Any = None,
+        retry: Retry | None = None,
+    ) -> Step[R]: ...
+    @overload
+    def run(
+        self, name: str, action: Callable[[str], R], *, type: Any = None, retry: Retry | None = None
+    ) -> Step[R]: ...
+    def run(
+        self, name: str, action: Callable[[str], Any], *, type: Any = None, retry: Retry | None = None
+    ) -> Step[Any]:
+        """An action that is no `async def` is called in a thread. If it returns an awaitable, that is awaited."""
+
+        async def step() -> Any:
+            self._pending = None
+            effect = self._effect(name, action, type, retry)
+            if effect.key is not None:
+                with effect.performing():
+                    effect.set_result(await self._perform(action, effect.key))
+            return effect.result()
+
+        return self._begin(name, step)
+
+    @overload
+    def table(self, name: str, *, type: type[V]) -> AsyncTable[V]: ...
+    @overload
+    def table(self, name: str, *, type: Any = None) -> AsyncTable[Any]: ...
+    def table(self, name: str, *, type: Any = None) -> AsyncTable[Any]:
+        return AsyncTable(self, self._steps.table(name, type=type))
+
+    def sleep(self, seconds: float | timedelta) -> Step[None]:
+        return self._step("sleep", lambda: self._steps.sleep(seconds))
+
+    def signal(
+        self,
+        name: str,
+        *,
+        timeout: float | timedelta | None = None,
+        default: Any = None,
+        repeat: bool = False,
+        type: Any = None,
+    ) -> Step[Any]:
+        return self._step(
+            "signal",
+            lambda: self._steps.signal(name, timeout=timeout, default=default, repeat=repeat, type=type),
+        )
+
+    @overload
+    def call(self, function: Function[A, R], argument: A) -> Step[R]: ...
+    @overload
+    def call(self, function: Function[Any, Any] | str, argument: Any = None, *, type: type[R]) -> Step[R]: ...
+    @overload
+    def call(self, function: str, argument: Any = None, *, type: Any = None) -> Step[Any]: ...
+    def call(self, function: Any, argument: Any = None, *, type: Any = None) -> Step[Any]:
+        return self._step("call", lambda: self._steps.call(function, argument, type=type))
+
+    @overload
+    def spawn(self, function: Function[A, R], argument: A) -> Step[AsyncChild[R]]: ...
+    @overload
+    def spawn(
+        self, function: Function[Any, Any] | str, argument: Any = None, *, type: type[R]
+    ) -> Step[AsyncChild[R]]: ...
+    @overload
+    def spawn(self, function: str, argument: Any = None, *, type: Any = None) -> Step[AsyncChild[Any]]: ...
+    def spawn(self, function: Any, argument: Any = None, *, type: Any = None) -> Step[AsyncChild[Any]]:
+        return self._step("spawn", lambda: AsyncChild(self, self._steps.spawn(function, argument, type=type)))
+
+    @overload
+    def first(self, *awaited: Awaited, repeat: bool = False) -> Step[Awaited]: ...
+    @overload
+    def first(self, awaited: Sequence[Awaited], /, *, repeat: bool = False) -> Step[Awaited]: ...
+    def first(self, *awaited: Any, repeat: bool = False) -> Step[Any]:
+        return self._step("first", lambda: self._steps.first(*awaited, repeat=repeat))
+
+    def transaction(self) -> AbstractAsyncContextManager[None]:
+        return self._block(self._steps.transaction())
+
+    def timeout(self, seconds: float | timedelta) -> AbstractAsyncContextManager[None]:
+        return self._block(self._steps.timeout(seconds))
+
+    def uninterrupted(self) -> AbstractAsyncContextManager[None]:
+        return self._block(self._steps.uninterrupted())
+
+    @asynccontextmanager
+    async def _block(self, block: AbstractContextManager[None]) -> AsyncIterator[None]:
+        self._check_awaited()
+        with block:
+            yield
+            self._check_awaited()
+
+    async def _perform(self, action: Callable[[str], Any], key: str) -> Any:
+        if inspect.iscoroutinefunction(action):
+            return await action(key)
+        loop = asyncio.get_running_loop()
+        value = await loop.run_in_executor(self._host.threads, copy_context().run, action, key)
+        return await value if inspect.isawaitable(value) else value
+
+    def _step(self, name: str, take: Callable[[], R]) -> Step[R]:
+        async def step() -> R:
+            self._pending = None
+            return take()
+
+        return self._begin(name, step)
+
+    def _begin(self, name: str, step: Callable[[], Step[R]]) -> Step[R]:
+        self._check_awaited()
+        coroutine = step()
+        self._pending = (name, coroutine)
+        return coroutine
+
+    def _check_awaited(self) -> None:
+        """A step that is not awaited at once would be skipped, or taken in another order on replay."""
+        if self._pending is not None:
+            (name, coroutine), self._pending = self._pending, None
+            coroutine.close()
+            self._replay.refuse(
+                f"the step `{name}` was not awaited before the function went on; {CONCURRENCY}"
+            )
+
+
+class AsyncChild(BaseChild, Generic[R]):
+    """A run that an `async def` function has spawned. `Child` describes the methods."""
+
+    def __init__(self, ctx: AsyncContext, child: Child[R]) -> None:
+        super().__init__(child.key)
+        self._ctx = ctx
+        self._child = child
+
+    def join(self) -> Step[R]:
+        return self._ctx._step("join", self._child.join)
+
+    def cancel(self) -> Step[R | None]:
+        return self._ctx._step("cancel", self._child.cancel)
+
+
+class AsyncTable(Generic[V]):
+    """A table in an `async def` function. `Table` describes the methods."""
+
+    def __init__(self, ctx: AsyncContext, table: Table[V]) -> None:
+        self._ctx = ctx
+        self._table = table
+
+    @overload
+    def get(self, key: str | int) -> Step[V | None]: ...
+    @overload
+    def get(self, key: str | int, default: V) -> Step[V]: ...
+    def get(self, key: str | int, default: Any = None) -> Step[Any]:
+        return self._ctx._step("get", lambda: self._table.get(key, default))
+
+    def put(self, key: str | int, value: V) -> Step[None]:
+        return self._ctx._step("put", lambda: self._table.__setitem__(key, value))
+
+    def delete(self, key: str | int) -> Step[None]:
+        return self._ctx._step("delete", lambda: self._table.__delitem__(key))
+
+    def add(self, key: str | int, amount: int) -> Step[int]:
+        return self._ctx._step("add", lambda: self._table.add(key, amount))
+
+    def replace(self, key: str | int, expected: V | None, value: V | None) -> Step[bool]:
+        return self._ctx._step("replace", lambda: self._table.replace(key, expected, value))

@@ -1,0 +1,163 @@
+"""Answers the service's requests, on any platform."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from ._execution import execute, execute_async
+from ._failures import printable
+from ._function import AsyncFunction, Function
+from ._host import Host
+from ._log import logger
+from ._replay import Replay
+from ._request import Histories, Request
+from ._token import Token, TokenError
+
+VARIABLE = "ANABRANCH_FUNCTION_TOKEN"
+# The service sends a function at most this many requests at a time. Each function has its own threads.
+THREADS = 64
+# The service adapts its request to the headers of a response with this status, and sends it again.
+AGAIN = 409
+
+
+class Response(NamedTuple):
+    status: int
+    body: str
+    more_headers: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def headers(self) -> dict[str, str]:
+        kind = "application/json" if self.status == 200 else "text/plain; charset=utf-8"
+        return {"content-type": kind, "x-content-type-options": "nosniff", **dict(self.more_headers)}
+
+
+class Handler:
+    def __init__(self, token: Token, request_limit: int | None) -> None:
+        self.token = token
+        self._request_limit = request_limit
+        self._functions: dict[str, tuple[Function[Any, Any], ThreadPoolExecutor]] = {}
+        self._histories = Histories()
+        self._warned = False
+        self._swallowed_at: set[str] = set()
+
+    def add(self, function: Function[Any, Any]) -> None:
+        if function.name in self._functions:
+            raise ValueError(f"there are two functions `{function.name}`")
+        threads = ThreadPoolExecutor(THREADS, thread_name_prefix=f"anabranch-{function.name}")
+        self._functions[function.name] = (function, threads)
+
+    def refusal(self, method: str, authorization: str) -> Response | None:
+        """The response to a request whose body need not be read."""
+        try:
+            token = self.token.current()
+        except TokenError as error:
+            logger.error("requests are refused: %s", error)
+            return Response(503, "the function cannot read its token; see its log")
+        if token is None:
+            if not self._warned:
+                self._warned = True
+                logger.warning("anyone who can connect can run the workflow functions: set %s", VARIABLE)
+        elif not has_token(authorization, token):
+            return Response(401, f"the token is missing or wrong: give the service the same {VARIABLE}")
+        if method != "POST":
+            advice = "this URL takes POST requests from `anabranch workflows serve`"
+            return Response(405, advice, (("allow", "POST"),))
+        return None
+
+    def respond(self, body: bytes, platform_limit: int | None = None) -> Response:
+        """Runs a function, and blocks meanwhile."""
+        job = self.prepare(body, None, platform_limit)
+        return job if isinstance(job, Response) else job.run()
+
+    def prepare(
+        self, body: bytes, loop: asyncio.AbstractEventLoop | None, platform_limit: int | None = None
+    ) -> Job | Response:
+        try:
+            fields = json.loads(body)
+            if fields.get("list") is True:
+                return Response(200, json.dumps({"functions": list(self._functions)}))
+            request = Request.parse(fields)
+        except (AttributeError, ValueError, KeyError, TypeError, OverflowError, RecursionError):
+            return Response(400, "this is no request of protocol version 2; is the service up to date?")
+        if request.function not in self._functions:
+            return Response(
+                404, f"this app has no function `{request.function}`, only: {', '.join(self._functions)}"
+            )
+        function, threads = self._functions[request.function]
+        cached = self._histories.complete(request)
+        if cached is not None or request.timeout not in (None, function.step_timeout):
+            headers = (
+                ("anabranch-cached", str(len(request.steps) if cached is None else cached)),
+                ("anabranch-timeout", str(function.step_timeout)),
+            )
+            advice = "send the request again, adapted to the headers of this response"
+            return Response(AGAIN, advice, headers if request.history else headers[1:])
+        return Job(self, function, request, Host(threads, loop, self._request_limit or platform_limit))
+
+    def response(self, replay: Replay) -> Response:
+        request, failure = replay.request, replay.failure
+        self._report(replay)
+        headers = [("anabranch-cached", str(len(request.steps)))] if request.history else []
+        if replay.has_ended:
+            self._histories.forget(request)
+        if failure is None or replay.outbox.performed is not None:
+            return Response(200, replay.outbox.json(request.revision), tuple(headers))
+        if not replay.has_attempted_effect:
+            headers.append(("anabranch-no-effect", "true"))
+        return Response(500, printable(f"{type(failure).__name__}: {failure}"), tuple(headers))
+
+    def _report(self, replay: Replay) -> None:
+        name, key = replay.request.function, replay.request.key
+        if replay.failed_attempt is not None:
+            attempt = replay.request.failed + 1
+            logger.warning(
+                "`%s`: attempt %d failed in the run %r", name, attempt, key, exc_info=replay.failed_attempt
+            )
+        if replay.failure is not None:
+            logger.error("`%s` failed in the run %r, and will be retried", name, key, exc_info=replay.failure)
+        place = replay.suspension and replay.suspension.swallowed_at
+        if place and place not in self._swallowed_at:
+            self._swallowed_at.add(place)
+            logger.error(
+                "`%s` swallowed the exception that suspends it, went on to the step at %s, and was stopped "
+                "by force: catch `Exception` instead of everything",
+                name,
+                place,
+            )
+
+
+def has_token(authorization: str, token: str) -> bool:
+    scheme, _, presented = authorization.partition(" ")
+    return scheme.lower() == "bearer" and hmac.compare_digest(
+        presented.encode(errors="replace"), token.encode()
+    )
+
+
+@dataclass(frozen=True)
+class Job:
+    """A valid request, and the ways to run its function."""
+
+    handler: Handler
+    function: Function[Any, Any]
+    request: Request
+    host: Host
+
+    def run(self) -> Response:
+        """In the calling thread, which has no event loop."""
+        if isinstance(self.function, AsyncFunction):
+            return self.start().result()
+        return self.handler.response(execute(self.function, self.request, self.host))
+
+    def start(self) -> Future[Response]:
+        """In one of the function's threads, or as a task of its own."""
+        if isinstance(self.function, AsyncFunction):
+            return self.host.schedule(self._run_async(self.function))
+        return self.host.threads.submit(self.run)
+
+    async def _run_async(self, function: AsyncFunction[Any, Any]) -> Response:
+        return self.handler.response(await execute_async(function, self.request, self.host))

@@ -1,0 +1,41 @@
+"""The threads and the event loop on which functions run."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable
+from concurrent.futures import Executor, Future
+from dataclasses import dataclass
+from typing import TypeVar
+
+R = TypeVar("R")
+
+_lock = threading.Lock()
+# By process ID, because a forked process has no thread that runs its parent's loop.
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+
+@dataclass(frozen=True)
+class Host:
+    threads: Executor
+    """The threads of one function."""
+    loop: asyncio.AbstractEventLoop | None
+    """The server's loop, to which the user's async clients may be bound."""
+    request_limit: int | None
+
+    def schedule(self, awaitable: Awaitable[R]) -> Future[R]:
+        """Runs async code for a caller in another thread."""
+
+        async def wait() -> R:
+            return await awaitable
+
+        return asyncio.run_coroutine_threadsafe(wait(), self.loop or _own_loop())
+
+
+def _own_loop() -> asyncio.AbstractEventLoop:
+    """One loop for all requests on a platform that has none, so that async clients outlive a request."""
+    with _lock:
+        if os.getpid() not in _loops:
+            loop = _loops[os.getpid()] = asyncio.new_event_loop()
+            threading.Thread(target=loop.run_forever, name="anabranch-async", daemon=True).start()
+        return _loops[os.getpid()]
