@@ -1,6 +1,6 @@
 //! Compares each scaled protocol of the library with its original.
 //!
-//! Larger scopes are run manually; `docs/soundness.md` has their figures.
+//! Larger scopes are run manually; `docs/internals/rewrites.md` has their figures.
 
 use std::process::Command;
 

@@ -2,7 +2,7 @@
 
 from anabranch import App, Context
 
-app = App("bench")
+app = App("bench", typed=True)
 
 
 @app.function

@@ -49,10 +49,9 @@ def start_anabranch(stack: ExitStack, directory: str) -> int:
     )
     app, api, token = free_port(), free_port(), {"ANABRANCH_FUNCTION_TOKEN": "benchmark"}
     uvicorn = [sys.executable, "-m", "uvicorn", "functions:app", f"--port={app}", "--log-level=warning"]
-    functions = [f"bench.{name}=http://127.0.0.1:{app}/" for name in ("three", "instant", "parent", "child")]
     serve = [os.path.abspath(binary), "workflows", "serve", f"--dir={directory}", f"--http=127.0.0.1:{api}"]
     stack.enter_context(process(uvicorn, app, **token))
-    stack.enter_context(process(serve + functions, api, **token))
+    stack.enter_context(process([*serve, f"http://127.0.0.1:{app}/"], api, **token))
     return api
 
 
