@@ -154,3 +154,17 @@ def test_cancel_says_that_a_failing_effect_is_still_retried(serve, caplog, faili
     assert "ZeroDivisionError" in reaches(client, "run", "fails", "--force")["about"]
     assert client.cancel("run", force=True)
     reaches(client, "run", "cancelled")
+
+
+def test_a_run_whose_first_call_is_misspelt_can_be_cancelled(serve):
+    app = App("t")
+
+    @app.function
+    def t(ctx, _):
+        ctx.call("t.missing")
+
+    client = serve(app)
+    client.start(t, "run")
+    reaches(client, "run", "fails", "t.missing")
+    client.cancel("run")
+    reaches(client, "run", "cancelled")

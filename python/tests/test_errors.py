@@ -1,5 +1,6 @@
 """Final errors, retry policies, and values that cannot be recorded."""
 
+import asyncio
 import json
 from collections import Counter
 from dataclasses import dataclass
@@ -257,3 +258,40 @@ def test_a_client_that_times_out_reports_why_the_run_fails(serve):
             wait()
     assert client.run(divide, "one", 1, timeout=None) == 1
     assert client.result("one", timeout=0) == client.run(divide, "one", 1, timeout=0) == 1
+
+
+@pytest.mark.parametrize("error", [StopIteration(), asyncio.CancelledError(), SystemExit(1)])
+def test_no_exception_of_an_action_escapes_the_policy(serve, error):
+    app = App("t")
+
+    @app.function
+    async def t(ctx, _):
+        await ctx.run("charge", lambda _: fail(error), retry=Retry(attempts=2, delay=0))
+
+    with pytest.raises(StepFailedError, match=f"attempt 2.*{type(error).__name__}"):
+        serve(app).run(t, "run", None, timeout=PATIENCE)
+
+
+@dataclass
+class Line:
+    price: Decimal
+
+
+@dataclass(slots=True)
+class Slotted(FinalError):
+    details: object
+
+
+def test_attributes_keep_their_types_and_frozen_errors_pass_blocks(serve):
+    app, details = App("t"), {1: [Decimal(1), Line(Decimal(2))], "at": (UNRECORDABLE["datetime"], None)}
+
+    @app.function
+    async def t(ctx, _):
+        with pytest.raises(Frozen):
+            async with ctx.timeout(1000), ctx.transaction():
+                raise Frozen(1)
+        await ctx.run("check", lambda _: fail(Slotted(details)))
+
+    with pytest.raises(Slotted) as raised:
+        serve(app).run(t, "run", None, timeout=PATIENCE)
+    assert raised.value.details == details

@@ -9,7 +9,7 @@ from enum import Enum
 import pytest
 from support import PATIENCE, reaches
 
-from anabranch import App, FinalError, TimedOutError
+from anabranch import App, FinalError, Retry, TimedOutError
 
 
 class Name(str, Enum):
@@ -160,3 +160,24 @@ def test_async_functions_and_steps(serve):
         return [*seen, await table.add("k", 1), await child.join(), await ctx.call(plain, None)]
 
     assert serve(app).run(t, "a", None, timeout=PATIENCE) == [3, 3, True, 2, 3, 3]
+
+
+@pytest.mark.parametrize("change", ["marker", "policy"])
+def test_a_failing_first_step_keeps_its_key_when_the_code_changes(serve, change):
+    app, changed, keys = App("t"), None, []
+
+    @app.function
+    def t(ctx, _):
+        version = changed
+        if version == "marker" and ctx.patched("check"):
+            ctx.run("check", lambda key: key)
+        retry = Retry() if version == "policy" else None
+        first = ctx.run("charge", lambda key: keys.append(key) or (key if version else 1 / 0), retry=retry)
+        return [first, ctx.run("charge", lambda key: key)]
+
+    client = serve(app)
+    client.start(t, "run")
+    reaches(client, "run", "fails")
+    changed = change
+    first, second = client.result("run", timeout=PATIENCE)
+    assert set(keys) == {first} and len(keys) > 1 and second != first

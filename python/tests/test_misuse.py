@@ -77,6 +77,14 @@ def loop(ctx, _):
             continue
 
 
+# fmt: off
+def one_line_loop(ctx, _):
+    while True:
+        try: return ctx.sleep(1)
+        except BaseException: pass  # noqa: BLE001, S110
+# fmt: on
+
+
 def suppressing_loop(ctx, _):
     while True:
         with suppress(BaseException):
@@ -105,7 +113,9 @@ async def async_loop(ctx, _):
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("body", [once, loop, suppressing_loop, nested_loops, loop_in_a_handler, async_loop])
+@pytest.mark.parametrize(
+    "body", [once, loop, one_line_loop, suppressing_loop, nested_loops, loop_in_a_handler, async_loop]
+)
 def test_a_swallowed_suspension_is_reported_and_the_function_stops(body, caplog):
     outcomes = []
     thread = threading.Thread(target=lambda: outcomes.extend([respond(body), sys.gettrace()]), daemon=True)
@@ -129,3 +139,21 @@ def test_cleanup_is_not_mistaken_for_swallowing(caplog):
 
     assert respond(function)["statusCode"] == 200
     assert not lock.locked() and "swallowed" not in caplog.text
+
+
+def test_a_step_that_asyncio_cancels_fails_the_request():
+    async def function(ctx, _):
+        task = asyncio.current_task()
+
+        async def charge(_):
+            # What `asyncio.timeout` does, which Python 3.10 lacks.
+            task.cancel()
+            await asyncio.sleep(PATIENCE)
+
+        with suppress(asyncio.CancelledError):
+            await ctx.run("charge", charge)
+        return "gave up"
+
+    response = respond(function, id="a")
+    assert response["statusCode"] == 500 and "`ctx.timeout`" in response["body"]
+    assert "anabranch-no-effect" not in response["headers"]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NewType, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID, uuid4
 
 import pydantic
@@ -69,6 +69,30 @@ class Receipt(pydantic.BaseModel):
     paid_at: datetime = pydantic.Field(alias="paidAt")
 
 
+class SignedReceipt(Receipt):
+    signature: str
+
+
+class Ledger(pydantic.BaseModel):
+    receipts: list[Receipt]
+
+
+@dataclass
+class Cents:
+    amount: int
+
+    def __post_init__(self):
+        self.amount *= 100
+
+
+class Point(NamedTuple):
+    at: date
+
+
+class Row(TypedDict):
+    at: date
+
+
 class Secret(pydantic.BaseModel):
     password: pydantic.SecretStr
 
@@ -114,6 +138,9 @@ def step(annotation, value):
                 "parts": [{"item": "cup", "price": "2", "due": None, "parts": []}],
             },
         ),
+        (Point, Point(date(2020, 1, 2)), ["2020-01-02"]),
+        (Row, {"at": date(2020, 1, 2)}, {"at": "2020-01-02"}),
+        (dict[float, int], {0.5: 1}, {"0.5": 1}),
         (int, "not checked", "not checked"),
     ],
 )
@@ -136,6 +163,8 @@ def test_json_may_stand_for_a_declared_type():
         (date, NOON, "expected date"),
         (str | Decimal, Decimal(1), "another member"),
         (Secret, Secret(password="word"), "does not come back equal"),
+        (Ledger, Ledger(receipts=[SignedReceipt(paidAt=NOON, signature="a")]), "`Ledger.receipts.0`"),
+        (Cents, Cents(1), "changes it again"),
         (Stamped, {}, "would differ on replay"),
         (dict[str, Any], {"at": NOON}, "`type=`"),
     ],

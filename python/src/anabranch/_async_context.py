@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from contextvars import copy_context
 from datetime import timedelta
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, NoReturn, TypeVar, overload
 
 from ._context import BaseChild, BaseContext, Child, Context
 from ._effect import Retry
 from ._function import Function
-from ._host import Host
+from ._host import Host, contained
 from ._replay import CONCURRENCY, Replay
 from ._table import Table
 
@@ -120,27 +120,38 @@ class AsyncContext(BaseContext):
         return self._step("first", lambda: self._steps.first(*awaited, repeat=repeat))
 
     def transaction(self) -> AbstractAsyncContextManager[None]:
-        return self._block(self._steps.transaction())
+        return _Block(self, self._steps.transaction())
 
     def timeout(self, seconds: float | timedelta) -> AbstractAsyncContextManager[None]:
-        return self._block(self._steps.timeout(seconds))
+        return _Block(self, self._steps.timeout(seconds))
 
     def uninterrupted(self) -> AbstractAsyncContextManager[None]:
-        return self._block(self._steps.uninterrupted())
-
-    @asynccontextmanager
-    async def _block(self, block: AbstractContextManager[None]) -> AsyncIterator[None]:
-        self._check_awaited()
-        with block:
-            yield
-            self._check_awaited()
+        return _Block(self, self._steps.uninterrupted())
 
     async def _perform(self, action: Callable[[str], Any], key: str) -> Any:
-        if inspect.iscoroutinefunction(action):
-            return await action(key)
-        loop = asyncio.get_running_loop()
-        value = await loop.run_in_executor(self._host.threads, copy_context().run, action, key)
-        return await value if inspect.isawaitable(value) else value
+        """In a task of its own, so that the action's cancellation differs from the function's."""
+
+        def call() -> Any:
+            try:
+                return action(key)
+            except StopIteration as error:
+                # A future cannot carry this exception.
+                raise RuntimeError("the action raised StopIteration") from error
+
+        async def perform() -> Any:
+            if inspect.iscoroutinefunction(action):
+                return await action(key)
+            value = await asyncio.wrap_future(self._host.threads.submit(copy_context().run, call))
+            return await value if inspect.isawaitable(value) else value
+
+        task = asyncio.create_task(contained(perform()))
+        try:
+            await asyncio.wait([task])
+        finally:
+            task.cancel()
+        if task.cancelled():
+            raise RuntimeError("the action raised asyncio.CancelledError")
+        return task.result()
 
     def _step(self, name: str, take: Callable[[], R]) -> Step[R]:
         async def step() -> R:
@@ -163,6 +174,28 @@ class AsyncContext(BaseContext):
             self._replay.refuse(
                 f"the step `{name}` was not awaited before the function went on; {CONCURRENCY}"
             )
+
+
+class _Block(AbstractAsyncContextManager[None]):
+    def __init__(self, ctx: AsyncContext, block: AbstractContextManager[None]) -> None:
+        self._ctx = ctx
+        self._block = block
+
+    async def __aenter__(self) -> None:
+        self._ctx._check_awaited()
+        self._block.__enter__()
+
+    async def __aexit__(self, *exception: Any) -> bool | None:  # noqa: PYI036
+        try:
+            self._ctx._check_awaited()
+        finally:
+            is_handled = self._block.__exit__(*exception)
+        return is_handled
+
+    def __enter__(self, *_: object) -> NoReturn:
+        raise TypeError("an async function opens a block with `async with`")
+
+    __exit__ = __enter__
 
 
 class AsyncChild(BaseChild, Generic[R]):
@@ -205,3 +238,8 @@ class AsyncTable(Generic[V]):
 
     def replace(self, key: str | int, expected: V | None, value: V | None) -> Step[bool]:
         return self._ctx._step("replace", lambda: self._table.replace(key, expected, value))
+
+    def __getitem__(self, *_: object) -> NoReturn:
+        raise TypeError("an async function awaits a table's methods `get`, `put` and `delete`")
+
+    __setitem__ = __delitem__ = __contains__ = __getitem__

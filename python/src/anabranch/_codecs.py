@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import dataclasses
 import json
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 from uuid import UUID
 
@@ -111,6 +112,7 @@ SCALARS: dict[type, Scalar] = {
     ),
 }
 
+CHANGES = "does not come back equal from its JSON"
 NO_STABLE_DEFAULT = "its default would differ on replay"
 
 
@@ -129,25 +131,47 @@ def enumeration(cls: type[Enum], members: Sequence[Enum] = ()) -> Codec:
 def pydantic_model(cls: Any) -> Codec:
     def encode(model: Any) -> Any:
         data = model.model_dump(mode="json", by_alias=True, round_trip=True)
-        if decode(data).model_dump() != model.model_dump():
-            raise ValueError(f"this {cls.__name__} does not come back equal from its own JSON")
+        if (field := _difference(model, decode(data), cls.__name__)) is not None:
+            raise ValueError(f"`{field}` {CHANGES}; give it an exact type that is read as it is written")
         return data
 
     def decode(data: Any) -> Any:
         text = json.dumps(data)
         model = cls.model_validate_json(text)
-        if model.model_dump() != cls.model_validate_json(text).model_dump():
-            raise ValueError(f"a field is missing, and {NO_STABLE_DEFAULT}")
+        if (field := _difference(model, cls.model_validate_json(text), cls.__name__)) is not None:
+            raise ValueError(f"`{field}` is missing, and {NO_STABLE_DEFAULT}")
         return model
 
     return Instance(cls, encode, decode)
 
 
+def _difference(one: Any, other: Any, path: str) -> str | None:
+    """The path of the first difference between two models. Excluded fields do not count."""
+    if isinstance(one, sys.modules["pydantic"].BaseModel):
+        if type(one) is not type(other):
+            return path
+        excluded = {name for name, field in type(one).model_fields.items() if field.exclude}
+        one, other = (
+            {
+                name: value
+                for name, value in (vars(model) | (model.model_extra or {})).items()
+                if name not in excluded
+            }
+            for model in (one, other)
+        )
+    elif isinstance(one, list | tuple) and isinstance(other, list | tuple):
+        one, other = dict(enumerate(one)), dict(enumerate(other))
+    if not (isinstance(one, dict) and isinstance(other, dict) and one.keys() == other.keys()):
+        return None if one == other else path
+    return next(filter(None, (_difference(one[key], other[key], f"{path}.{key}") for key in one)), None)
+
+
 class Dataclass(Instance):
     """An object with a key for each field. Unknown keys are ignored, so that a field can be removed."""
 
-    def __init__(self, cls: type, codecs: Callable[[], dict[str, Codec]]) -> None:
-        super().__init__(cls, self._to_object, self._from_object)
+    def __init__(self, cls: Any, codecs: Callable[[], dict[str, Codec]]) -> None:
+        super().__init__(cls, self._checked_object, self._checked_instance)
+        self._has_own_code = hasattr(cls, "__post_init__") or not cls.__dataclass_params__.init
         self._make_codecs = codecs
 
     @cached_property
@@ -161,6 +185,18 @@ class Dataclass(Instance):
             key in codecs and codecs[key].fits(data[key]) for key in data
         )
         return is_object and super().fits(data)
+
+    def _checked_object(self, value: Any) -> dict[str, Any]:
+        data = self._to_object(value)
+        if self._has_own_code and self._to_object(self._from_object(data)) != data:
+            raise ValueError(f"this {self.cls.__name__} {CHANGES}, because its initialiser changes it again")
+        return data
+
+    def _checked_instance(self, data: Any) -> Any:
+        instance = self._from_object(data)
+        if self._has_own_code and self._to_object(self._from_object(data)) != self._to_object(instance):
+            raise ValueError("its initialiser would give another value on replay")
+        return instance
 
     def _to_object(self, value: Any) -> dict[str, Any]:
         return {name: _at(name, codec.encode, getattr(value, name)) for name, codec in self._codecs.items()}
@@ -229,14 +265,14 @@ class Items(Codec):
 
 
 class Entries(Codec):
-    """A dict. JSON has only strings as keys, so an integer key is written in decimal."""
+    """A dict. JSON has only strings as keys, so a number or a bool is written as text."""
 
     converts = True
 
-    def __init__(self, keys: Codec, values: Codec, has_integer_keys: bool) -> None:
+    def __init__(self, keys: Codec, values: Codec, has_number_keys: bool) -> None:
         self._keys = keys
         self._values = values
-        self._has_integer_keys = has_integer_keys
+        self._has_number_keys = has_number_keys
 
     def encode(self, value: Any) -> Any:
         entries = expect(value, dict, Mapping).items()
@@ -252,7 +288,29 @@ class Entries(Codec):
         return isinstance(data, dict) and all(map(self._values.fits, data.values()))
 
     def _key(self, key: str) -> Any:
-        return self._keys.decode(int(key) if self._has_integer_keys else key)
+        return self._keys.decode(expect(json.loads(key), int, float) if self._has_number_keys else key)
+
+
+class Fields(Codec):
+    """A `TypedDict`. Its keys are not checked."""
+
+    converts = True
+
+    def __init__(self, codecs: Callable[[], dict[str, Codec]]) -> None:
+        super().__init__(lambda value: isinstance(value, dict))
+        self._codecs = cache(codecs)
+
+    def encode(self, value: Any) -> Any:
+        return {
+            key: _at(key, self._codecs().get(key, PLAIN).encode, item)
+            for key, item in expect(value, dict).items()
+        }
+
+    def decode(self, data: Any) -> Any:
+        return {
+            key: _at(key, self._codecs().get(key, PLAIN).decode, item)
+            for key, item in expect(data, dict).items()
+        }
 
 
 class Union(Codec):
@@ -272,7 +330,7 @@ class Union(Codec):
         if found is not member and (found.converts or member.converts) and found.decode(data) != value:
             raise ValueError(
                 f"this {type(value).__name__} would come back as another member of its union; "
-                "give the members a `Literal` field that tells them apart"
+                "reorder the members, or use dataclasses with a `Literal` field"
             )
         return data
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from datetime import timedelta
 from functools import cached_property
 from typing import Any, Generic, TypeVar, cast, overload
 
+from ._blocks import block_manager
 from ._codecs import PLAIN, Codec
 from ._effect import Effect, Retry
 from ._errors import TimedOutError
@@ -182,8 +182,8 @@ class Context(BaseContext):
             value_of(self._replay.step("first", lambda: dumps(command | self._repeat(repeat)), key=names))
         ]
 
-    @contextmanager
-    def transaction(self) -> Iterator[None]:
+    @block_manager
+    def transaction(self) -> Generator[None, None, None]:
         """A strictly serializable transaction over the tables of this function and of those that it calls.
 
         It commits at the end of the block, and aborts on a `FinalError` or on an exception that the function
@@ -206,8 +206,8 @@ class Context(BaseContext):
             if replay.transactions == 0:
                 replay.transaction_cancelled = False
 
-    @contextmanager
-    def timeout(self, seconds: float | timedelta) -> Iterator[None]:
+    @block_manager
+    def timeout(self, seconds: float | timedelta) -> Generator[None, None, None]:
         """Raises `TimedOutError` if the block still waits or performs an external step after this time."""
         block = self._blocks
         try:
@@ -218,14 +218,14 @@ class Context(BaseContext):
                 raise
             raise TimedOutError(deadline.unknown) from None
 
-    @contextmanager
-    def uninterrupted(self) -> Iterator[None]:
+    @block_manager
+    def uninterrupted(self) -> Generator[None, None, None]:
         """Defers cancellation and enclosing timeouts until the block ends."""
         with self._block("uninterrupted"):
             yield
 
-    @contextmanager
-    def _block(self, kind: str, **fields: float) -> Iterator[None]:
+    @block_manager
+    def _block(self, kind: str, **fields: float) -> Generator[None, None, None]:
         self._announce(kind, **fields)
         self._blocks += 1
         try:

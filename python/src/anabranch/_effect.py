@@ -1,5 +1,6 @@
 """External steps, and their retry policies."""
 
+import asyncio
 import json
 import math
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from ._codecs import Codec
 from ._errors import FinalError, StepFailedError, UnrecordableError
 from ._failures import UNRECORDABLE, printable, record_of
 from ._json import dumps, seconds_of
-from ._replay import Replay, value_of
+from ._replay import Deadline, Replay, value_of
 from ._request import Record
 from ._types import decode, encode
 
@@ -65,7 +66,9 @@ class Effect:
         self._record: Record | None = None
         # The service counts attempts only of a step that it knows.
         self.key = replay.permit(name, must_be_named=retry is not None)
+        self._kept_key = replay.kept_key(name)
         if self.key is not None:
+            self.key = self._kept_key or self.key
             # A step whose name cannot be recorded must not be performed.
             self._label = dumps(name)
 
@@ -77,6 +80,9 @@ class Effect:
             yield
         except FinalError as error:
             self._set_error(error)
+        except asyncio.CancelledError:
+            advice = "a replay would not repeat that, so use `ctx.timeout`, or a limit inside the action"
+            replay.suspend(RuntimeError(f"asyncio cancelled the step `{self._name}` from outside: {advice}"))
         except (Exception, SystemExit) as error:  # noqa: BLE001
             if self._retry is None:
                 # The function must not catch an error that a retry would not repeat.
@@ -96,7 +102,11 @@ class Effect:
         """The first execution sees exactly what a replay will see."""
         replay, name = self._replay, self._name
         if self._record is None:
-            self._record = replay.step(name, lambda: dumps({"do": "run", "step": name}))
+            try:
+                self._record = replay.step(name, lambda: dumps({"do": "run", "step": name}))
+            except Deadline as deadline:
+                deadline.unknown = deadline.unknown and (self._kept_key or deadline.unknown)
+                raise
         else:
             replay.count_performed()
         return decode(self._codec, value_of(self._record), f"the result of `{name}`")

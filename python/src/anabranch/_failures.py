@@ -1,18 +1,20 @@
 """Final errors as records: a message in `error`, and the class and attributes in `detail`."""
 
 import json
+import sys
 from contextlib import suppress
+from types import MemberDescriptorType
 from typing import Any
 
-from ._codecs import SCALARS
 from ._errors import CLASSES, LOCAL_CLASSES, FinalError, UnrecordableError, class_name
 from ._json import dumps, fresh
+from ._types import codec_of, encode
 
 UNRECORDABLE = {"unrecordable": True}
 # The attribute in which a restored error keeps its record. Its class may be unknown here, and known to a caller.
 ORIGIN = "_anabranch_record"
 
-_SCALARS_BY_NAME = {cls.__name__: codec for cls, codec in SCALARS.items()}
+CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict}
 
 
 def printable(text: str) -> str:
@@ -31,7 +33,9 @@ def record_of(error: FinalError) -> dict[str, Any]:
         record["detail"] = {
             "classes": [class_name(cls) for cls in classes],
             "args": args if all(args) else [[None, record["error"]]],
-            "attributes": {name: tagged for name, value in vars(error).items() if (tagged := _tagged(value))},
+            "attributes": {
+                name: tagged for name, value in _attributes(error).items() if (tagged := _tagged(value))
+            },
         }
     return record
 
@@ -49,8 +53,13 @@ def error_of(record: dict[str, Any]) -> Exception:
         cls = next(filter(None, map(_known_class, detail["classes"])), FinalError)
         is_exact = cls is _known_class(detail["classes"][0])
         restored = cls.__new__(cls)
-        BaseException.__init__(restored, *(map(_untagged, detail["args"]) if is_exact else [message]))
-        vars(restored).update({name: _untagged(value) for name, value in detail["attributes"].items()})
+        BaseException.__init__(restored, message)
+        if is_exact:
+            with suppress(LookupError):
+                BaseException.__init__(restored, *map(_untagged, detail["args"]))
+        for name, value in detail["attributes"].items():
+            with suppress(LookupError):
+                object.__setattr__(restored, name, _untagged(value))
         error = restored
     vars(error)[ORIGIN] = {"error": message, "detail": detail}
     return error
@@ -69,16 +78,40 @@ def _known_class(name: str) -> type[FinalError] | None:
     return candidates[0] if len(candidates) == 1 else None
 
 
+def _attributes(error: FinalError) -> dict[str, Any]:
+    slots = [
+        name
+        for cls in type(error).__mro__
+        if "__slots__" in vars(cls)
+        for name, member in vars(cls).items()
+        if isinstance(member, MemberDescriptorType)
+    ]
+    return vars(error) | {name: getattr(error, name) for name in slots if hasattr(error, name)}
+
+
 def _tagged(value: object) -> list[Any] | None:
-    """A value with the name of its scalar type, if it has one. None if the value cannot be recorded."""
-    try:
-        if scalar := SCALARS.get(type(value)):
-            return [type(value).__name__, scalar.encode(value)]
+    """A value with its class, unless it is plain JSON. None if the value cannot be recorded."""
+    cls = type(value)
+    with suppress(UnrecordableError, RecursionError):
+        if (codec := codec_of(cls)).converts and cls is not tuple:
+            return [class_name(cls), json.loads(encode(codec, value))]
+        if isinstance(value, list | tuple | dict):
+            items = [_tagged(item) for item in (value.items() if isinstance(value, dict) else value)]
+            container = next(name for name, container in CONTAINERS.items() if isinstance(value, container))
+            return [container, items] if all(items) else None
         return [None, json.loads(dumps(value))]
-    except UnrecordableError:
-        return None
+    return None
 
 
 def _untagged(tagged: list[Any]) -> Any:
-    tag, value = tagged
-    return fresh(value) if tag is None else _SCALARS_BY_NAME[tag].decode(value)
+    """Raises `LookupError` if the value's class is not imported. A record never causes an import."""
+    tag, data = tagged
+    if tag is None:
+        return fresh(data)
+    if tag in CONTAINERS:
+        return CONTAINERS[tag](map(_untagged, data))
+    module, _, qualified = tag.partition(":")
+    cls: Any = sys.modules[module]
+    for name in qualified.split("."):
+        cls = vars(cls)[name]
+    return codec_of(cls).decode(fresh(data))

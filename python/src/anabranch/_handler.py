@@ -103,12 +103,12 @@ class Handler:
         request, failure = replay.request, replay.failure
         self._report(replay)
         headers = [("anabranch-cached", str(len(request.steps)))] if request.history else []
+        if not replay.has_attempted_effect:
+            headers.append(("anabranch-no-effect", "true"))
         if replay.has_ended:
             self._histories.forget(request)
         if failure is None or replay.outbox.performed is not None:
             return Response(200, replay.outbox.json(request.revision), tuple(headers))
-        if not replay.has_attempted_effect:
-            headers.append(("anabranch-no-effect", "true"))
         return Response(500, printable(f"{type(failure).__name__}: {failure}"), tuple(headers))
 
     def _report(self, replay: Replay) -> None:

@@ -25,11 +25,15 @@ class Host:
 
     def schedule(self, awaitable: Awaitable[R]) -> Future[R]:
         """Runs async code for a caller in another thread."""
+        return asyncio.run_coroutine_threadsafe(contained(awaitable), self.loop or _own_loop())
 
-        async def wait() -> R:
-            return await awaitable
 
-        return asyncio.run_coroutine_threadsafe(wait(), self.loop or _own_loop())
+async def contained(awaitable: Awaitable[R]) -> R:
+    """In a task, `SystemExit` would stop the event loop."""
+    try:
+        return await awaitable
+    except SystemExit as error:
+        raise RuntimeError(f"the action raised {error!r}") from error
 
 
 def _own_loop() -> asyncio.AbstractEventLoop:

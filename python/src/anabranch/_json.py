@@ -31,7 +31,7 @@ def dumps(value: object, default: Callable[[Any], Any] | None = None) -> str:
     except UnicodeEncodeError:
         raise UnrecordableError("a string has a lone surrogate; use bytes, or decode it strictly") from None
     except TypeError as error:
-        remedy = "convert it, or declare its type with `type=` or `App(typed=True)`"
+        remedy = "convert it, or declare a type that the manual lists, with `type=` or `App(typed=True)`"
         raise UnrecordableError(f"{error}; {remedy}") from None
     except (ValueError, RecursionError) as error:
         raise UnrecordableError(str(error)) from None

@@ -23,6 +23,7 @@ from ._tracing import replacing
 # Writes a command as JSON. It is called only if the step is not recorded yet.
 Command = Callable[[], str]
 
+KEPT_KEY = "anabranch-key "
 CANCELLED = '{"do":"cancelled"}'
 CONCURRENCY = "to work in parallel, start child runs with `ctx.spawn`, or do so inside one `ctx.run`"
 
@@ -58,6 +59,9 @@ class Replay:
         self._steps = deque(request.steps)
         self._taken = 0
         self._marks: dict[str, bool] = {}
+        self._kept_keys: dict[str, str] = {}
+        self.is_unpatched = False
+        """Whether this is a trial of the code as it was before all markers."""
         self._thread: int | None = None
         self._task: object = None
         self._cleanup = ExitStack()
@@ -103,7 +107,7 @@ class Replay:
         if name not in self._marks:
             # A step that the service has permitted was announced by code without the marker.
             is_announced = self.request.permitted_step is not None and self.outbox.is_empty
-            self._marks[name] = not self._steps and not is_announced
+            self._marks[name] = not self._steps and not is_announced and not self.is_unpatched
             if self._marks[name]:
                 self.step(f"patched {name}", lambda: dumps({"do": "mark", "name": name}), waits=False)
         return self._marks[name]
@@ -116,6 +120,19 @@ class Replay:
         if self._steps or not self.outbox.is_empty or not is_permitted or self.has_attempted_effect:
             return None
         return self.request.permit
+
+    def keep_first_key(self, step: str) -> None:
+        """Records that `step` has the idempotency key of the run's first request.
+
+        Earlier code may have attempted the step in such a request. Later ones have another key for it.
+        """
+        self.outbox.commands.insert(
+            0, dumps({"do": "mark", "name": f"{KEPT_KEY}{self.request.permit} {step}"})
+        )
+
+    def kept_key(self, step: str) -> str | None:
+        """The key from `keep_first_key`, for the first step with this name."""
+        return self._kept_keys.pop(step, None)
 
     def count_performed(self) -> None:
         self._taken += 1
@@ -143,7 +160,7 @@ class Replay:
                     tracing.enter_context(replacing(self._replaced, self._cancel_if_next))
                 with self._cleanup:
                     yield
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001
             if isinstance(error, Exception):
@@ -276,7 +293,11 @@ class Replay:
     def _skip_marks(self) -> None:
         """A marker is no step, so the function may stop asking for it."""
         while self._steps and "mark" in self._steps[0]:
-            self._marks[self._steps.popleft()["mark"]] = True
+            name = self._steps.popleft()["mark"]
+            self._marks[name] = True
+            if name.startswith(KEPT_KEY):
+                key, _, step = name.removeprefix(KEPT_KEY).partition(" ")
+                self._kept_keys[step] = key
             self._taken += 1
 
 

@@ -30,6 +30,11 @@ class Request:
     history: str | None
     skipped: int
 
+    @property
+    def is_first(self) -> bool:
+        """Whether the request permits any one external step."""
+        return self.permit is not None and self.permitted_step is None
+
     @staticmethod
     def parse(fields: dict[str, Any]) -> Request:
         """Raises `KeyError`, `TypeError` or `ValueError`."""

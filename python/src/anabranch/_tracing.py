@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 import weakref
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -16,6 +17,8 @@ from functools import partial
 from traceback import walk_tb
 from types import FrameType
 from typing import Any
+
+JUMPS = 8
 
 Observer = Callable[[FrameType, str, Any], None]
 
@@ -89,13 +92,18 @@ def replacing(failure: BaseException, replace: Callable[[], None]) -> Iterator[N
 
 @contextmanager
 def leaving_loops(frames: list[FrameType], exception: type[BaseException]) -> Iterator[None]:
-    """Raises `exception` whenever one of these frames jumps back, which is outside the `try` in a loop."""
+    """Raises `exception` whenever one of these frames jumps back, which is outside the `try` in a loop.
+
+    That lets cleanup code run. A frame that survives it gets the exception on every line, even in handlers.
+    """
+    raised: Counter[FrameType] = Counter()
     positions = {frame: frame.f_lasti for frame in frames}
 
     def observe(frame: FrameType, event: str, _argument: Any) -> None:
         if event == "line" and frame in positions:
             previous, positions[frame] = positions[frame], frame.f_lasti
-            if frame.f_lasti <= previous:
+            if frame.f_lasti <= previous or raised[frame] > JUMPS:
+                raised[frame] += 1
                 raise exception
 
     def watch(frame: FrameType) -> None:

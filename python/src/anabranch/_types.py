@@ -8,10 +8,22 @@ import types
 import typing
 from collections.abc import Callable
 from enum import Enum
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
-from ._codecs import PLAIN, SCALARS, Codec, Dataclass, Entries, Items, Union, enumeration, pydantic_model
+from ._codecs import (
+    PLAIN,
+    SCALARS,
+    Codec,
+    Dataclass,
+    Entries,
+    Fields,
+    Instance,
+    Items,
+    Union,
+    enumeration,
+    pydantic_model,
+)
 from ._errors import DecodeError, UnrecordableError
 from ._json import dumps
 
@@ -98,8 +110,8 @@ def _codec(annotation: Any, variables: dict[Any, Codec]) -> Codec:
         return Items(list, inner[0])
     if origin is tuple:
         return Items(tuple, (inner or [PLAIN])[0] if not args or args[-1] is ... else inner)
-    if origin in MAPPINGS and args and (converts or _is_integer(args[0])):
-        return Entries(inner[0], inner[1], _is_integer(args[0]))
+    if origin in MAPPINGS and args and (converts or _is_number(args[0])):
+        return Entries(inner[0], inner[1], _is_number(args[0]))
     return _class(origin, inner) if isinstance(origin, type) else PLAIN
 
 
@@ -121,6 +133,10 @@ def _class(cls: type, arguments: list[Codec]) -> Codec:
             return {field.name: _codec(hints[field.name], variables) for field in dataclasses.fields(cls)}
 
         return Dataclass(cls, fields)
+    if typing.is_typeddict(cls):
+        return Fields(lambda: {name: codec_of(hint) for name, hint in get_type_hints(cls).items()})
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return _named_tuple(cls)
     if "pydantic" in sys.modules and issubclass(cls, sys.modules["pydantic"].BaseModel):
         return pydantic_model(cls)
     if cls is float:
@@ -134,8 +150,17 @@ def _class(cls: type, arguments: list[Codec]) -> Codec:
     return PLAIN
 
 
-def _is_integer(annotation: Any) -> bool:
+def _named_tuple(cls: Any) -> Codec:
+    @cache
+    def items() -> Codec:
+        hints = get_type_hints(cls)
+        return Items(list, [codec_of(hints.get(name)) for name in cls._fields])
+
+    return Instance(cls, lambda value: items().encode(value), lambda data: cls(*items().decode(data)))
+
+
+def _is_number(annotation: Any) -> bool:
     annotation = getattr(annotation, "__supertype__", annotation)
     if isinstance(annotation, type) and issubclass(annotation, Enum):
         return all(isinstance(member.value, int) for member in annotation)
-    return annotation is int
+    return annotation in (int, float, bool)
