@@ -184,6 +184,7 @@ impl<'a> Text<'a> {
 }
 
 /// Renders a diagnostic in the style of rustc. `text` is the source that its spans refer to.
+#[cfg(feature = "rewrite")]
 pub(crate) fn render_diagnostic(file: &Path, text: &str, diagnostic: &Diagnostic, styled: bool) -> String {
     let text = &Text::new(text);
     render(file, text, &report(text, diagnostic), styled)
@@ -196,6 +197,7 @@ pub(crate) fn diagnostic_json(file: &Path, text: &str, diagnostic: &Diagnostic) 
 }
 
 /// Whether messages may have colours.
+#[cfg(feature = "rewrite")]
 pub(crate) fn styled() -> bool {
     std::io::stderr().is_terminal()
 }

@@ -10,6 +10,7 @@ use anabranch_dsl::ir::{Constant, Param, Place, Protocol, Tokens};
 use anabranch_dsl::syntax::limits::STACK_BYTES;
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
+#[cfg(feature = "rewrite")]
 use proc_macro2::{TokenStream, TokenTree};
 use std::path::Path;
 
@@ -30,6 +31,7 @@ pub fn on_large_stack(command: impl Fn() -> Result + Sync) -> Result {
 }
 
 /// The text of a file without a byte order mark, and with LF line ends.
+#[cfg(feature = "rewrite")]
 pub fn read_normalized(path: &Path) -> Result<String> {
     read(path).map(|text| anabranch::core::saved::normalize(&text))
 }
@@ -109,6 +111,7 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
 
 /// The path of the module that contains a protocol: the file's path below `src/`, followed by each enclosing `mod`. A
 /// file outside `src/` is treated as the crate root.
+#[cfg(feature = "rewrite")]
 pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
     let file = std::path::absolute(file).unwrap_or_default().with_extension("");
     let is_sources = |folder: &&Path| folder.ends_with("src") && folder.with_file_name("Cargo.toml").exists();
@@ -121,6 +124,7 @@ pub fn module_path(file: &Path, text: &str, protocol: &str) -> String {
 }
 
 /// `::a::b` if the protocol is inside `mod a { mod b { … } }`; `None` if it is not among the tokens.
+#[cfg(feature = "rewrite")]
 fn modules_around(tokens: TokenStream, protocol: &str) -> Option<String> {
     let trees: Vec<TokenTree> = tokens.into_iter().collect();
     trees.iter().enumerate().find_map(|(at, tree)| match (&trees[..at], tree) {

@@ -131,6 +131,27 @@ fn the_supervisor_does_not_recreate_a_missing_data_directory() {
 }
 
 #[test]
+fn readers_of_a_log_report_trimmed_offsets() {
+    let file = deployment("trimmed", "").join("log.toml").display().to_string();
+    let roles = "[roles.leader]\ninstances = 1\n[roles.store]\ninstances = 1\n";
+    std::fs::write(&file, format!("protocol = \"log\"\ndurability = \"group-commit\"\n{roles}")).unwrap();
+    let (_running, mut lines) = deploy(&file);
+    lines.find(|line| line.contains("\"running\"")).unwrap();
+    for record in ["a", "b", "c", "d"] {
+        assert!(run(&["log", "append", &file, "orders", record]).status.success());
+    }
+    while text(&run(&["log", "trim", &file, "orders", "3"]).stdout) != "3\n" {}
+    let warning = "warning: offsets 1 to 2 of `orders` were trimmed, and are skipped";
+    let read = |from| run(&["log", "read", &file, "orders", "--from", from]);
+    assert_eq!((text(&read("1").stdout), text(&read("1").stderr).trim()), ("3\td\n".into(), warning));
+    assert_eq!(text(&read("3").stderr), "");
+    let mut tail = Command::new(BIN);
+    tail.args(["log", "tail", &file, "orders", "--from", "1"]).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut tail = Running(tail.spawn().unwrap());
+    assert_eq!(BufReader::new(tail.0.stderr.take().unwrap()).lines().next().unwrap().unwrap(), warning);
+}
+
+#[test]
 fn deploy_call_inspect_stop_with_tls() {
     let dir = deployment("encrypted", "tls = \"tls\"");
     let file = dir.join("two_pc.toml");

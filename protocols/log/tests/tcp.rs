@@ -77,6 +77,10 @@ fn a_later_writer_fences_the_earlier_one() {
         let batch =
             logs.last("w", new.next()).await.expect("stores are there").expect("the last one is kept");
         assert_eq!((batch.offset, &*batch.records), (4, &record(3)));
+        // A store that has not heard of the trim yet still serves the first entry.
+        let mut late = logs.tail("w", 0);
+        let offset = late.next().await.expect("stores are there").offset;
+        assert_eq!((tail.trimmed(), late.trimmed()), (0, offset.min(3)));
     });
     cluster.stop();
     let _ = std::fs::remove_dir_all(&folder);

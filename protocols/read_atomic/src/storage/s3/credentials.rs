@@ -127,8 +127,8 @@ impl Account {
         // Nor may a role take the place of a profile whose own source fails.
         let sources =
             ["aws_access_key_id", "aws_secret_access_key", "credential_process", "web_identity_token_file"];
-        let single_sign_on = ["sso_session", "sso_start_url"];
-        if sources.iter().chain(&single_sign_on).any(|key| profile.get(key).is_some()) {
+        let indirect = ["source_profile", "sso_session", "sso_start_url"];
+        if sources.iter().chain(&indirect).any(|key| profile.get(key).is_some()) {
             provider = provider.no_ecs().no_imds();
         }
         let source = Source { context, provider: provider.build() };
