@@ -218,6 +218,8 @@ def main() -> None:
     )
     (out / "SHA256SUMS").write_text("".join(sums))
     for file in files:
+        # The build backend leaves a wheel readable only by its owner.
+        file.chmod(0o644)
         print(f"{file.stat().st_size / 1e6:7.2f} MB  {file}")
 
 

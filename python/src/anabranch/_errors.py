@@ -7,7 +7,7 @@ from weakref import WeakValueDictionary
 
 # The subclasses of `FinalError`, by `class_name`.
 CLASSES: WeakValueDictionary[str, type[FinalError]] = WeakValueDictionary()
-# Those that the current execution has defined. Each replay defines a function's local classes anew.
+# Those that the current execution has defined. Each replay defines a function's local classes again.
 LOCAL_CLASSES: ContextVar[dict[str, type[FinalError]]] = ContextVar("anabranch_local_classes")
 
 
