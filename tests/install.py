@@ -32,7 +32,8 @@ def index_entry(package: Package, crate: Path) -> dict[str, Any]:
     dependencies = [
         {
             "name": dependency["rename"] or dependency["name"],
-            "package": dependency["name"],
+            # Cargo takes any `package` as a rename, which hides the library's own name.
+            "package": dependency["rename"] and dependency["name"],
             "req": dependency["req"],
             "features": dependency["features"],
             "optional": dependency["optional"],
