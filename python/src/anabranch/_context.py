@@ -173,7 +173,7 @@ class Context(BaseContext):
 
         With `repeat`, a signal counts if `signal(name, repeat=True)` has a value to take.
         """
-        choices = unpacked(awaited)
+        choices = awaited[0] if len(awaited) == 1 and isinstance(awaited[0], list | tuple) else awaited
         names = [
             one.key if isinstance(one, BaseChild) else text_of(one, "a signal's name") for one in choices
         ]
@@ -251,11 +251,6 @@ class Context(BaseContext):
             return {}
         self._replay.require("`repeat`")
         return {"repeat": True}
-
-
-def unpacked(awaited: tuple[Any, ...]) -> Sequence[Any]:
-    """The arguments of `first`, which may be one list."""
-    return awaited[0] if len(awaited) == 1 and isinstance(awaited[0], list | tuple) else awaited
 
 
 class BaseChild:
