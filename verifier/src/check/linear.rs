@@ -5,8 +5,10 @@
 //! history may be split by key (P-compositionality).
 //!
 //! An operation with an unknown outcome has only an invocation: it may take effect at any later time, or never. Such
-//! operations dominate the cost, so two rules prune them. One that does not change the state is never linearized, and
-//! two with equal arguments are linearized only in invocation order.
+//! operations dominate the cost, so they are tried last, and three rules prune them. One that does not change the state
+//! is never linearized. Two with equal arguments are linearized only in invocation order. One is never followed by an
+//! operation that leads to the same state without it, such as a write that overwrites it. Without that rule, the search
+//! would visit every subset of a register's unknown writes.
 //!
 //! Existing libraries do not fit. The tester of `stateright` 0.31 allows operations in flight, but has no memoization
 //! (it is exponential on ordinary histories of a hundred operations), no splitting and no budget. `todc-utils` 0.1.1

@@ -25,8 +25,9 @@ fn request(rng: &mut Rng, model: Builtin) -> (&'static str, Value) {
 }
 
 /// Generates a linearizable history. Each operation takes effect between its invocation and its response. One with an
-/// unknown outcome may also take effect later, or never.
-fn good(rng: &mut Rng, model: Builtin) -> History {
+/// unknown outcome may also take effect later, or never. `timeouts` is the percentage of requests that time out, and
+/// of responses.
+fn good(rng: &mut Rng, model: Builtin, timeouts: u64) -> History {
     let whole = Whole(model);
     let clients = 2 + rng.below(2) as usize;
     let mut recorder = Recorder::new(clients);
@@ -56,7 +57,7 @@ fn good(rng: &mut Rng, model: Builtin) -> History {
             Some((f, args, None)) => {
                 if rng.chance(5) {
                     recorder.fail(client, time, "refused");
-                } else if rng.chance(10) {
+                } else if rng.chance(timeouts) {
                     recorder.info(client, time, "timeout");
                     late.push((f, args));
                 } else {
@@ -66,7 +67,7 @@ fn good(rng: &mut Rng, model: Builtin) -> History {
                 }
             }
             Some((_, _, Some(reply))) => {
-                if rng.chance(8) {
+                if rng.chance(timeouts) {
                     recorder.info(client, time, "timeout");
                 } else {
                     recorder.ok(client, time, reply);
@@ -131,7 +132,7 @@ fn histories(count: u64) -> impl Iterator<Item = (Builtin, bool, History)> {
     (0..count).flat_map(|seed| {
         let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
         let model = MODELS[(seed % 3) as usize];
-        let history = good(&mut rng, model);
+        let history = good(&mut rng, model, if seed % 4 == 0 { 35 } else { 10 });
         let first = mutate(&mut rng, &history);
         let second = mutate(&mut rng, &first);
         [(model, true, history), (model, false, first), (model, false, second)]
@@ -141,7 +142,7 @@ fn histories(count: u64) -> impl Iterator<Item = (Builtin, bool, History)> {
 #[test]
 fn agrees_with_brute_force() {
     let (mut ok, mut bad) = (0, 0);
-    for (n, (model, made_good, history)) in histories(4000).enumerate() {
+    for (n, (model, made_good, history)) in histories(6000).enumerate() {
         let expected = brute_force(model, &history);
         assert!(expected || !made_good, "history {n} was made to be linearizable");
         let verdict = linear::check(&model, &history);
@@ -238,4 +239,53 @@ fn long_histories_are_decided() {
         };
     }
     assert_eq!(linear::check(&Builtin::CasRegister, &recorder.finish()), Verdict::Ok);
+}
+
+/// A register whose writes return the previous value.
+struct Swapping;
+
+impl Model for Swapping {
+    type State = Value;
+
+    fn initial(&self) -> Value {
+        Builtin::Register.initial()
+    }
+    fn apply(&self, state: &Value, f: &str, args: &Value) -> Option<(Value, Value)> {
+        Builtin::Register.apply(state, f, args).map(|(after, _)| (after, state.clone()))
+    }
+}
+
+/// An outage leaves thirty writes with an unknown outcome, of which two take effect much later. Returns the
+/// verdict after a last read of `last`.
+fn check_after_outage(model: &impl Model<State = Value>, last: i128) -> Verdict {
+    let mut recorder = Recorder::new(1);
+    for value in 0..30 {
+        recorder.invoke(0, 0, "write", Value::Int(value));
+        recorder.info(0, 0, "timeout");
+    }
+    let mut state = model.initial();
+    for round in 0..12 {
+        for (f, args) in [("read", Value::Unit), ("write", Value::Int(100 + round))] {
+            let (after, reply) = model.apply(&state, f, &args).unwrap();
+            recorder.invoke(0, 0, f, args);
+            recorder.ok(0, 0, reply);
+            state = after;
+        }
+        if round % 10 == 0 {
+            state = model.apply(&state, "write", &Value::Int(round)).unwrap().0;
+        }
+    }
+    recorder.invoke(0, 0, "read", Value::Unit);
+    recorder.ok(0, 0, Value::Option(Some(Box::new(Value::Int(last)))));
+    linear::check(model, &recorder.finish())
+}
+
+#[test]
+fn many_unknown_writes_are_decided() {
+    // The latest write, a pending one, a stale one, and one that has already taken effect.
+    for (last, expected) in [(111, "ok"), (7, "ok"), (110, "bad"), (10, "bad")] {
+        for verdict in [check_after_outage(&Builtin::Register, last), check_after_outage(&Swapping, last)] {
+            assert_eq!(verdict.word(), expected, "a last read of {last}: {verdict}");
+        }
+    }
 }

@@ -103,6 +103,17 @@ impl Set {
     }
 }
 
+/// The state after `operation`, if it can be linearized in `state`: it gives the recorded response, or its outcome is
+/// unknown and it changes the state.
+fn effect<M: Model>(model: &M, state: &M::State, operation: &Operation) -> Option<M::State> {
+    let (after, reply) = model.apply(state, &operation.f, &operation.args)?;
+    let fits = match &operation.outcome {
+        Outcome::Ok(told) => told.columns() == reply.columns(),
+        _ => after != *state,
+    };
+    fits.then_some(after)
+}
+
 /// Searches for a linearization of all successful operations and any subset of those with an unknown outcome.
 pub(super) fn search<M: Model>(
     model: &M,
@@ -128,18 +139,23 @@ pub(super) fn search<M: Model>(
     let mut stack: Vec<(usize, M::State)> = Vec::new();
     let mut stuck: Stuck<M::State> = Stuck { event: 0, states: Vec::new() };
     let mut at = events.entries[0].next;
+    // The candidates are scanned twice: first the successful operations, then those with an unknown outcome.
+    let mut unknown = false;
     while missing > 0 {
         let Entry { op, end, next, .. } = events.entries[at];
         if !end && at != 0 {
             let operation = &ops[op];
-            let unknown = !operation.outcome.is_ok();
-            let wait = unknown && twins[op].is_some_and(|twin| !placed.has(twin));
-            let after = if wait { None } else { model.apply(&state, &operation.f, &operation.args) };
-            let fits = after.filter(|(after, reply)| match &operation.outcome {
-                Outcome::Ok(told) => told.columns() == reply.columns(),
-                _ => *after != state,
-            });
-            if let Some((after, _)) = fits {
+            let wait =
+                operation.outcome.is_ok() == unknown || twins[op].is_some_and(|twin| !placed.has(twin));
+            let after = if wait { None } else { effect(model, &state, operation) };
+            // If the previous operation is optional and made no difference, the order without it covers this one.
+            let is_covered = |after: &M::State| {
+                stack.last().is_some_and(|(previous, before)| {
+                    !ops[*previous].outcome.is_ok()
+                        && effect(model, before, operation).as_ref() == Some(after)
+                })
+            };
+            if let Some(after) = after.filter(|after| !is_covered(after)) {
                 placed.flip(op);
                 let memory = (bug != Some(InjectedBug::MemoryWithoutState)).then(|| after.clone());
                 if seen.insert((placed.clone(), memory)) {
@@ -150,12 +166,16 @@ pub(super) fn search<M: Model>(
                     stack.push((op, std::mem::replace(&mut state, after)));
                     events.lift(op);
                     missing -= usize::from(!unknown);
-                    at = events.entries[0].next;
+                    (at, unknown) = (events.entries[0].next, false);
                     continue;
                 }
                 placed.flip(op);
             }
             at = next;
+            continue;
+        }
+        if !unknown {
+            (at, unknown) = (events.entries[0].next, true);
             continue;
         }
         // Backtrack: this is the response of an operation that is not linearized, or the end of the list.
@@ -172,7 +192,8 @@ pub(super) fn search<M: Model>(
         let Some((op, before)) = stack.pop() else { return Found::Nothing(stuck) };
         events.put_back(op);
         placed.flip(op);
-        missing += usize::from(ops[op].outcome.is_ok());
+        unknown = !ops[op].outcome.is_ok();
+        missing += usize::from(!unknown);
         state = before;
         at = events.entries[events.of[op].0].next;
     }
