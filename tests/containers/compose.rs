@@ -140,7 +140,12 @@ impl Project {
         };
         let length = LENGTHS_MS[(turn + turn / 4) % 4];
         println!("{begin} ({container}) for {length} ms");
-        must(&begin);
+        // With cgroup v1, runc can fail to freeze a busy container. It then thaws it, and the caller must retry.
+        eventually(&begin, || match sh(&begin) {
+            Err(error) if error.contains("unable to freeze") => false,
+            Err(error) => panic!("{error}"),
+            Ok(_) => true,
+        });
         std::thread::sleep(Duration::from_millis(length));
         must(&end);
     }
