@@ -155,7 +155,7 @@ fn agrees_with_brute_force() {
         assert_eq!(whole.word(), verdict.word(), "history {n}, not split by key");
         (ok, bad) = if expected { (ok + 1, bad) } else { (ok, bad + 1) };
     }
-    assert!(ok > 4000 && bad > 1000, "{ok} good and {bad} bad histories: too few of one kind");
+    assert!(ok > 6000 && bad > 1500, "{ok} good and {bad} bad histories: too few of one kind");
 }
 
 #[test]
