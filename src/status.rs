@@ -364,7 +364,7 @@ fn with_nodes_of_instances(
 /// upgrade waits for this condition.
 fn is_well(rows: &[Row], troubles: &Troubles) -> bool {
     let warnings = rows.iter().filter_map(Row::stats).flat_map(|stats| &stats.warnings);
-    let warns = |text: &String| warnings.clone().any(|raised| anabranch::metrics::displayed(raised) == *text);
+    let warns = |text: &String| warnings.clone().any(|raised| raised == text);
     rows.iter().all(Row::ready) && troubles.iter().all(|(_, text)| warns(text))
 }
 

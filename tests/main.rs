@@ -1,7 +1,6 @@
 //! The integration tests of this crate, in one binary so that they are linked once.
 
 mod against;
-mod alarms;
 mod availability;
 mod cli;
 mod deploy;

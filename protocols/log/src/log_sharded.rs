@@ -160,7 +160,7 @@ anabranch::protocol! {
 
         view other(l) <= first(l), if l != me;
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
-        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are slow for the entries, it waits longer each time")) <=
+        alarm(String::from("no majority of stores responds, so this node does not lead: start the stores, and check the links and disks; on slow links it waits longer at each attempt")) <=
             unable(_);
         waiting(req, log, e, at, rs) <= append(req, log, e, at, rs);
         on new (waiting(req, ..), other(l)) {
@@ -194,7 +194,7 @@ anabranch::protocol! {
         outdated(s) <= spoke(s, true);
         outdated(s) <- spoke(s, false);
         outdated(s) <- doubted(s);
-        alarm(format!("store.{} has voted from a folder that was replaced, which does not count: if that folder was put back, `replace` it again",
+        alarm(format!("store.{} runs on a data directory from before it was replaced, so its votes are ignored: `replace` it again",
                 s.index())) <= outdated(s);
         promises(b, log, s, low, e, since, n, life_of(s, &ls)) <= promise(b, log, s, low, e, since, n, ls, _),
             running(log, b);
@@ -424,7 +424,7 @@ anabranch::protocol! {
         view absent(life) <= lost(life), !back(life);
 
         view alarm(why: String);
-        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, nothing is appended any more: copy what `anabranch log read` shows to a new deployment")) <=
+        alarm(String::from("it was replaced, and waits for its state from a majority of stores: start those that are down, and replace no other. If a majority was replaced, appends cannot resume: copy the output of `anabranch log read` to a new deployment")) <=
             absent(_);
 
         timer recall(life: u64) every 100ms..1s while absent(life);

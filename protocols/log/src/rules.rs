@@ -154,7 +154,7 @@ anabranch::protocol! {
         other(leader.after(me)) <= leader(l), if l == me, !first(_);
         view alarm(why: String);
         // Alarm: this leader reaches no majority of stores.
-        alarm(String::from("no majority of the stores answers it, so it does not lead: start them, or mend its links to them, or a slow disk here or there; if links are slow for the entries, it waits longer each time")) <=
+        alarm(String::from("no majority of stores responds, so this node does not lead: start the stores, and check the links and disks; on slow links it waits longer at each attempt")) <=
             unable(_);
 
         table waiting(req: Req => log: String, epoch: u64, at: Option<u64>, records: Vec<Bytes>);
@@ -211,7 +211,7 @@ anabranch::protocol! {
         timer doubted(by: store) after 30s while outdated(by); // it may only have been a delayed message
         outdated(s) <- doubted(s);
         // Alarm: a store runs on a data directory from before its `replace`.
-        alarm(format!("store.{} has voted from a folder that was replaced, which does not count: if that folder was put back, `replace` it again",
+        alarm(format!("store.{} runs on a data directory from before it was replaced, so its votes are ignored: `replace` it again",
                 s.index())) <= outdated(s);
 
         // --- Phase 1: collect promises ---
@@ -504,7 +504,7 @@ anabranch::protocol! {
         view absent(life) <= lost(life), !back(life);
         view alarm(why: String);
         // Alarm: still recovering, which needs a majority of the other stores.
-        alarm(String::from("it was replaced, and takes part again once it has its state from a majority of the stores: start those that are down, and replace no other. If a majority was replaced, nothing is appended any more: copy what `anabranch log read` shows to a new deployment")) <=
+        alarm(String::from("it was replaced, and waits for its state from a majority of stores: start those that are down, and replace no other. If a majority was replaced, appends cannot resume: copy the output of `anabranch log read` to a new deployment")) <=
             absent(_);
         timer recall(life: u64) every 100ms..1s while absent(life);
         forgot(me, life) @ s <~ recall(life), store(s), if s != me, !heard(life, s);

@@ -243,7 +243,7 @@ anabranch::protocol! {
         remembers(b, n, a) <= remembered(b, n, a), running(b);
         view sure(b, n => count(a)) <= remembers(b, n, a), if n > 0;
         view leading(b) <= elected(b, _), sure(b, _, n), if n >= b.3;
-        alarm(String::from("nobody leads whom it hears: no majority of acceptors is within its reach and has its promises, or leaders give way since replicas are missing, or links or disks are too slow for the commands under way")) <=
+        alarm(String::from("no leader is known: check that a majority of the acceptors and of the replicas are running, reachable and not recovering, and that links and disks keep up with the load")) <=
             leaderless(_);
         view leaderless(b) <= doubts(b), !leading(b);
         leaderless(beat.0) <= unled(beat), follows(beat);
@@ -271,7 +271,7 @@ anabranch::protocol! {
         members(m) <= pace(_, _, m), newest(n), old top(t), if m.0 < n.0 || m.0 <= t.0;
         discord(r) <= pace(r, _, m), members(now), if m.0 == now.0 && m != now;
         discord(r) <- pace(r, _, m), members(m);
-        alarm(String::from("replicas began with different `acceptors` or `replicas` under [params], and may have decided apart: stop them, use one file, and `replace` all nodes of one side")) <=
+        alarm(String::from("replicas started with different initial members, and may have chosen different commands: stop them, give all nodes the same `acceptors` and `replicas` under [params], and `replace` all nodes of one side")) <=
             discord(_);
         reached(r, n) <= pace(r, n, _);
         view all_reached(m, collect(n)) <= newest(m), reached(r, n), if m.2.contains(&r);
@@ -295,7 +295,7 @@ anabranch::protocol! {
         gave_way(b) <+ yields(b);
         stalled(low) <+ stalls(_, low);
         stalled(_) <- lasts(_);
-        alarm(String::from("no majority of replicas executes the commands, so clients wait, or soon will: too few nodes are within reach, links or disks are too slow, or the replicas have older folders than the acceptors")) <=
+        alarm(String::from("no majority of replicas executes commands, so clients wait or soon will: check that the replicas are reachable, that their links and disks keep up, and that their data directories are not older than the acceptors'")) <=
             stalled(low), settled(low);
         view serving(b) <= running(b), next(b, n), settled(low), if n < low.saturating_add(window.max(1));
         ready(req, Ok((req, c))) <= again(req, c), serving(_);
@@ -389,24 +389,24 @@ anabranch::protocol! {
         amiss(..) <- audit(_);
         on audit(b), stood(b, ..), members(m) {
             amiss(b,
-                    format!("acceptor.{} counts, and does not vote: start it, mend its link to this node, or `member remove` it",
+                    format!("acceptor.{} is a voting member, but does not vote: start it, fix its link to this node, or `member remove` it",
                     a.index())) <+ for a in m.1, !able(a);
             amiss(b,
-                    format!("replica.{} counts, and does not report: start it, mend its link to this node, or `member remove` it",
+                    format!("replica.{} is a voting member, but does not report: start it, fix its link to this node, or `member remove` it",
                     r.index())) <+ for r in m.2, !paced(r);
             amiss(b,
-                    format!("acceptor.{} runs, and does not count: `member add` or `remove` it",
+                    format!("acceptor.{} runs, but is not a voting member: `member add` or `remove` it",
                     a.index())) <+ able(a), if !m.1.contains(&a);
             amiss(b,
-                    format!("replica.{} runs, and does not count: `member add` or `remove` it", r.index())) <+
-                paced(r), if !m.2.contains(&r);
+                    format!("replica.{} runs, but is not a voting member: `member add` or `remove` it",
+                    r.index())) <+ paced(r), if !m.2.contains(&r);
         }
 
         view warning(why: String);
         warning(why) <= amiss(b, why), leading(b);
         warning(format!("a change of members, and all later ones, wait for a majority of the replicas {:?}: start them, or `replace` those that are lost",
                 n.2.iter().map(|r| r.index()).collect::<Vec<_>>())) <= newest(n), members(m), if n.0 > m.0;
-        warning(String::from("only two acceptors or replicas count, and both are needed: add a third")) <=
+        warning(String::from("only two acceptors or replicas are voting members, so neither may fail: add a third")) <=
             leading(_), members(m), if m.1.len() == 2 || m.2.len() == 2;
         confirm(b, n, r, q) @ a <~ inquire(r, q), running(b), next(b, n), acceptor(a);
         on new top(b) {
@@ -560,7 +560,7 @@ anabranch::protocol! {
         lost(unique()) <= replaced();
         forgot(life) @ p <~ recall(life), proposer(p);
         event recovered(life) <= resume(life, high), kv.next(n), if n >= high;
-        alarm(String::from("it was replaced, and waits for its state from another replica: if none has all of it, only a backup helps")) <=
+        alarm(String::from("it was replaced, and waits for a snapshot from another replica: start the other replicas, or restore a backup if none has the full state")) <=
             lost(_);
         others(r, n) <= progress(r, n);
 
@@ -781,7 +781,7 @@ anabranch::protocol! {
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
         lost(unique()) <= replaced();
         view absent(life) <= lost(life), !back(life);
-        alarm(String::from("it was replaced, and can vote again once a majority of those who count does without it")) <=
+        alarm(String::from("it was replaced, and is recovering its votes: it needs a leader and a majority of the other voting acceptors, so start those that are down")) <=
             absent(_);
         forgot(life) @ p <~ recall(life), proposer(p);
         event rejoined(life, b) <= rejoin_now(life, b, high), lost(life), floor(low), if low >= high;

@@ -101,7 +101,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
         let _ = std::fs::remove_file(data.join(node).join("met"));
     }
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
-    says(&cluster, "alarm", "began with different");
+    says(&cluster, "alarm", "started with different initial members");
     drop(cluster);
     std::fs::remove_dir_all(data).expect("removed");
 }
@@ -226,7 +226,7 @@ fn a_dead_node_cannot_join_if_that_leaves_no_live_majority() {
         let refused = count(3, true).await;
         assert!(matches!(refused, Err(CallError::Refused(_))), "{refused:?}");
         increments(&client, "n", 1, 2).await;
-        says(&cluster, "warning", "acceptor.0 counts, and does not vote");
+        says(&cluster, "warning", "acceptor.0 is a voting member, but does not vote");
         // Follow the refusal's advice: remove the dead acceptor first.
         assert_eq!(count(0, false).await.expect("two are a majority of two").0.len(), 2);
         says(&cluster, "warning", "only two");
@@ -285,7 +285,7 @@ fn members_change_while_clients_write() {
 
     runtime().block_on(async {
         let client = Client::connect(&deployment).await.expect("connect");
-        says(&cluster, "warning", "replica.4 runs, and does not count");
+        says(&cluster, "warning", "replica.4 runs, but is not a voting member");
         let both = |seats: Range<u32>| -> (Vec<_>, Vec<_>) {
             let acceptors = seats.clone().map(multi_paxos::acceptor::from_index).collect();
             (acceptors, seats.map(multi_paxos::replica::from_index).collect())

@@ -612,7 +612,7 @@ anabranch::protocol! {
         missing(s) <- greet(s, _);
         // Garbage collection waits for every member slot ("seat"), including empty ones.
         view warning(why: String);
-        warning(format!("nothing is deleted from storage until shim.{} is back; to do without it, or without empty seats, change `instances`", s.index())) <=
+        warning(format!("nothing is deleted from storage until shim.{} is back: to do without it, or without empty member slots, change `instances`", s.index())) <=
             missing(s);
         // The alarms: the collector's storage has changed, or a shim uses a different storage.
         view alarm(why: String);

@@ -639,7 +639,7 @@ fn a_lost_value_raises_an_alarm_until_it_is_rewritten() {
 fn the_collector_names_the_shim_that_blocks_deletion() {
     let mut service = service(&[("survey_every", 100)]);
     service.nodes().crash(NodeIndex(1));
-    let waits = "nothing is deleted from storage until shim.1 is back; to do without it, or without empty seats, change `instances`";
+    let waits = "nothing is deleted from storage until shim.1 is back: to do without it, or without empty member slots, change `instances`";
     // An empty member slot is missing forever, and must not keep the collector from being ready.
     says(&service, 2, &[], &[waits]);
     service.nodes().restart(NodeIndex(1)).expect("restart");
