@@ -167,14 +167,21 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     let client = file.replace(".toml", ".client.toml");
     assert_eq!(said(&run(&["call", &client, "commit", "pay", "--timeout", "1min"])), "committed = true\n");
 
-    // This is how an earlier release stops a host, before a rollback.
-    let stop = r#"pid=$(cat pid); kill $pid; while [ -e /proc/$pid/cwd ]; do sleep 0.1; done"#;
-    said(
-        &Command::new("sh")
-            .args(["-c", stop])
-            .current_dir(dir.join(other).join("anabranch/orders"))
-            .output()
-            .expect("sh starts"),
-    );
+    // A process in `pid` stands for the single supervisor of release `6cdbc3ae`. No node is restarted beside it.
+    let installed = dir.join(other).join("anabranch/orders");
+    let mut old = Command::new("sleep").arg("600").current_dir(&installed).spawn().expect("sleep starts");
+    let record = |file: &str| std::fs::write(installed.join(file), old.id().to_string()).expect("a pid file");
+    record("pid");
+    let before = incarnations();
+    let refused = hosts.deploy(&[]);
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("one supervisor runs all nodes"), "{error}");
+    assert_eq!(incarnations(), before);
+
+    // With `guard`, it stands for the idle script of release `91dbf975`, which does not prevent a rolling update.
+    record("guard");
+    assert!(!scaled("speculative").contains("not compatible"));
+    said(&hosts.deploy(&["--stop"]));
+    assert!(!old.wait().expect("sleep exits").success(), "`--stop` has not stopped it");
     assert!(TcpStream::connect((other, 7000)).is_err(), "its node still runs");
 }

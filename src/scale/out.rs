@@ -2,12 +2,12 @@
 
 use super::manifest::Main;
 use super::measure::{Bench, durability};
+use super::mirror;
 use super::package::{Package, cargo};
 use super::program::Program;
 use super::report::Report;
 use super::stored::Stored;
 use super::worker::Worker;
-use super::{mirror, profiles};
 use crate::exit::{CommandError, Result};
 use crate::generated::{checksum, has_written};
 use crate::rewrite::choose::Chosen;
@@ -133,9 +133,7 @@ impl Out {
             deployment_file.display()
         );
         deployment::notes(original.deployment.as_ref()).iter().for_each(|note| println!("  {note}"));
-        let profile = profiles::name(package);
-        let profile = if profile == "release" { "--release".into() } else { format!("--profile {profile}") };
-        println!("\nTo run it: cd {} && cargo run {profile} -- deploy {name}.toml", out.display());
+        println!("\nTo run it: cd {} && cargo run --release -- deploy {name}.toml", out.display());
         Ok(())
     }
 

@@ -13,24 +13,21 @@ const TOOLS: [(&str, i64); 4] = [
     ("anabranch-scale-worker", 0),
 ];
 
-/// The profile in which workers and the result are built. Crates that older releases created have the profile `tools`.
-pub fn name(package: &Package) -> &'static str {
-    let has_tools = package.root_manifest.get("profile").is_some_and(|all| all.get("tools").is_some());
-    if has_tools { "tools" } else { "release" }
-}
+/// The profile in which workers and the result are built.
+const RELEASE: &str = "release";
 
 /// The section `[profile]` of a copy in which the user's package is called `renamed`. Cargo warns of overrides for
 /// packages that the copy does not have, so these are left out.
 pub fn of(package: &Package, renamed: &str, has_package: impl Fn(&str) -> bool) -> Table {
     let own = package.root_manifest.get("profile").and_then(Value::as_table).cloned().unwrap_or_default();
     let mut all = own.clone();
-    let overrides = subtable(subtable(&mut all, name(package)), "package");
+    let overrides = subtable(subtable(&mut all, RELEASE), "package");
     for (tool, level) in TOOLS {
         let is_set = |profile: &Table| {
             profile.get("package").is_some_and(|set| set.get(tool).is_some() || set.get("*").is_some())
         };
-        let is_optimised = setting(&own, name(package), "opt-level").is_some_and(|level| level != 0.into());
-        if is_optimised && !lineage(&own, name(package)).any(|(_, profile)| profile.is_some_and(is_set)) {
+        let is_optimised = setting(&own, RELEASE, "opt-level").is_some_and(|level| level != 0.into());
+        if is_optimised && !lineage(&own, RELEASE).any(|(_, profile)| profile.is_some_and(is_set)) {
             subtable(overrides, tool).insert("opt-level".into(), level.into());
         }
     }

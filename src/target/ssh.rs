@@ -90,7 +90,7 @@ fn chosen<'a>(site: &'a Site<'a>) -> Result<Vec<&'a Instance>> {
 /// Returns the error that says so.
 fn start_stopped(hosts: &[Remote<'_>], chosen: &[&Instance], unreachable: &[String]) -> CommandError {
     let mut problems = unreachable.to_vec();
-    for remote in hosts.iter().filter(|remote| !remote.stamps.contains(&None)) {
+    for remote in hosts {
         let here = Vec::from_iter(chosen.iter().copied().filter(|one| !remote.host.share(one).is_empty()));
         let gateway = || if remote.had_gateway { Ok(()) } else { restart_gateway(remote) };
         problems.extend(remote.start(&here).and_then(|()| gateway()).err().map(|error| error.message));
@@ -156,16 +156,7 @@ fn write_for_clients(site: &Site<'_>, bundle: &Bundle) -> Result<()> {
 
 fn runs_compatible_version(site: &Site<'_>, remote: &Remote<'_>) -> bool {
     let own = update::stamp(site);
-    remote.stamps.iter().all(|stamp| match stamp {
-        Some(stamp) => update::are_compatible(&own, stamp),
-        // Only the nodes themselves know their version.
-        None => remote
-            .host
-            .nodes
-            .iter()
-            .filter_map(|&node| stats(site, node))
-            .all(|stats| own.contains(&stats.version)),
-    })
+    remote.stamps.iter().all(|stamp| update::are_compatible(&own, stamp))
 }
 
 fn stats(site: &Site<'_>, node: NodeIndex) -> Option<NodeStats> {

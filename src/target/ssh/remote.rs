@@ -1,9 +1,8 @@
 //! An installation's directory on one host, and the supervisors that run there.
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
-//! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. A plain file `pid`
-//! belongs to the single supervisor of an earlier release, or to the [`GUARD`]. The gateway has `pid.gateway`. A host needs only a shell with the
-//! usual tools.
+//! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. The gateway has
+//! `pid.gateway`. A host needs only a shell with the usual tools.
 
 use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, STORAGE_TLS};
@@ -26,10 +25,13 @@ stop() {
 }
 "#;
 
-/// An earlier release stops only the process in `pid`, so a rollback needs one there that stops the supervisors.
-const GUARD: &str = r#"trap 'stop pid.*; exit' TERM
-while sleep 1 && [ "$(cat pid)" = $$ ]; do :; done
-"#;
+/// Fails if one supervisor runs all nodes of the host, as under release `6cdbc3ae`, since it cannot stop single
+/// instances. Its pid file is `pid`. If `guard` holds the same pid, the process is only an idle script that releases up
+/// to `91dbf975` leave there.
+const REFUSE_SINGLE_SUPERVISOR: &str = r#"if running pid && ! cmp -s pid guard; then
+    echo 'one supervisor runs all nodes of this host: first stop all nodes with `deploy --target ssh --stop`' >&2
+    exit 1
+fi"#;
 
 /// Restarts the gateway whenever it exits.
 const GATEWAY: &str = r#"trap 'kill $child 2>/dev/null; wait; exit' TERM
@@ -50,8 +52,8 @@ pub(super) struct Remote<'a> {
     pub host: Host,
     /// Relative to the home of the user that `ssh` logs in as.
     pub directory: String,
-    /// The stamp of each supervisor that ran at the upload; `None` for the single supervisor of an earlier release.
-    pub stamps: Vec<Option<String>>,
+    /// The stamp of each supervisor that ran at the upload.
+    pub stamps: Vec<String>,
     /// Whether a gateway ran at the upload.
     pub had_gateway: bool,
     /// The instances with nodes here that have not been restarted yet.
@@ -104,7 +106,6 @@ impl<'a> Remote<'a> {
                     self.host.name
                 ))
             })?;
-        put("guard.sh", Input::Text(&format!("{FUNCTIONS}{GUARD}")))?;
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
         }
@@ -117,55 +118,38 @@ impl<'a> Remote<'a> {
             own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
         }
         let said = self.script(&format!(
-            r#"{then}
+            r#"{REFUSE_SINGLE_SUPERVISOR}
+            {then}
             if running pid.gateway; then echo gateway; fi
-            for file in pid pid.*.*; do
-                if running "$file" && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
-                    echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"
-                fi
+            for file in pid.*.*; do
+                if running "$file"; then echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"; fi
             done"#,
         ))?;
         self.had_gateway = said.lines().any(|line| line == "gateway");
-        let stamps = said.lines().filter_map(|line| line.strip_prefix("stamp="));
-        self.stamps = stamps.map(|stamp| (!stamp.is_empty()).then(|| stamp.into())).collect();
+        self.stamps = said.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
         Ok(())
     }
 
+    /// Stops everything, including the process in `pid`: see [`REFUSE_SINGLE_SUPERVISOR`].
     pub fn stop_all(&self) -> Result<()> {
         self.script("stop pid pid.*").map(drop)
     }
 
-    /// Stops the supervisors of `instances`. Fails if a single supervisor of an earlier release runs all nodes.
+    /// Stops the supervisors of `instances`.
     pub fn stop_some(&self, instances: &[&Instance]) -> Result<()> {
         let files = String::from_iter(instances.iter().map(|one| format!(" pid.{}", one.name)));
-        self.script(&format!(
-            r#"if running pid && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then
-                echo 'one supervisor runs all nodes of this host: update them first, or stop all of them' >&2
-                exit 1
-            fi
-            stop{files}"#
-        ))
-        .map(drop)
+        self.script(&format!("{REFUSE_SINGLE_SUPERVISOR}\nstop{files}")).map(drop)
     }
 
     /// Stops the supervisors of `instances`, including instances that have moved away. Returns the instances to start
     /// here.
     pub fn stop(&mut self, instances: &[&Instance]) -> Result<Vec<&'a Instance>> {
         let is_named = |one: &Instance| instances.iter().any(|named| named.name == one.name);
-        let (files, due): (String, Vec<_>) = match self.stamps.contains(&None) {
-            true if self.outdated.iter().any(|one| is_named(one)) => {
-                (" pid pid.*".into(), std::mem::take(&mut self.outdated))
-            }
-            true => return Ok(Vec::new()),
-            false => (
-                instances.iter().map(|one| format!(" pid.{}", one.name)).collect(),
-                self.outdated.extract_if(.., |one| is_named(one)).collect(),
-            ),
-        };
+        let files = String::from_iter(instances.iter().map(|one| format!(" pid.{}", one.name)));
         if !files.is_empty() {
             self.script(&format!("stop{files}"))?;
         }
-        Ok(due)
+        Ok(self.outdated.extract_if(.., |one| is_named(one)).collect())
     }
 
     /// Moves the uploaded files into place, and starts supervisors. Running supervisors keep their program and
@@ -179,7 +163,6 @@ impl<'a> Remote<'a> {
                 update::stamp(self.site)
             );
         }
-        script += "\nif ! running pid; then\nnohup sh guard.sh </dev/null >/dev/null 2>&1 &\necho $! | tee guard >pid\nfi";
         if instances.is_empty() { Ok(()) } else { self.script(&script).map(drop) }
     }
 

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const STOP_OLD: &str = r#"supervisors=
-for file in pid pid.*.*; do
-    if running "$file" && [ "$pid" != "$(cat guard 2>/dev/null)" ]; then supervisors="$supervisors $file"; fi
+for file in pid.*.*; do
+    if running "$file"; then supervisors="$supervisors $file"; fi
 done
 if [ ! -d previous ]; then
     rm -rf previous.part
