@@ -59,18 +59,8 @@ mod verify;
 #[path = "workflows/args.rs"]
 mod workflows;
 
-#[doc(hidden)]
-pub use self::GraphFormat as Picture;
 #[cfg(feature = "protocols")]
-#[doc(hidden)]
-pub use self::KvCommand as KvVerb;
 #[cfg(feature = "protocols")]
-#[doc(hidden)]
-pub use self::LogCommand as LogVerb;
-#[doc(hidden)]
-pub use self::MemberCommand as MemberVerb;
-#[doc(hidden)]
-pub use self::WorkflowsCommand as WorkflowsVerb;
 pub use bench::Bench;
 pub(crate) use bench::MoreBench;
 pub use call::Call;

@@ -74,8 +74,8 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
 }
 
 /// Parses the text that is embedded in a compiled protocol.
-fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_dsl::ir::Protocol> {
-    let rules = anabranch_dsl::parse_str(protocol.text()).protocol;
+fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_lang::ir::Protocol> {
+    let rules = anabranch_lang::parse_str(protocol.text()).protocol;
     rules.ok_or_else(|| CommandError::failure(format!("the rules of `{}` cannot be read", protocol.name())))
 }
 

@@ -5,10 +5,11 @@ use crate::exit::{Exit, Result};
 use crate::source;
 use anabranch::core::count;
 use anabranch::core::saved::BOM;
-use anabranch_dsl::diag::{Diagnostic, Severity};
-use anabranch_dsl::ir::Protocol;
-use anabranch_dsl::plan::cost::Costly;
-use anabranch_dsl::{codegen, plan};
+use anabranch_codegen as codegen;
+use anabranch_lang::diag::{Diagnostic, Severity};
+use anabranch_lang::ir::Protocol;
+use anabranch_lang::plan;
+use anabranch_lang::plan::cost::Costly;
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 use proc_macro2::Span;
@@ -121,7 +122,7 @@ fn diagnose(file: &Path, text: &Text<'_>) -> Found {
         let Some(p) = &outcome.protocol else { continue };
         outcome.diagnostics.extend(codegen::generate(p, &Default::default()).err().into_iter().flatten());
         if !source::is_bare(text.whole) {
-            outcome.diagnostics.extend(anabranch_dsl::check::scope::unknown(p));
+            outcome.diagnostics.extend(anabranch_lang::check::scope::unknown(p));
         }
     }
     let reports = outcomes.iter().flat_map(|o| &o.diagnostics).map(|d| report(text, d)).collect();

@@ -82,5 +82,3 @@ pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<()> {
 pub fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
-#[doc(hidden)]
-pub use self::print_line as tell;

@@ -5,7 +5,7 @@ use crate::args::{Explain, Format};
 use crate::check::{diagnostic_json, render_diagnostic};
 use crate::exit::{CommandError, Exit, Result};
 use crate::source;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::cohash::find_keys;
 use anabranch_rewriter::explain::{
     Gain, Obstacle, Outlook, RewriteOption, alternatives, alternatives_text, outlook_by, table,

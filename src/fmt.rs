@@ -53,10 +53,10 @@ fn standard_input(args: &Fmt) -> Result {
     }
 }
 
-fn format(text: &str) -> std::result::Result<String, anabranch_dsl::fmt::FormatError> {
+fn format(text: &str) -> std::result::Result<String, anabranch_lang::fmt::FormatError> {
     if source::is_bare(text) || source::is_modules(text) {
-        anabranch_dsl::fmt::format_body(text)
+        anabranch_lang::fmt::format_body(text)
     } else {
-        anabranch_dsl::fmt::format_file(text)
+        anabranch_lang::fmt::format_file(text)
     }
 }

@@ -1,7 +1,7 @@
 //! The header of a generated protocol, which lets `check` notice that the original has changed since.
 
 use crate::source;
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use std::path::{Path, PathBuf};
 
 const ORIGINAL: &str = "//! Original: ";
@@ -30,7 +30,7 @@ pub fn checksum(text: &str) -> String {
 
 /// A checksum of the rules that ignores comments and layout.
 fn rules_checksum(protocol: &Protocol) -> String {
-    let text = anabranch_dsl::print::print(protocol);
+    let text = anabranch_lang::print::print(protocol);
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     checksum(&lines.flat_map(str::split_whitespace).collect::<String>())
 }

@@ -1,5 +1,7 @@
 //! `anabranch graph`: draws a protocol's dataflow graph.
 
+pub(crate) mod dataflow;
+
 use crate::args::{Graph, GraphFormat};
 use crate::exit::{CommandError, Exit, Result, print};
 use crate::source;
@@ -9,7 +11,7 @@ pub fn run(args: &Graph) -> Result {
     let text = source::read(&args.file)?;
     let protocol = &source::one(&args.file, &text, args.protocol.as_deref())?;
     let name = args.file.file_name().unwrap_or_default().to_string_lossy();
-    let graph = anabranch_dsl::graph::Graph::new(protocol, &name);
+    let graph = dataflow::Graph::new(protocol, &name);
     let format = match (args.format, args.output.as_ref().and_then(|path| path.extension()?.to_str())) {
         (Some(format), _) => format,
         (None, None | Some("svg")) => GraphFormat::Svg,

@@ -19,7 +19,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::rewrite::choose::{self, Chosen};
 use crate::rewrite::{Comparison, Original, compare};
 use crate::workload::read_workload;
-use anabranch_dsl::ir::RelationKind;
+use anabranch_lang::ir::RelationKind;
 use anabranch_measure::{Gain, WorkloadFile};
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Derivation, Plan};

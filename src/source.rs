@@ -4,10 +4,10 @@ pub use crate::deployment::read;
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::core::saved::BOM;
 use anabranch::deploy::parse_duration;
-use anabranch_dsl::Outcome;
-use anabranch_dsl::fmt::protocol_blocks;
-use anabranch_dsl::ir::{Constant, Param, Place, Protocol, Tokens};
-use anabranch_dsl::syntax::limits::STACK_BYTES;
+use anabranch_lang::Outcome;
+use anabranch_lang::fmt::protocol_blocks;
+use anabranch_lang::ir::{Constant, Param, Place, Protocol, Tokens};
+use anabranch_lang::token::limits::STACK_BYTES;
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::eval::ty::Ty;
 #[cfg(feature = "rewrite")]
@@ -57,9 +57,9 @@ fn begins(text: &str, word: &str) -> bool {
 pub fn protocols(path: &Path, text: &str) -> Vec<Outcome> {
     let files = |named: &str| read(&path.with_file_name(named)).map_err(|error| error.message);
     if is_bare(text) {
-        return vec![anabranch_dsl::syntax::parse_str_with(text, &files)];
+        return vec![anabranch_lang::driver::parse_str_with(text, &files)];
     }
-    anabranch_dsl::parse_file_with(text, &files).into_iter().map(|found| found.outcome).collect()
+    anabranch_lang::parse_file_with(text, &files).into_iter().map(|found| found.outcome).collect()
 }
 
 /// The protocol that a subcommand works on: the one called `name`, or else the only one in the file.
@@ -74,7 +74,7 @@ pub fn one(path: &Path, text: &str, name: Option<&str>) -> Result<Protocol> {
         }
         match outcome
             .protocol
-            .filter(|protocol| anabranch_dsl::codegen::generate(protocol, &Default::default()).is_ok())
+            .filter(|protocol| anabranch_codegen::generate(protocol, &Default::default()).is_ok())
         {
             Some(protocol) => found.push(protocol),
             None => {
@@ -103,7 +103,7 @@ pub fn add_items(items: &mut Items, path: &Path, text: &str, protocol: &Protocol
     items.add_file(text);
     let root = if path.with_file_name("lib.rs").exists() { "lib" } else { "main" };
     let mut modules = [root.to_string()].into();
-    protocol.uses.iter().for_each(|import| anabranch_dsl::check::walk::idents(&import.0, &mut modules));
+    protocol.uses.iter().for_each(|import| anabranch_lang::expr::idents(&import.0, &mut modules));
     let files =
         modules.iter().map(|module| path.with_file_name(format!("{module}.rs"))).filter(|file| file != path);
     files.filter_map(|file| std::fs::read_to_string(file).ok()).for_each(|text| items.add_file(&text));

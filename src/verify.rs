@@ -10,7 +10,7 @@ use crate::exit::{CommandError, Exit, Result};
 use crate::library::checks::{usual_checks, usual_workload};
 use crate::source;
 use anabranch::core::node::{ParamInfo, Protocol};
-use anabranch_dsl::ir::Protocol as Rules;
+use anabranch_lang::ir::Protocol as Rules;
 use anabranch_verifier::equivalence::check::{self, Checked, Judgement};
 use anabranch_verifier::equivalence::scopes::{counted, timers};
 use anabranch_verifier::eval::Items;

@@ -1,7 +1,7 @@
 //! The files of a measurement by `bench` or `scale`: its workload, and a directory for its nodes' data.
 
 use crate::exit::{CommandError, Result};
-use anabranch_dsl::ir::{Protocol, RelationKind};
+use anabranch_lang::ir::{Protocol, RelationKind};
 use anabranch_measure::WorkloadFile;
 use std::path::{Path, PathBuf};
 

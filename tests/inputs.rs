@@ -66,8 +66,8 @@ fn the_canonical_text_does_not_depend_on_how_files_are_saved() {
     let protocol = "protocol p;\nuse \"m\";\nrole n;\nuse module m(n);\n";
     let module = "module m(r: role) {\nrequest f() -> (s: String) at r;\nat r { reply f(req, \"a\nb\") <~ f(req); }\n}\n";
     let canonical = |protocol: &str, module: &str| {
-        let outcome = anabranch_dsl::syntax::parse_str_with(protocol, &|_| Ok(module.to_string()));
-        anabranch_dsl::print::print(&outcome.protocol.expect("it has no errors"))
+        let outcome = anabranch_lang::driver::parse_str_with(protocol, &|_| Ok(module.to_string()));
+        anabranch_lang::print::print(&outcome.protocol.expect("it has no errors"))
     };
     for (saved, saved_module) in saved_forms(protocol).iter().zip(saved_forms(module)) {
         assert_eq!(canonical(saved, &saved_module), canonical(protocol, module));

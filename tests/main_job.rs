@@ -20,7 +20,7 @@ fn two_phase_commit_is_rewritten_compared_and_measured() {
 
     // The command is built with the checked-in result, so that is what `bench` deploys.
     let protocol = |path: std::path::PathBuf| {
-        let found = anabranch_dsl::parse_file(&std::fs::read_to_string(path).unwrap()).remove(0);
+        let found = anabranch_lang::parse_file(&std::fs::read_to_string(path).unwrap()).remove(0);
         found.outcome.protocol.unwrap()
     };
     let (written, shipped) = (

@@ -60,7 +60,7 @@ impl Dir {
         let manifest = format!(
             "[package]\nname = \"store\"\nversion = \"0.1.0\"\nedition = \"2024\"\n[workspace]\n\
              [dependencies]\nanabranch = {{ path = \"{ROOT}/runtime\" }}\n\
-             [profile.tools]\ninherits = \"dev\"\ndebug = false\n"
+             [profile.release]\nopt-level = 0\ndebug-assertions = true\nincremental = true\n"
         );
         dir.write("Cargo.toml", &manifest);
         dir.write("src/lib.rs", STORE);
@@ -77,10 +77,15 @@ impl Dir {
         std::fs::read_to_string(self.0.join(file)).unwrap()
     }
 
+    /// Outlives the test, so that dependencies stay built. Tests cannot share it: their programs have the same name.
+    fn target(&self) -> PathBuf {
+        self.0.with_added_extension("target")
+    }
+
     fn command(&self, program: &str, words: &str) -> Command {
         let mut command = Command::new(program);
         command.args(words.split(' ')).current_dir(&self.0).env("CARGO_NET_OFFLINE", "true");
-        command.env("CARGO_TARGET_DIR", self.0.with_file_name("target"));
+        command.env("CARGO_TARGET_DIR", self.target());
         command
     }
 
@@ -212,9 +217,9 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     assert_eq!((dir.read("scaled/.cargo/config.toml"), &*dir.read("scaled/.gitignore")), (config, "/mine\n"));
 
     // The written crate runs the written deployment.
-    let build = "build --quiet --locked --profile tools --manifest-path scaled/Cargo.toml";
+    let build = "build --quiet --locked --release --manifest-path scaled/Cargo.toml";
     Said::of(dir.command(env!("CARGO"), build).output().unwrap()).is(0, "");
-    let program = dir.0.with_file_name("target").join("tools/store_scaled");
+    let program = dir.target().join("release/store_scaled");
     let [put, get] = deploy_and_call(&dir, &program, ["put 1 2", "get 1"]);
     get.is(0, "Some(");
 
@@ -314,7 +319,7 @@ fn a_member_of_a_workspace_is_scaled() {
         .is(0, "Fresh anabranch v")
         .text;
     assert!(built.contains("Fresh hashing") && !built.contains("did not match"), "{built}");
-    let program = dir.0.with_file_name("target").join("release/store_scaled");
+    let program = dir.target().join("release/store_scaled");
     let [fine, overflowing] = deploy_and_call(&dir, &program, ["put 1 2", "put 1 255000000 --timeout 2s"]);
     fine.is(0, "1234");
     assert!(overflowing.code != Some(0), "{}", overflowing.text);
@@ -402,9 +407,9 @@ fn durable_copies_of_the_rewriter_are_recognised() {
         "name = 'split'\n[[step]]\nrewrite = 'monotone'\nrole = 'desk'\npart = 'door'\nmove = ['asked', 'allowed', 'enter']\n",
     );
     dir.run("rewrite club.anabranch --plan plan.toml --check none --out out").is(0, "wrote");
-    let written = anabranch_dsl::parse_file(&dir.read("out/split.rs")).remove(0).outcome.protocol.unwrap();
+    let written = anabranch_lang::parse_file(&dir.read("out/split.rs")).remove(0).outcome.protocol.unwrap();
     let copies =
-        anabranch_dsl::expand::copies::durable_copies(&anabranch_dsl::expand::expand(&written).unwrap());
+        anabranch_lang::expand::copies::durable_copies(&anabranch_lang::expand::expand(&written).unwrap());
     let found = Vec::from_iter(
         copies.iter().map(|copy| (&*copy.source, copy.stored.contains("members"), copy.rules.len())),
     );

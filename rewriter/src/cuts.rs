@@ -258,15 +258,3 @@ impl<'p> Graph<'p> {
         out
     }
 }
-
-/// Makes a plan step from a cut. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub type AsStep = fn(Cut) -> crate::plan::Rewrite;
-
-/// The plan step that applies the named decoupling to a cut. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn step(name: &str, cut: Cut) -> Option<crate::plan::Rewrite> {
-    // In that release, this step always used the general form of asymmetric decoupling.
-    let general = cut.general || name == crate::asymmetric::NAME;
-    Some(crate::plan::Rewrite::Split(named(name)?.0, Cut { general, ..cut }))
-}

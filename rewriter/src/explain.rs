@@ -40,8 +40,6 @@ pub struct RewriteOption {
     /// How much work it takes off one node, if it is accepted.
     pub gain: Option<Gain>,
 }
-#[doc(hidden)]
-pub use self::RewriteOption as Way;
 
 /// How much work a rewrite takes off one node. The numbers are counted in the source, not measured or estimated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -171,8 +169,6 @@ pub fn rewrite_options(p: &Protocol, role: RoleId) -> Vec<RewriteOption> {
     });
     ways
 }
-#[doc(hidden)]
-pub use self::rewrite_options as ways;
 
 fn split_way(
     p: &Protocol,

@@ -154,10 +154,6 @@ impl Function {
         self.bounds.at_once = calls.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
-    #[doc(hidden)]
-    pub fn at_once(self, calls: usize) -> Function {
-        self.max_concurrent(calls)
-    }
 
     /// Declares that the function has no side effects outside the node's process.
     ///
@@ -570,5 +566,3 @@ pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     format!("the function panicked: {}", text.unwrap_or("no message"))
 }
-#[doc(hidden)]
-pub use self::panic_message as panicked;

@@ -47,12 +47,6 @@ mod participant;
 mod session;
 mod speculate;
 
-#[doc(hidden)]
-pub use self::RolledBack as Undone;
-#[doc(hidden)]
-pub use self::SpeculativeSession as Thread;
-#[doc(hidden)]
-pub use self::Uncommitted as Unsure;
 pub use anabranch_core::host::client::{CallError, Completion};
 pub use load::{LoadClient, LoadOptions};
 pub use participant::{Participant, ParticipantError, State};

@@ -29,8 +29,6 @@ pub enum QueryError {
     /// The response could not be decoded.
     Malformed(String),
 }
-#[doc(hidden)]
-pub use self::QueryError as AskError;
 
 impl fmt::Display for QueryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -207,15 +205,6 @@ impl Control {
         let address = address.map_or("-".to_string(), |address| address.to_string());
         let stays = stays.map_or(String::new(), |stays| format!(" {}", stays.0));
         self.ask(&format!("seat {} {address}{stays}", node.0)).map(drop)
-    }
-    #[doc(hidden)]
-    pub fn seat(
-        &mut self,
-        node: NodeIndex,
-        address: Option<SocketAddr>,
-        stays: Option<NodeIndex>,
-    ) -> Result<(), QueryError> {
-        self.set_member_slot(node, address, stays)
     }
 
     /// Makes the node write to its disk, without changing its state.

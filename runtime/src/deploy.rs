@@ -321,10 +321,6 @@ impl Deployment {
         let nodes = (0..self.layout().nodes()).map(|i| self.node_name(NodeIndex(i)));
         ["client", "operator"].into_iter().map(String::from).chain(nodes).collect()
     }
-    #[doc(hidden)]
-    pub fn holders(&self) -> Vec<String> {
-        self.certificate_holders()
-    }
 
     /// Returns the deployment's problems, such as a violated `require`, invalid parameters, or nodes exposed without
     /// TLS.

@@ -210,10 +210,6 @@ impl LocalCluster {
         std::thread::Builder::new().name("restarts".into()).spawn(move || tend(&shared))?;
         Ok(SupervisedCluster(cluster))
     }
-    #[doc(hidden)]
-    pub fn tended(self) -> std::io::Result<SupervisedCluster> {
-        self.supervised()
-    }
 
     /// Whether a node's thread has exited.
     pub fn ended(&self, node: NodeIndex) -> bool {
@@ -245,18 +241,12 @@ impl Drop for LocalCluster {
 
 /// A supervised cluster, whose nodes are restarted when they exit on their own. Dropping it stops them gracefully.
 pub struct SupervisedCluster(Arc<Mutex<Option<LocalCluster>>>);
-#[doc(hidden)]
-pub use self::SupervisedCluster as Tended;
 
 impl SupervisedCluster {
     /// Why a node last exited on its own, or failed to start.
     pub fn exit_reason(&self, node: NodeIndex) -> Option<String> {
         let cluster = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.as_ref()?.nodes[node.0 as usize].why_ended.clone()
-    }
-    #[doc(hidden)]
-    pub fn why_ended(&self, node: NodeIndex) -> Option<String> {
-        self.exit_reason(node)
     }
 }
 

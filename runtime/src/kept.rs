@@ -28,8 +28,6 @@ fn mark_of<T: Data>() -> Mark {
 pub fn schema_of(bytes: &[u8]) -> Option<Schema> {
     KNOWN.with_borrow(|known| Some(known.values().find(|(mark, _)| bytes.starts_with(mark))?.1.clone()))
 }
-#[doc(hidden)]
-pub use self::schema_of as shape;
 
 /// Checks and strips the type tag.
 fn unmarked(bytes: &[u8], mark: Mark, schema: impl Fn() -> Schema) -> Result<&[u8], String> {

@@ -229,10 +229,6 @@ impl<'a> Survey<'a> {
         let (one, other) = pairs.find(|(one, other)| one != other && self.is_unheard(**one, **other))?;
         Some(format!("{} receives nothing from {}", name(one), name(other)))
     }
-    #[doc(hidden)]
-    pub fn uninformed(&mut self, node: NodeIndex) -> Option<String> {
-        self.uninformed_peer(node)
-    }
 
     /// Whether `one` received nothing from `other` during [`Survey::watch`].
     fn is_unheard(&self, one: NodeIndex, other: NodeIndex) -> bool {
@@ -258,15 +254,11 @@ impl<'a> Survey<'a> {
             let name = self.deployment.node_name(other);
             let Some(stats) = self.stats(other) else { return Some(format!("{name} does not respond")) };
             if let Some(alarm) = stats.alarms.first() {
-                return Some(format!("{name} raises an alarm: {}", crate::metrics::displayed(alarm)));
+                return Some(format!("{name} raises an alarm: {alarm}"));
             }
             let well = self.works(other, node) && self.writes(other);
             (!well).then(|| format!("{name} cannot write to its disk, or does not reach the others"))
         })
-    }
-    #[doc(hidden)]
-    pub fn sick_fellow(&mut self, node: NodeIndex, members: Option<&[u32]>) -> Option<String> {
-        self.unhealthy_counterpart(node, members)
     }
 
     /// Describes another unreachable node, if it or `node` is the only instance of its role.
@@ -430,10 +422,6 @@ impl<'a> Survey<'a> {
             self.deployment.node_name(node)
         )))
     }
-    #[doc(hidden)]
-    pub fn fences(&self, node: NodeIndex) -> Result<(), ChangeError> {
-        self.check_move_is_fenced(node)
-    }
 
     /// Moves a node whose state is in the log service, while no node is running. The node announces the move when it
     /// starts.
@@ -442,10 +430,6 @@ impl<'a> Survey<'a> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.directory.set(node.0, Some(address), 0, now.as_millis() as u64);
         self.place(node, address, &self.directory.change_of(node.0))
-    }
-    #[doc(hidden)]
-    pub fn move_untold(self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
-        self.move_offline(node, address)
     }
 
     /// Allows a node whose state is in the log service to start only at `address`.

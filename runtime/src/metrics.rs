@@ -2,9 +2,6 @@
 //!
 //! Tools also read statistics from nodes of other versions. Fields that such a node lacks keep their defaults.
 
-mod alarms;
-
-pub use alarms::displayed;
 pub use anabranch_core::host::Counters;
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Write as _};
@@ -138,8 +135,6 @@ pub struct HealthProblem {
     /// A description, with advice.
     pub text: String,
 }
-#[doc(hidden)]
-pub use self::HealthProblem as Trouble;
 
 impl PeerStats {
     /// The consequence of this peer being unreachable, as a clause to append to a message. May be empty.
@@ -163,10 +158,6 @@ impl PeerStats {
             _ => "",
         }
     }
-    #[doc(hidden)]
-    pub fn missed(&self) -> &'static str {
-        self.outage_consequence()
-    }
 }
 
 impl NodeStats {
@@ -183,7 +174,7 @@ impl NodeStats {
         if self.hangs() {
             return Err("its disk hangs".into());
         }
-        self.alarms.first().map_or(Ok(()), |why| Err(displayed(why)))
+        self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
     }
 
     /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.
@@ -232,8 +223,8 @@ impl NodeStats {
                 );
             }
         }
-        for why in self.alarms.iter().chain(&self.warnings).map(|raised| displayed(raised)) {
-            say(&format!("cleared \"{why}\""), why);
+        for why in self.alarms.iter().chain(&self.warnings) {
+            say(&format!("cleared \"{why}\""), why.clone());
         }
         if self.in_doubt {
             let text = "its program broke its own rules in a state that may be rolled back: the node stalls \
@@ -248,10 +239,6 @@ impl NodeStats {
         self.peer_problems(&mut say);
         self.backpressure_problem(disk.waiting_bytes, &mut say);
         troubles
-    }
-    #[doc(hidden)]
-    pub fn troubles(&self) -> Vec<HealthProblem> {
-        self.health_problems()
     }
 
     fn peer_problems(&self, say: &mut impl FnMut(&str, String)) {

@@ -27,8 +27,6 @@ pub struct DurableEvent<'a> {
     /// The schema of the columns.
     pub schema: &'a Schema,
 }
-#[doc(hidden)]
-pub use self::DurableEvent as Told;
 
 impl DurableEvent<'_> {
     /// The columns as a tuple.

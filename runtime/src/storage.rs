@@ -6,8 +6,6 @@
 
 mod fs;
 
-#[doc(hidden)]
-pub use self::TornTail as Cut;
 pub use anabranch_core::log::{Identity, LogError, OpenError, Recovered, TornTail};
 pub use fs::{FsDisk, sync_directories};
 pub(crate) use fs::{LOCK, fault};
@@ -197,10 +195,6 @@ impl Wal {
     pub fn unsynced_bytes(&self) -> usize {
         self.batch.bytes().len() + self.in_flight.map_or(0, |(_, bytes)| bytes)
     }
-    #[doc(hidden)]
-    pub fn unstable_bytes(&self) -> usize {
-        self.unsynced_bytes()
-    }
 
     /// How long the write in flight has taken so far.
     pub fn busy_for(&self) -> Duration {
@@ -304,10 +298,6 @@ impl Wal {
     /// The error of the last snapshot, if it failed.
     pub fn snapshot_error(&self) -> Option<&DiskError> {
         self.no_snapshot.as_ref()
-    }
-    #[doc(hidden)]
-    pub fn no_snapshot(&self) -> Option<&DiskError> {
-        self.snapshot_error()
     }
 
     /// Makes each snapshot fsync the event file `told` before it replaces any records. The WAL fails if that fsync
@@ -528,8 +518,6 @@ pub fn write_atomically(file: &Path, text: &str) -> io::Result<()> {
     std::fs::rename(path, file)?;
     File::open(file.with_file_name("."))?.sync_all()
 }
-#[doc(hidden)]
-pub use self::write_atomically as write_whole;
 
 /// Adds the path to a write error, since the file may be on another disk than the WAL.
 pub(crate) fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {

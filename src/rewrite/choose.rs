@@ -3,7 +3,7 @@
 use super::compare::plan_of;
 use super::{Comparison, Original};
 use crate::exit::{CommandError, Exit, Result};
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use anabranch_rewriter::plan::search::{Found, Grant, LEAST_GAIN, Limits, Prediction, Search, Sizes};
 use anabranch_rewriter::plan::{self, Derivation};
 use anabranch_rewriter::{Assumption, explain};
@@ -135,7 +135,7 @@ pub fn offers(search: &Search<'_>, limits: &Limits, found: &Found) -> Vec<Offer>
 pub fn bottleneck(original: &Original, prediction: &Prediction) -> String {
     let role = &prediction.roles[prediction.bottleneck];
     let rule = role.costliest.map(|id| &original.base.rules[id.index()]).map(|rule| {
-        let text = anabranch_dsl::print::rule_text(&original.base, rule);
+        let text = anabranch_lang::print::rule_text(&original.base, rule);
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         format!(
             "; its most expensive rule is at {}:{}: `{text}`",

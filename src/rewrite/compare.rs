@@ -4,7 +4,7 @@ use super::Original;
 use crate::args::Effort;
 use crate::exit::{CommandError, Exit};
 use crate::source;
-use anabranch_dsl::ir::{Constant, Protocol};
+use anabranch_lang::ir::{Constant, Protocol};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Step};
 use anabranch_verifier::equivalence::check::{Checked, Judgement, LONG, Options, QUICK, of_sources};

@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandError, Result};
 use crate::source;
-use anabranch_dsl::ir::{Protocol, Relation, RoleId};
+use anabranch_lang::ir::{Protocol, Relation, RoleId};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
 use std::path::{Component, Path, PathBuf};
 use toml::{Table, Value};

@@ -2,9 +2,9 @@
 
 use super::compare::{Rejected, UNCHECKED};
 use crate::exit::Exit;
-use anabranch_dsl::fresh::Names;
-use anabranch_dsl::ir::{Column, Head, Protocol, Relation};
-use anabranch_dsl::print::reread;
+use anabranch_lang::driver::reread;
+use anabranch_lang::fresh::Names;
+use anabranch_lang::ir::{Column, Head, Protocol, Relation};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::Derivation;
 use anabranch_verifier::equivalence::check::{Options, of_sources};
@@ -48,7 +48,7 @@ impl Key<'_> {
     fn broken(&self, text: &str, items: &Items, wanted: &Options) -> Result<Option<(String, bool)>, String> {
         let Key { role, relation, columns, once } = *self;
         let parse = |text: &str| {
-            anabranch_dsl::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
+            anabranch_lang::reparse(text).map_err(|_| format!("no table can keep the rows of `{relation}`"))
         };
         let p = parse(text)?;
         let here = |r: &&Relation| r.name == relation && r.role.is_some_and(|id| p.role(id).name == role);

@@ -1,10 +1,9 @@
 //! What `scale` says before it builds: the plan and the gain that the rules suggest, and how long it will take.
 
 use super::measure::Bench;
-use super::profiles;
 use crate::exit::{CommandError, Exit, Result};
 use crate::rewrite::{Original, choose};
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::plan::search::{Grant, LEAST_GAIN, Limits, Prediction, Search};
 use anabranch_rewriter::plan::{Derivation, Plan};
 use anabranch_rewriter::{Assumption, explain, shard};
@@ -87,7 +86,7 @@ fn can_change(original: &Original, limits: &Limits) -> bool {
 
 /// Says how long the builds will take. Without a stored profile, there is one more copy to build.
 pub fn build_time(bench: &Bench<'_>, has_profile: bool) -> String {
-    let built = std::fs::read_dir(bench.package.target.join(profiles::name(bench.package)).join("deps"));
+    let built = std::fs::read_dir(bench.package.target.join("release/deps"));
     let is_verifier =
         |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("libanabranch_verifier-");
     let is_first = !built.into_iter().flatten().flatten().any(is_verifier);

@@ -9,7 +9,7 @@ use super::worker::Worker;
 use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::{Original, deployment};
-use anabranch_dsl::ir::RoleId;
+use anabranch_lang::ir::RoleId;
 use anabranch_measure::WorkloadFile;
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};

@@ -10,7 +10,7 @@ use crate::exit::{CommandError, Result};
 use crate::rewrite::Original;
 use crate::rewrite::deployment::resolved;
 use crate::source;
-use anabranch_dsl::ir::Call;
+use anabranch_lang::ir::Call;
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -172,7 +172,7 @@ impl Program<'_> {
         let Original { file, text, base, .. } = self.original;
         let text = &anabranch::core::saved::normalize(text);
         let files = |named: &str| source::read(&file.with_file_name(named)).map_err(|error| error.message);
-        let mut blocks = anabranch_dsl::parse_file_with(text, &files).into_iter();
+        let mut blocks = anabranch_lang::parse_file_with(text, &files).into_iter();
         let block = blocks.find(|found| found.outcome.protocol.as_ref().is_some_and(|p| p.name == base.name));
         let mut text = text.clone();
         block.iter().for_each(|found| text.insert_str(found.span.byte_range().start + 1, "@profile "));
@@ -239,6 +239,6 @@ impl Program<'_> {
 
 fn has_ident(text: &str, wanted: &str) -> bool {
     let mut idents = Default::default();
-    text.parse().iter().for_each(|tokens| anabranch_dsl::check::walk::idents(tokens, &mut idents));
+    text.parse().iter().for_each(|tokens| anabranch_lang::expr::idents(tokens, &mut idents));
     idents.contains(wanted)
 }

@@ -6,7 +6,7 @@ use super::Scaled;
 use super::measure::{Bench, partitions};
 use crate::rewrite::choose::{self, Offer};
 use crate::rewrite::compare::assumptions;
-use anabranch_dsl::ir::{Protocol, RoleId};
+use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_measure::Gain;
 use anabranch_measure::page::{self, Bar, Line, Page, Point};
 use anabranch_rewriter::Assumption;

@@ -1,6 +1,6 @@
 //! The profile that `scale` stores beside its result, so that a run with a kept plan builds no profiled copy.
 
-use anabranch_dsl::ir::Protocol;
+use anabranch_lang::ir::Protocol;
 use anabranch_scale_worker::Profiled;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,9 +42,9 @@ impl Stored {
 
 /// Each text begins with the rule's role and head.
 fn texts(protocol: &Protocol) -> Vec<String> {
-    let text = |rule: &anabranch_dsl::ir::Rule| {
+    let text = |rule: &anabranch_lang::ir::Rule| {
         let head = rule.head.relation().map_or("", |relation| &protocol.relation(relation).name);
-        let text = anabranch_dsl::print::rule_text(protocol, rule);
+        let text = anabranch_lang::print::rule_text(protocol, rule);
         format!(
             "{}.{head}: {}",
             protocol.role(rule.role).name,

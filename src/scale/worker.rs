@@ -1,7 +1,6 @@
 //! Builds a copy of the user's crate as a worker, and gives it jobs.
 
 use super::package::{Package, cargo};
-use super::profiles;
 use super::program::Program;
 use crate::exit::{CommandError, Result};
 use crate::rewrite::put;
@@ -72,7 +71,7 @@ impl Worker {
         seed_lock_file(package, &directory)?;
         let log = directory.join("cargo.log");
         let mut command = cargo();
-        let profile = profiles::name(package);
+        let profile = "release";
         command.args([
             "build",
             "--workspace",

@@ -6,7 +6,7 @@ use crate::source;
 use anabranch::core::node::{Layout, ParamInfo, Protocol};
 use anabranch::core::value::Value;
 use anabranch::deploy::{Deployment, parse_param};
-use anabranch_dsl::ir::{Protocol as Rules, RoleId};
+use anabranch_lang::ir::{Protocol as Rules, RoleId};
 use anabranch_verifier::equivalence::scopes::timers;
 use anabranch_verifier::world::system::rules_of;
 use std::collections::BTreeMap;

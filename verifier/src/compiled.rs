@@ -145,10 +145,6 @@ impl RoleShapes {
         }
         facts
     }
-    #[doc(hidden)]
-    pub fn resting(&self, protocol: &Protocol, node: &dyn Node) -> Facts {
-        self.stored_state(protocol, node)
-    }
 }
 
 impl Compiled {

@@ -153,8 +153,6 @@ pub fn endless(relation: &str, rows: usize) -> Broken {
 pub fn arithmetic_error(rule: &str) -> String {
     format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
 }
-#[doc(hidden)]
-pub use self::arithmetic_error as no_value;
 
 /// Whether a tick failed with [`endless`].
 pub fn is_endless(broken: &Broken) -> bool {
@@ -237,8 +235,6 @@ pub fn caught<X>(f: impl FnOnce() -> X) -> Result<X, String> {
 
 /// Derivations are counted up to this number, since a recursive event has infinitely many.
 pub const MAX_DERIVATIONS: u32 = 8;
-#[doc(hidden)]
-pub use self::MAX_DERIVATIONS as MANY;
 
 /// For each rule, whether it has ever fired.
 pub type Fired = std::sync::Arc<[std::sync::atomic::AtomicBool]>;

@@ -3,8 +3,6 @@
 /// A random number generator (SplitMix64).
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
-#[doc(hidden)]
-pub use self::Rng as Dice;
 
 impl Rng {
     /// A generator that starts from a seed.
@@ -40,12 +38,4 @@ impl Rng {
     pub fn pick<'a, X>(&mut self, items: &'a [X]) -> &'a X {
         &items[self.below(items.len())]
     }
-}
-
-/// A compatibility path for [`Rng`], which programs written for release 9982fdd5 use.
-#[doc(hidden)]
-pub mod dice {
-    #[doc(hidden)]
-    pub use self::Rng as Dice;
-    pub use super::Rng;
 }

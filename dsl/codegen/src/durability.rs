@@ -264,7 +264,7 @@ impl Cx<'_> {
             }
             fn durable_rows(&self) -> usize { 0 #(+ #counts)* }
             fn coming_bytes(&self) -> u64 { 0 #coming }
-            fn restore(&mut self, __snapshot: __core::log::Stored) -> ::core::result::Result<(), __core::wire::WireError> {
+            fn restore(&mut self, __snapshot: __core::log::SnapshotChunks) -> ::core::result::Result<(), __core::wire::WireError> {
                 __snapshot.replay(self, &[#(#images),*])
             }
             fn load_part(&mut self, __tag: u64, __part: &__core::store::machine::Part) -> bool {

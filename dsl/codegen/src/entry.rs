@@ -12,12 +12,6 @@ pub fn protocol(input: TokenStream, files: anabranch_lang::Files) -> TokenStream
     code_or_errors(input, outcome, &Options::default(), probed)
 }
 
-/// Like [`protocol`], with options and without module files. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn protocol_with(input: TokenStream, options: &Options) -> TokenStream {
-    code_or_errors(input.clone(), anabranch_lang::parse_protocol(input), options, false)
-}
-
 /// The generated code of a parsed protocol, or its errors and a stub.
 fn code_or_errors(
     input: TokenStream,

@@ -38,7 +38,7 @@ use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::plan::Col;
 use anabranch_lang::plan::{Hole, Op, PExpr, Pipeline, RelIx, RolePlan, Start};
-pub use entry::{generate, protocol, protocol_with};
+pub use entry::{generate, protocol};
 
 use context::{Cx, ident};
 use proc_macro2::TokenStream;

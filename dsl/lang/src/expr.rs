@@ -342,8 +342,6 @@ pub fn is_call_free(tokens: &TokenStream) -> bool {
         TokenTree::Ident(_) | TokenTree::Literal(_) => true,
     })
 }
-#[doc(hidden)]
-pub use self::is_call_free as calculates;
 
 /// Collects all identifiers in tokens, and those that a format string may capture.
 pub fn idents(tokens: &TokenStream, out: &mut BTreeSet<String>) {

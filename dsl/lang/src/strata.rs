@@ -180,8 +180,6 @@ pub fn fallible_prefix_exprs(rule: &Rule) -> Vec<&Expr> {
     });
     all
 }
-#[doc(hidden)]
-pub use self::fallible_prefix_exprs as guarding;
 
 /// Whether a rule uses a lattice column other than in a monotone comparison.
 fn reads_exactly(p: &Protocol, atom: &Atom, head: &Head, body: &[Literal]) -> bool {

@@ -113,10 +113,6 @@ impl Op {
         (self.reads() && self != Op::Versions)
             || matches!(self, Op::GetEx | Op::SPop | Op::SPopByHash | Op::SRandMember | Op::RandomKey)
     }
-    #[doc(hidden)]
-    pub fn repeats(self) -> bool {
-        self.has_unbounded_reply()
-    }
     /// The arguments that are keys. A command without key arguments applies to the whole keyspace.
     pub fn keys<'a>(self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         let (first, (most, step)) = match self {
@@ -147,10 +143,6 @@ impl Op {
         } else {
             Ok(())
         }
-    }
-    #[doc(hidden)]
-    pub fn has_room(self, args: &[&[u8]]) -> Result<(), &'static str> {
-        self.check_size(args)
     }
     /// For commands with fixed key positions: how many leading arguments may be keys, and the step between keys.
     fn key_places(self) -> (usize, usize) {

@@ -97,8 +97,6 @@ pub enum AccessPath {
     /// Through transactions.
     Shim(Client),
 }
-#[doc(hidden)]
-pub use self::AccessPath as Way;
 
 /// The header of a value: its writer's time and ID, and all keys that the writer's transaction writes.
 type Stamp = (Version, Vec<String>);

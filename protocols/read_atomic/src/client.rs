@@ -241,10 +241,6 @@ impl Client {
         let (commits, kept, superseded, lag) = self.briefly().figures().await?;
         Ok(Figures { commits, kept, superseded, lag: Duration::from_millis(lag) })
     }
-    #[doc(hidden)]
-    pub async fn figures(&self) -> Result<Figures, Error> {
-        self.stats().await
-    }
 
     /// Returns a transaction's status. If its own shim has crashed, another shim looks in the storage.
     pub async fn status(&self, id: Id) -> Result<State, Error> {

@@ -8,8 +8,6 @@ use std::time::Instant;
 
 /// The labels of the write methods, in the order of the results of [`measure`].
 pub const METHODS: [&str; 3] = ["storage, key by key", "storage, one batch", "read-atomic"];
-#[doc(hidden)]
-pub use self::METHODS as WAYS;
 
 /// Writes `writes` keys from one client, `rounds` times with each method. The methods alternate, so that background
 /// noise affects all of them alike.

@@ -180,8 +180,6 @@ pub struct Retrying {
     writes: Health,
     deletes: Health,
 }
-#[doc(hidden)]
-pub use self::Retrying as Patient;
 
 /// The health of one kind of operation.
 struct Health {

@@ -109,10 +109,6 @@ impl Definition {
         self.shapes.push((answer_to(signal.name(), self.signature.name), Shape::of::<T>()));
         self
     }
-    #[doc(hidden)]
-    pub fn hears<T: Data>(self, signal: Signal<T>) -> Definition {
-        self.with_signal(signal)
-    }
 
     /// Declares that the function accepts signals of any name, with JSON values.
     pub(crate) fn hears_anything(mut self) -> Definition {

@@ -156,10 +156,6 @@ impl Workflows {
         let (protocol, shapes) = with(definitions);
         Workflows { protocol, shapes, ..self }
     }
-    #[doc(hidden)]
-    pub fn knowing(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
-        self.with_signatures(definitions)
-    }
 
     /// Makes this process a worker until `stop` completes. It then finishes the steps that it has begun, and returns.
     ///
@@ -419,10 +415,6 @@ impl Workflows {
             State::Fails(why) => Some(why),
             _ => None,
         }
-    }
-    #[doc(hidden)]
-    pub async fn trouble(&self, key: &str) -> Option<String> {
-        self.last_error(key).await
     }
 
     /// Stops the embedded node, if there is one. Its runs continue when the data directory is next opened.

@@ -30,8 +30,6 @@ const TRIES: usize = 64;
 
 /// The key column of each message and request, and of each state relation that has one.
 pub type KeyColumns = BTreeMap<RelId, usize>;
-#[doc(hidden)]
-pub use self::KeyColumns as Apart;
 
 /// The keys that divide a protocol, or the reason why none does.
 pub fn apart(p: &Protocol) -> Result<KeyColumns, Violation> {

@@ -9,7 +9,7 @@ use super::cone::Cone;
 use super::sides::{Sides, local_head};
 use super::walk::{self, Form};
 use anabranch_lang::ir::query::head_exprs;
-use anabranch_lang::ir::{Head, Hole, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
+use anabranch_lang::ir::{Head, Literal, Pattern, Place, RelId, RelationKind, RuleId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The position of one key column in each relation of the cone, in echoes, and in the messages that the cone sends.
@@ -191,8 +191,6 @@ pub fn active_before_crossing(s: &Sides<'_>, cone: &Cone) -> BTreeSet<RelId> {
         };
     }
 }
-#[doc(hidden)]
-pub use self::active_before_crossing as stirring;
 
 /// A rule that may give the crossing fact's macro-step a second tick. Echoes and timers come after that step.
 pub fn prolongs(s: &Sides<'_>, cone: &Cone, event: RelId) -> Option<RuleId> {
@@ -314,37 +312,4 @@ pub fn groups(s: &Sides<'_>, keys: &[Places], id: RuleId) -> bool {
     let seen = seen(s, walk::mentions(rule));
     let args = head_exprs(&rule.head);
     keys.iter().all(|at| known(&seen, at).is_some_and(|v| args.iter().any(|e| e.vars.contains(&v))))
-}
-
-/// The relations that can hold in the tick of a crossing fact. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn early(s: &Sides<'_>, cone: &Cone, event: RelId) -> BTreeSet<RelId> {
-    let mut found = BTreeSet::from([event]);
-    loop {
-        let before = found.len();
-        for id in &cone.rules {
-            let rule = s.rule(*id);
-            if !matches!(rule.head, Head::Delete { .. }) && fires_early(s, &found, *id) {
-                found.extend(local_head(s.p, rule));
-            }
-        }
-        if before == found.len() {
-            return found;
-        }
-    }
-}
-
-/// Whether a rule may fire in the tick of a crossing fact. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn fires_early(s: &Sides<'_>, early: &BTreeSet<RelId>, id: RuleId) -> bool {
-    s.reads(id).iter().all(|m| !matches!(m.form, Form::Atom { negated: false, .. }) || early.contains(&m.rel))
-}
-
-/// Where rules read the clock, a random number or a new id. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn drawn(s: &Sides<'_>, rules: &[RuleId]) -> Option<Place> {
-    let mut exprs = rules.iter().flat_map(|id| walk::exprs(s.rule(*id)));
-    exprs
-        .find(|e| walk::holes(e).iter().any(|h| matches!(h, Hole::Unique | Hole::Random | Hole::NowMs)))
-        .map(|e| e.place)
 }

@@ -25,10 +25,6 @@ pub mod sides;
 pub mod units;
 pub mod walk;
 
-#[doc(hidden)]
-pub use self::CrossingKind as Way;
-#[doc(hidden)]
-pub use self::Violation as Against;
 pub use against::Violation;
 pub use cone::Cone;
 pub use fate::Fate;

@@ -44,8 +44,6 @@ pub enum CrossingKind {
     /// As state.
     Level,
 }
-#[doc(hidden)]
-pub use self::CrossingKind as Way;
 
 /// A relation of one side that the other one reads.
 #[derive(Clone, Debug)]
@@ -132,12 +130,6 @@ impl<'p> Sides<'p> {
             relayed: false,
             streamed: false,
         }
-    }
-
-    /// Like [`Sides::of`], but facts cross in a stream. Kept for programs of release 9982fdd5.
-    #[doc(hidden)]
-    pub fn streamed(p: &'p Protocol, cut: &Cut, up: Side) -> Result<Sides<'p>, Violation> {
-        Ok(Sides { streamed: true, ..Sides::of(p, cut, up)? })
     }
 
     fn cut(p: &'p Protocol, cut: &Cut, up: Side, relayed: bool) -> Result<Sides<'p>, Violation> {

@@ -5,7 +5,7 @@ use super::accumulate::Growing;
 use super::against::Violation;
 use super::sides::{CrossingKind, Sides, local_head};
 use super::walk;
-use anabranch_lang::ir::{Head, Hole, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
+use anabranch_lang::ir::{Head, Literal, Protocol, RelId, RelationKind, RoleId, RuleId, Version};
 use std::collections::BTreeSet;
 
 /// Refuses state that crosses, which units do not carry.
@@ -125,17 +125,4 @@ pub fn first_edge(s: &Sides<'_>, events: &BTreeSet<RelId>, id: RuleId, literal: 
         }
     }
     true
-}
-
-/// A relation that crosses the cut as state. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn level<'a>(s: &'a Sides<'_>) -> Option<&'a super::Crossing> {
-    s.crossings.iter().find(|c| c.way == CrossingKind::Level)
-}
-
-/// Where a rule reads the clock. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn clock(s: &Sides<'_>, id: RuleId) -> Option<anabranch_lang::ir::Place> {
-    let mut exprs = walk::exprs(s.rule(id)).into_iter();
-    exprs.find(|e| walk::holes(e).iter().any(|h| matches!(h, Hole::NowMs))).map(|e| e.place)
 }

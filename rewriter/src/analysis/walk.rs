@@ -62,8 +62,6 @@ pub fn triggered_by(p: &Protocol, among: &[RuleId], mut changed: BTreeSet<RelId>
         changed.extend(changes(p, &p.rules[id.index()]));
     }
 }
-#[doc(hidden)]
-pub use self::triggered_by as set_off;
 
 /// The relations that a rule changes at its node: its head and, if the head feeds a state machine, that machine's
 /// outputs.

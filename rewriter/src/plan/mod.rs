@@ -20,10 +20,6 @@ pub mod profile;
 pub mod search;
 pub(crate) mod traffic;
 
-#[doc(hidden)]
-pub use self::RefusedStep as Stuck;
-#[doc(hidden)]
-pub use self::apply_rewrite as carry_out;
 pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};
 pub use file::{PlanError, parse};
 pub use local::LocalStep;

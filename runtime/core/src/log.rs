@@ -61,12 +61,6 @@ mod snapshot;
 mod stored;
 mod write;
 
-#[doc(hidden)]
-pub use self::RecoveredHistory as Past;
-#[doc(hidden)]
-pub use self::SnapshotChunks as Stored;
-#[doc(hidden)]
-pub use self::TornTail as Cut;
 pub use catalog::Catalog;
 #[doc(hidden)]
 pub use catalog::{Defaults, RowConversion};

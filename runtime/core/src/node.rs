@@ -40,8 +40,6 @@ pub struct NodePosition {
     /// The partition of that instance.
     pub partition: u32,
 }
-#[doc(hidden)]
-pub use self::NodePosition as Seat;
 
 /// A node's dense index in a layout.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -467,8 +465,6 @@ pub fn uses_majority(protocol: &dyn Protocol, role: u16) -> bool {
         text.match_indices(&asked).any(|(at, _)| whole_word(at))
     })
 }
-#[doc(hidden)]
-pub use self::uses_majority as asks_majority;
 
 /// Whether the protocol counts votes of `role`, or of the role that it is a part of: it uses the role's `majority()`,
 /// or has a list of its members.
@@ -667,8 +663,6 @@ pub trait Functions: Send + Sync {
 
 /// A call in flight. It resolves to the encoded result columns, or to an error.
 pub type CallFuture = std::pin::Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
-#[doc(hidden)]
-pub use self::CallFuture as Called;
 
 /// The limits for calls of one function: timeout, concurrency, and when they may start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -792,7 +786,7 @@ pub struct Env {
 }
 
 /// The Rust expressions of a program as functions over erased values, by their number in the IR
-/// (`anabranch_dsl::ir::LeafId`).
+/// (`anabranch_lang::ir::LeafId`).
 pub trait Leaves: Send + Sync {
     /// Evaluates an expression. `values` holds its variables in the order of `ir::Expr::vars`, then its holes. A `for`
     /// expression gives a list. Returns `None` on an arithmetic error, such as an overflow.

@@ -49,6 +49,4 @@ pub mod points;
 pub mod stream;
 pub mod version;
 
-#[doc(hidden)]
-pub use self::Eviction as Fate;
 pub use attach::{Eviction, attach};

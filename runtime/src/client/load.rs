@@ -80,10 +80,6 @@ impl LoadClient {
     pub fn is_backlogged(&self) -> bool {
         self.core.client.is_backlogged()
     }
-    #[doc(hidden)]
-    pub fn clogged(&self) -> bool {
-        self.is_backlogged()
-    }
 
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named
     /// by `by`, for requests that have one. The timeouts of all requests between two polls start with the first of them.

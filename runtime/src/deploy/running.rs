@@ -35,10 +35,6 @@ impl Running {
     pub fn path_for_subset(deployment_file: &Path, node: &str) -> PathBuf {
         deployment_file.with_extension(format!("{node}.toml"))
     }
-    #[doc(hidden)]
-    pub fn of_some(deployment_file: &Path, node: &str) -> PathBuf {
-        Self::path_for_subset(deployment_file, node)
-    }
 
     /// Reads the running file, or returns `None` if it is missing or unreadable.
     pub fn read(deployment_file: &Path) -> Option<Running> {
@@ -68,27 +64,6 @@ impl Running {
 }
 
 impl Deployment {
-    /// See [`Running::path`]. Kept for programs of release 9982fdd5.
-    #[doc(hidden)]
-    pub fn running_file(deployment_file: &Path) -> PathBuf {
-        Running::path(deployment_file)
-    }
-
-    /// See [`Running::write`]. Kept for programs of release 9982fdd5.
-    #[doc(hidden)]
-    pub fn write_running(&self) -> io::Result<()> {
-        let (Some(file), Some(addresses)) = (&self.file, self.addresses()) else { return Ok(()) };
-        Running { launcher_pid: std::process::id(), addresses, ..Running::default() }.write(file)
-    }
-
-    /// See [`Running::remove`]. Kept for programs of release 9982fdd5.
-    #[doc(hidden)]
-    pub fn remove_running(&self) {
-        if let Some(file) = &self.file {
-            Running::remove(file);
-        }
-    }
-
     /// Like [`Deployment::load`], but takes any missing addresses from the running file.
     pub fn load_running(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
         let mut deployment = Deployment::load(path, protocol)?;

@@ -1,7 +1,7 @@
 //! Draws the messages between a protocol's roles, with the bottleneck marked.
 
-use anabranch_dsl::graph::Graph;
-use anabranch_dsl::ir::Protocol;
+use crate::graph::dataflow::Graph;
+use anabranch_lang::ir::Protocol;
 use anabranch_measure::Gain;
 use anabranch_measure::page::{BLUE, GREY, INK, RED, Svg};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use anabranch_campaigns::mutants::{Scaled, justified};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
-use anabranch_verifier::equivalence::check::{Judgement, USUAL, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Judgement, USUAL, Options, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::{Call, told};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ fn every_protocol_runs_from_its_source() {
     for (protocol, items) in all.into_iter().filter(|(p, _)| is_original(p)) {
         let began = std::time::Instant::now();
         let budget = if protocol.rules.len() > 50 { 60_000 } else { 20_000 };
-        let wanted = Wanted { budget, ..Wanted::default() };
+        let wanted = Options { budget, ..Options::default() };
         let checked = of_sources(&protocol, &protocol, &items, &wanted);
         let seconds = began.elapsed().as_secs_f64();
         match checked {
@@ -79,7 +79,7 @@ fn injected_bugs_are_found() {
     let small = small.filter(|(scaled, _)| scaled.derived.rules.len() < 25);
     let (mut found, mut missed) = (0, Vec::new());
     for (scaled, mutant) in small.filter_map(|(scaled, rule)| Some((scaled, scaled.mutant(rule)?))).take(6) {
-        let wanted = Wanted { budget: 60_000, ..Wanted::default() };
+        let wanted = Options { budget: 60_000, ..Options::default() };
         let checked = scaled.compare(&mutant.protocol, &wanted).expect("a comparison");
         match checked.judgement() {
             Judgement::Different => found += 1,
@@ -100,7 +100,7 @@ fn a_stale_read_is_found_in_turns() {
     assert_ne!(wrong, text);
     let wrong = anabranch_lang::parse_str(&wrong).protocol.expect("a protocol");
     let checked =
-        scaled.compare(&wrong, &Wanted { budget: USUAL, ..Wanted::default() }).expect("a comparison");
+        scaled.compare(&wrong, &Options { budget: USUAL, ..Options::default() }).expect("a comparison");
     assert!(
         checked.different.as_ref().is_some_and(|found| found.talk.contains("answers:           asked(")),
         "{checked}"
@@ -146,7 +146,7 @@ fn a_repair_that_is_missing_is_found() {
     let wrong: Vec<&str> = text.lines().filter(|line| !line.contains("<~ news_again")).collect();
     assert_eq!(wrong.len() + 1, text.lines().count());
     let wrong = anabranch_lang::parse_str(&wrong.join("\n")).protocol.expect("a protocol");
-    let checked = of_sources(&base, &wrong, &Items::default(), &Wanted::default()).expect("it runs");
+    let checked = of_sources(&base, &wrong, &Items::default(), &Options::default()).expect("it runs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
@@ -177,7 +177,7 @@ fn ids_are_tried_at_both_partitions() {
     for partition in 0..2 {
         let wrong =
             parse(&text.replace("to gate routed by token", &format!("to gate routed to {partition}")));
-        let wanted = Wanted { asks: asks.clone(), ..Wanted::default() };
+        let wanted = Options { asks: asks.clone(), ..Options::default() };
         let checked = of_sources(&parse(text), &wrong, &Items::default(), &wanted).expect("it runs");
         assert_eq!(checked.judgement(), Judgement::Different, "{partition}: {checked}");
     }
@@ -196,7 +196,7 @@ const IMPATIENT: &str = "protocol p; role s; request put() -> (n: u64) at s; mes
 fn a_timer_overtakes_a_message_in_a_named_list() {
     let parse = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a protocol");
     let wanted =
-        Wanted { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Wanted::default() };
+        Options { asks: vec![Call { request: "put".into(), at: 0, args: Vec::new() }], ..Options::default() };
     let wrong = parse(&IMPATIENT.replace("req, 2", "req, 3"));
     let checked = of_sources(&parse(IMPATIENT), &wrong, &Items::default(), &wanted).expect("it runs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
@@ -206,7 +206,7 @@ fn a_timer_overtakes_a_message_in_a_named_list() {
 fn untested_concurrent_pairs_are_reported() {
     let protocol = anabranch_lang::parse_str(IMPATIENT).protocol.expect("a protocol");
     for scripts in [Some(1), None] {
-        let wanted = Wanted { scripts, budget: 5_000, ..Wanted::default() };
+        let wanted = Options { scripts, budget: 5_000, ..Options::default() };
         let said = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs").to_string();
         assert_eq!(
             said.contains("never sent concurrently by two clients: put with put"),
@@ -257,7 +257,7 @@ fn repeats_timers_and_pauses_tell_protocols_apart() {
             parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
         };
         let asks = asks.iter().map(|&name| Call { request: name.into(), at: 0, args: Vec::new() }).collect();
-        let wanted = Wanted { asks, repeats, budget: 100_000, ..Wanted::default() };
+        let wanted = Options { asks, repeats, budget: 100_000, ..Options::default() };
         for (other, judgement) in
             [(rules, Judgement::Matched), (&rules.replace(from, to), Judgement::Different)]
         {
@@ -274,7 +274,7 @@ fn panicking_expressions_are_reported() {
     let text = "protocol p; role s; request put(a: u64) -> (b: u64) at s;
         at s { reply put(r, a.checked_sub(1).unwrap()) <~ put(r, a), if a == 0; }";
     let protocol = anabranch_lang::parse_str(text).protocol.expect("a protocol");
-    let wanted = Wanted { budget: 5_000, ..Wanted::default() };
+    let wanted = Options { budget: 5_000, ..Options::default() };
     let checked = of_sources(&protocol, &protocol, &Items::default(), &wanted).expect("it runs");
     assert!(matches!(&checked.panics[..], [text] if text.contains("checked_sub")), "{checked}");
 }
@@ -298,7 +298,7 @@ fn a_request_that_sets_off_many_messages_is_compared_within_bounds() {
         let parsed = anabranch_lang::parse_str(&text);
         parsed.protocol.unwrap_or_else(|| panic!("{:?}", parsed.diagnostics))
     };
-    let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+    let wanted = Options { budget: 50_000, ..Options::default() };
     for (jobs, answer, judgement) in [
         (60, "n", Judgement::Matched),
         (60, "n + 1", Judgement::Different),

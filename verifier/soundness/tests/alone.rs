@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
-use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Wanted, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Options, of_sources};
 use anabranch_verifier::eval::Items;
 
 /// The reason for most entries of [`UNSEEN`].
@@ -40,7 +40,7 @@ fn program(text: &str) -> anabranch_lang::ir::Protocol {
 
 /// Compares with a tenth of the command's budget.
 fn checked(base: &str, derived: &str) -> Checked {
-    let wanted = Wanted { budget: QUICK / 10, ..Wanted::default() };
+    let wanted = Options { budget: QUICK / 10, ..Options::default() };
     of_sources(&program(base), &program(derived), &Items::default(), &wanted).expect("two programs")
 }
 
@@ -52,7 +52,7 @@ fn limits_that_no_scope_reaches_are_compared() {
              at s {{ var c(n: u64) = 0; c(n + 1) <+ go(_), c(n); reply go(r, n > most) <~ go(r), c(n); }}"
         ))
     };
-    let checked = of_sources(&with(100), &with(1000), &Items::default(), &Wanted::default());
+    let checked = of_sources(&with(100), &with(1000), &Items::default(), &Options::default());
     assert!(checked.is_err_and(|why| why.contains("`most`")));
 }
 
@@ -69,7 +69,7 @@ fn a_response_to_a_retry_after_a_crash_is_no_difference() {
          }",
     );
     let derived = state_machine(&base, &Cut::new("s", "part", &["go"])).expect("a stream").protocol;
-    let wanted = Wanted { budget: QUICK, ..Wanted::default() };
+    let wanted = Options { budget: QUICK, ..Options::default() };
     let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
     assert_eq!(checked.judgement(), Judgement::Matched, "{checked}");
 }
@@ -77,7 +77,7 @@ fn a_response_to_a_retry_after_a_crash_is_no_difference() {
 /// The rewrites are applied without their preconditions.
 #[test]
 fn forced_rewrites_are_found_out_without_a_hint() {
-    let wanted = Wanted { budget: QUICK / 10, ..Wanted::default() };
+    let wanted = Options { budget: QUICK / 10, ..Options::default() };
     let mut missed = Vec::new();
     let unseen = |item: &str| UNSEEN.iter().any(|(known, _)| *known == item);
     for entry in all().into_iter().filter(|e| matches!(e.forced, Forced::Differs(_)) && !unseen(e.item)) {
@@ -106,7 +106,7 @@ fn double_counting_is_found_without_a_hint() {
         }",
     );
     let derived = force_partial(&base, RoleId(0), "k", "order").expect("it can be built");
-    let checked = of_sources(&base, &derived, &Items::default(), &Wanted::default()).expect("two programs");
+    let checked = of_sources(&base, &derived, &Items::default(), &Options::default()).expect("two programs");
     assert_eq!(checked.judgement(), Judgement::Different, "{checked}");
 }
 
@@ -233,7 +233,7 @@ fn right_rewrites_are_not_found_wrong() {
         let base = program(text);
         let derived = rewrite(&base, &cut).unwrap_or_else(|r| panic!("{text}: {}", r.diagnostic)).protocol;
         for seed in 0..4 {
-            let wanted = Wanted { budget: QUICK / 10, seed, ..Wanted::default() };
+            let wanted = Options { budget: QUICK / 10, seed, ..Options::default() };
             let checked = of_sources(&base, &derived, &Items::default(), &wanted).expect("two programs");
             assert_eq!(checked.judgement(), Judgement::Matched, "{text}\n{checked}");
         }

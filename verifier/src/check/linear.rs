@@ -39,8 +39,6 @@ pub enum InjectedBug {
     /// The memoization of dead ends ignores the state.
     MemoryWithoutState,
 }
-#[doc(hidden)]
-pub use self::InjectedBug as Planted;
 
 /// Checks with the default budget.
 pub fn check<M: Model>(model: &M, history: &History) -> Verdict {

@@ -31,8 +31,6 @@ pub enum Consistency {
     /// Some serial order that respects real time explains all responses.
     Strict,
 }
-#[doc(hidden)]
-pub use self::Consistency as Promise;
 
 /// Checks with the default budget.
 pub fn check(history: &History, promise: Consistency) -> Verdict {

@@ -24,10 +24,6 @@ mod stages;
 
 pub use result::{Checked, Evidence, Judgement};
 
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {Options as Wanted, Systems as Two};
-
 use super::late::late;
 use super::scopes::layout;
 use crate::eval::closed::none_guessed;

@@ -243,7 +243,3 @@ impl World {
         format!("`{}` of client.{client}", call.request)
     }
 }
-
-// Names of earlier releases.
-#[doc(hidden)]
-pub use conversation as tell;

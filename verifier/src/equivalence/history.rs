@@ -224,7 +224,3 @@ impl Strongest {
         same || !complete && self.0.values().flatten().any(|h| h.permits(other, false))
     }
 }
-
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {ClientHistory as Shown, ClientOperation as Seen};

@@ -39,12 +39,6 @@ mod walk;
 
 pub use exhaustive::{Permitted, all_orders, exhaustive};
 
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {describe as talk, history as shown};
-#[doc(hidden)]
-pub mod long {}
-
 use crate::interp::MAX_DERIVATIONS;
 use crate::world::local::SEEDS;
 use crate::world::{Move, Scope, System, World};

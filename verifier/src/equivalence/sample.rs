@@ -116,7 +116,3 @@ pub fn path_to(world: &mut World, history: &History, complete: bool, max_states:
     let options = Options { ends: complete, goal: Some(history.clone()), ..options(max_states) };
     search(world, &options).way.unwrap_or_default()
 }
-
-// Names of earlier releases.
-#[doc(hidden)]
-pub use path_to as way_to;

@@ -225,7 +225,3 @@ pub fn fault_profiles(
         once
     })
 }
-
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {FaultProfile as Weather, fault_profiles as weathers, required_timers as needed};

@@ -335,7 +335,3 @@ impl Script {
         self.clients.into_iter().map(|script| script.into_iter().map(|(_, call)| call).collect()).collect()
     }
 }
-
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {Template as Plan, ending_with as owed, templates as plans};

@@ -27,8 +27,6 @@ pub struct FunctionSyntax {
     /// The body.
     pub body: syn::Block,
 }
-#[doc(hidden)]
-pub use self::FunctionSyntax as Written;
 
 /// The items of a file, by name; a method's is `Type::name`. A constant is a function without parameters.
 #[derive(Clone, Debug, Default)]

@@ -33,8 +33,6 @@ pub struct ParseContext<'a> {
     /// Whether to record inferred shapes and return types in `items`.
     learning: bool,
 }
-#[doc(hidden)]
-pub use self::ParseContext as About;
 
 impl<'a> ParseContext<'a> {
     /// Creates the context for a program and its surrounding Rust items.

@@ -17,8 +17,6 @@ pub struct EvalContext<'a> {
     /// The interpretation of symbols.
     pub reading: &'a Interpretation,
 }
-#[doc(hidden)]
-pub use self::EvalContext as Scene;
 
 /// The reason why evaluation stopped without a value.
 #[derive(Clone, Debug)]
@@ -704,10 +702,4 @@ fn role_method(
         }
         _ => return None,
     })
-}
-
-/// The number of variables in a pattern. Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub fn pattern_size(pattern: &super::pattern::Pat) -> usize {
-    pattern.size()
 }

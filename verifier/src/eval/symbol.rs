@@ -71,15 +71,11 @@ pub struct Interpretation {
     /// The names that were passed to [`Interpretation::guess`].
     pub guessed: Arc<Mutex<BTreeSet<String>>>,
 }
-#[doc(hidden)]
-pub use self::Interpretation as Reading;
 
 /// The number of low bits of a route that runs from source ignore. Any function of a key is a valid choice of
 /// partition. Compiled code uses the low bits, which put 0, 1, 2 and 3 in the same partition. Ignoring them spreads the
 /// small numbers that programs mention.
 pub const IGNORED_ROUTE_BITS: u32 = 13;
-#[doc(hidden)]
-pub use self::IGNORED_ROUTE_BITS as PARTING;
 
 impl Interpretation {
     /// The symbol of a function on some arguments.
@@ -118,10 +114,6 @@ impl Interpretation {
             1 => false,
             _ => self.hash(term, 1) & 1 == 1,
         }
-    }
-    #[doc(hidden)]
-    pub fn says(&self, term: &Value) -> bool {
-        self.truth_value(term)
     }
 
     /// The concrete value of type `ty` that a symbol stands for. For an unknown type, returns the symbol itself.
@@ -171,10 +163,6 @@ impl Interpretation {
             },
             Ty::Unknown => term.clone(),
         }
-    }
-    #[doc(hidden)]
-    pub fn draw(&self, ty: &Ty, term: &Value) -> Value {
-        self.concrete_value(ty, term)
     }
 
     /// Replaces the symbols in a value with concrete values, as far as `ty` determines their types.

@@ -8,10 +8,6 @@ use super::ty::{Ty, Width};
 use anabranch_core::value::Value;
 use std::sync::Arc;
 
-// Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub use super::parse::Frame;
-
 /// An expression.
 #[derive(Clone, Debug)]
 pub enum Tree {

@@ -6,10 +6,6 @@ use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::MachineId;
 
-// Kept for programs of release 9982fdd5.
-#[doc(hidden)]
-pub use crate::machines::MachineState;
-
 impl Exec {
     /// Applies this tick's commands and snapshots to a state machine, and updates its `done` and `next`.
     pub fn run_machine(&mut self, id: MachineId) -> Result<(), Broken> {

@@ -58,8 +58,6 @@ pub struct Settings {
     /// See [`Options::seen`].
     pub seen: Arc<AtomicUsize>,
 }
-#[doc(hidden)]
-pub use self::Settings as Wanted;
 
 impl Default for Settings {
     fn default() -> Settings {
@@ -93,8 +91,6 @@ pub struct Outcome {
     /// The exit code: 0, 1, 4 or 5.
     pub code: u8,
 }
-#[doc(hidden)]
-pub use self::Outcome as Told;
 
 impl Outcome {
     pub(super) fn panic(what: &str) -> Outcome {
@@ -839,8 +835,6 @@ pub fn parse_requests(
     };
     texts.iter().enumerate().map(call).collect()
 }
-#[doc(hidden)]
-pub use self::parse_requests as asked;
 
 /// Splits a request's text from the instance that a trailing `at` names.
 fn placed(text: &str) -> (&str, Option<&str>) {

@@ -94,8 +94,6 @@ impl Default for Options {
 
 /// Advice for a search that does not finish.
 pub const STATE_SPACE_ADVICE: &str = "Use fewer nodes, requests, crashes or `--timers` to reduce the state space. It is infinite if rules count the firings of a timer that no `--firings TIMER=N` bounds.";
-#[doc(hidden)]
-pub use self::STATE_SPACE_ADVICE as ENDLESS;
 
 /// The reason why a search stopped before it had explored all states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -186,10 +184,6 @@ impl Report {
     /// Whether the search is vacuous: it finished, but no tick ran, or no request got a response other than a refusal.
     pub fn is_vacuous(&self) -> bool {
         self.stopped.is_none() && (self.kinds[0] == 0 || self.asked && self.answered.is_empty())
-    }
-    #[doc(hidden)]
-    pub fn is_empty(&self) -> bool {
-        self.is_vacuous()
     }
 
     /// Merges the reports of two searches that finished without a violation.

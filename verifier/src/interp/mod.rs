@@ -51,10 +51,6 @@ use std::sync::Arc;
 use timers::Waits;
 use ways::Ways;
 
-#[doc(hidden)]
-pub use self::DerivationCounter as Onlooker;
-#[doc(hidden)]
-pub use self::MAX_DERIVATIONS as MANY;
 pub use crate::engine::MAX_DERIVATIONS;
 pub use ways::DerivationCounter;
 

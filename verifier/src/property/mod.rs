@@ -185,10 +185,6 @@ impl Properties {
         names.dedup();
         names
     }
-    #[doc(hidden)]
-    pub fn unasked(&self, property: usize, matched: u64) -> Vec<String> {
-        self.unmatched_atoms(property, matched)
-    }
 
     /// Whether the property is a vacuous `never`: none of its atoms ever matched a row.
     pub fn is_untested(&self, property: usize, matched: u64) -> bool {

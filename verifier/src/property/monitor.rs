@@ -95,10 +95,6 @@ impl<'p> Monitor<'p> {
     pub fn holds_initially(&self, property: usize) -> bool {
         self.of_nothing.contains(&property)
     }
-    #[doc(hidden)]
-    pub fn holds_of_nothing(&self, property: usize) -> bool {
-        self.holds_initially(property)
-    }
 
     /// Whether evaluating a property now would mistake a node that has not reported yet for an empty one.
     fn lacks_nodes(&self, property: usize) -> bool {
@@ -128,10 +124,6 @@ impl<'p> Monitor<'p> {
         self.by_shard = by_shard;
         self.holding = held.iter().map(|(i, _)| *i).collect();
         self.held.extend(held);
-    }
-    #[doc(hidden)]
-    pub fn calm(&mut self) {
-        self.faults_stopped()
     }
 
     /// Records that a node has received a request.

@@ -68,8 +68,6 @@ const MORE_FAULTS: u64 = 20;
 /// The distribution of a number over runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Distribution(BTreeMap<u64, u64>);
-#[doc(hidden)]
-pub use self::Distribution as Spread;
 
 impl Distribution {
     fn add(&mut self, n: u64) {
@@ -498,8 +496,6 @@ pub fn print_violation(progress: &Progress<'_>) {
         );
     }
 }
-#[doc(hidden)]
-pub use self::print_violation as found_at_once;
 
 /// Fills in what the campaign did not exercise, and whether that makes it vacuous.
 fn judge(tester: &Tester, options: &Options, report: &mut Report) {

@@ -471,10 +471,6 @@ impl Fault {
         let lasts = if lasts > 0 { format!(", for {}", ms(&lasts)) } else { String::new() };
         format!("from {}: {} {what}{lasts}", ms(&self.at_us), self.kind())
     }
-    #[doc(hidden)]
-    pub fn tell(&self, name: &dyn Fn(&u32) -> String) -> String {
-        self.describe(name)
-    }
 
     /// The time at which the fault ends.
     pub fn ends_us(&self) -> u64 {
@@ -513,10 +509,6 @@ impl Faults {
         }
         faults.sort_by_key(|fault| fault.at_us);
         faults
-    }
-    #[doc(hidden)]
-    pub fn draw(&self, dice: &mut Rng, nodes: u32, clients: u32, span: Span) -> Vec<Fault> {
-        self.generate(dice, nodes, clients, span)
     }
 }
 

@@ -58,8 +58,6 @@ mod tester;
 pub mod workload;
 mod world;
 
-#[doc(hidden)]
-pub use self::Coverage as Reach;
 pub use check::{Check, RunEnd, history};
 pub use client::{Call, End};
 pub use faults::{Fault, FaultKind, Faults, Kind, Tally};

@@ -306,18 +306,6 @@ impl Plan {
             runtime: shape.runtime,
         }
     }
-    #[doc(hidden)]
-    pub fn draw(
-        protocol: &dyn Protocol,
-        layout: Arc<Layout>,
-        params: BTreeMap<String, Value>,
-        shape: &Shape,
-        pace: &Pace,
-        workload: &Workload,
-        seed: u64,
-    ) -> Plan {
-        Self::generate(protocol, layout, params, shape, pace, workload, seed)
-    }
 
     /// Adds more faults to the plan. `more` numbers the attempt, and selects the RNG stream.
     pub fn more_faults(&mut self, protocol: &dyn Protocol, shape: &Shape, pace: &Pace, more: u64) {

@@ -26,8 +26,6 @@ pub struct Coverage {
     /// Runs in which properties saw no state after the faults.
     pub(super) never_certain: u64,
 }
-#[doc(hidden)]
-pub use self::Coverage as Reach;
 
 /// A role that a property reads `at` two different variables.
 fn of_two_nodes(protocol: &Protocol, body: &[Literal]) -> Option<RoleId> {
@@ -106,10 +104,6 @@ impl Coverage {
             }
         }
         out
-    }
-    #[doc(hidden)]
-    pub fn unasked(&self, tester: &Tester) -> [Vec<String>; 2] {
-        self.unexercised_properties(tester)
     }
 
     /// Describes, in one sentence each, the requests, nodes, links and rules that were never exercised.

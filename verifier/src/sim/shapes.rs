@@ -76,10 +76,6 @@ impl Shapes {
     pub fn request_at(&self, place: usize) -> &RequestInfo {
         self.request(self.tags[place])
     }
-    #[doc(hidden)]
-    pub fn drawn(&self, place: usize) -> &RequestInfo {
-        self.request_at(place)
-    }
 
     /// The routing hash of the argument that selects a request's instance.
     pub fn route(&self, tag: u16, args: &[u8]) -> Option<u32> {

@@ -58,10 +58,6 @@ impl Workload {
         }
         found
     }
-    #[doc(hidden)]
-    pub fn give(&mut self, protocol: &dyn Protocol, given: &str) -> Result<(), String> {
-        self.add_argument(protocol, given)
-    }
     /// Whether the protocol takes requests at all.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
@@ -101,10 +97,6 @@ impl Workload {
             after.iter_mut().for_each(|after| after.spare(*place));
         }
         Ask { tag: request.tag, args: encoded(request, &values), after, think_us: 0 }
-    }
-    #[doc(hidden)]
-    pub fn draw(&self, protocol: &dyn Protocol, dice: &mut Rng, number: u32) -> Ask {
-        self.generate(protocol, dice, number)
     }
 }
 

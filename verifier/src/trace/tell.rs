@@ -56,10 +56,6 @@ impl Trace {
         [&teller.out[..calm], &rest[..first].concat(), &left_out, &rest[rest.len() - last..].concat()]
             .concat()
     }
-    #[doc(hidden)]
-    pub fn tell(&self, detail: Detail) -> String {
-        self.to_text(detail)
-    }
 }
 
 struct Teller<'a> {

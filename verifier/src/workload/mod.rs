@@ -14,8 +14,6 @@ pub mod requests;
 pub mod shape;
 pub(crate) mod text;
 
-#[doc(hidden)]
-pub use self::GeneratedRequest as Asked;
 pub use constants::Constants;
 pub(crate) use pool::made_up_id;
 pub use pool::{BEGIN_MS, Pool};

@@ -124,10 +124,6 @@ impl Pool {
             }
         }
     }
-    #[doc(hidden)]
-    pub fn draw(&self, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
-        self.generate(schema, dice, number)
-    }
 
     /// At most `most` distinct values of a schema, for exhaustive searches. The result is deterministic.
     pub fn values(&self, schema: &Schema, most: usize) -> Vec<Value> {

@@ -77,8 +77,6 @@ pub struct GeneratedRequest {
     /// The arguments to take from an earlier response.
     pub after: Option<After>,
 }
-#[doc(hidden)]
-pub use self::GeneratedRequest as Asked;
 
 impl Request {
     fn new(name: &str, args: Vec<(String, Schema)>, reply: Vec<(String, Schema)>) -> Request {
@@ -378,10 +376,6 @@ impl Requests {
     pub fn with_few_values(self, dice: &mut Rng) -> Requests {
         Requests { subjects: Some(dice.word()), ..self }
     }
-    #[doc(hidden)]
-    pub fn about_few(self, dice: &mut Rng) -> Requests {
-        self.with_few_values(dice)
-    }
 
     fn argument(&self, name: &str, schema: &Schema, dice: &mut Rng, number: u32) -> Value {
         match (self.subjects, schema) {
@@ -469,10 +463,6 @@ impl Requests {
             None => true,
         });
         self.one(chosen.expect("the number drawn is below the sum"), dice, number)
-    }
-    #[doc(hidden)]
-    pub fn draw(&self, dice: &mut Rng, number: u32) -> GeneratedRequest {
-        self.generate(dice, number)
     }
 
     /// Generates a request of the kind `request`. `number` is its position in the run.

@@ -17,8 +17,6 @@ pub struct Response {
     /// The columns of the reply, or the error.
     pub values: Vec<Value>,
 }
-#[doc(hidden)]
-pub use self::Response as Given;
 
 /// One operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default)]

@@ -59,8 +59,6 @@ mod story;
 pub mod system;
 mod trace;
 
-#[doc(hidden)]
-pub use self::Response as Given;
 pub use ask::told;
 pub use history::{History, Operation, Response};
 pub use moves::{Move, Moved};

@@ -26,8 +26,6 @@ pub struct ClientState {
     /// The earlier responses that later requests use, as pairs of operation and interned response.
     pub(crate) told: Vec<(u32, u32)>,
 }
-#[doc(hidden)]
-pub use self::ClientState as Asking;
 
 /// A global state of the model: nodes, network and clients.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

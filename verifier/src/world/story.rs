@@ -151,8 +151,4 @@ impl World {
         }
         out
     }
-    #[doc(hidden)]
-    pub fn story(&mut self, moves: &[Move]) -> String {
-        self.describe_moves(moves)
-    }
 }

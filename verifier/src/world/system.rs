@@ -422,10 +422,6 @@ impl System {
         });
         System { maker, ..self }
     }
-    #[doc(hidden)]
-    pub fn insisting(self) -> System {
-        self.halting_on_arithmetic_errors()
-    }
 
     /// Fails if a `require` does not hold. For a compiled protocol, the constructor checks this.
     pub(crate) fn meets_requirements(&self) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::equivalence::check::{
-    Checked, Evidence, Judgement, QUICK, Wanted, of_files, of_sources,
+    Checked, Evidence, Judgement, QUICK, Options, of_files, of_sources,
 };
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::Call;
@@ -23,12 +23,12 @@ fn protocol(text: &str) -> Protocol {
     parsed.protocol.unwrap_or_else(|| panic!("{text}: {:?}", parsed.diagnostics))
 }
 
-fn budget(budget: usize) -> Wanted {
-    Wanted { budget, ..Wanted::default() }
+fn budget(budget: usize) -> Options {
+    Options { budget, ..Options::default() }
 }
 
 /// Compares two program texts. `base` provides the Rust functions for both.
-fn compare(base: &str, derived: &str, wanted: &Wanted) -> Checked {
+fn compare(base: &str, derived: &str, wanted: &Options) -> Checked {
     of_files(&protocol(base), &protocol(derived), &Items::of_file(base), wanted).expect("both can be run")
 }
 
@@ -64,7 +64,7 @@ const AUDIT: &str = r#"protocol audit; role front; role back; role part of back;
     at part { on pass(..) {} }"#;
 
 /// The label is an uninterpreted function of an id, which `of_files` would refuse.
-fn against_audit(derived: &str, wanted: &Wanted) -> Checked {
+fn against_audit(derived: &str, wanted: &Options) -> Checked {
     of_sources(&protocol(AUDIT), &protocol(derived), &Items::default(), wanted).expect("both can be run")
 }
 
@@ -74,7 +74,7 @@ fn a_durable_event_that_is_wrong_or_missing_is_a_difference() {
         let wrong = changed(AUDIT, "noted(l, k) <= note(l, k)", rule);
         let asks =
             vec![Call { request: "put".into(), at: 0, args: vec![anabranch_core::value::Value::Int(1)] }];
-        for wanted in [budget(20_000), Wanted { asks, ..budget(20_000) }] {
+        for wanted in [budget(20_000), Options { asks, ..budget(20_000) }] {
             assert_verdict(&against_audit(&wrong, &wanted), Judgement::Different, "`audit` emits: noted(_, ");
         }
     }
@@ -151,11 +151,11 @@ fn concurrent_clients_are_compared_in_random_runs() {
 
 #[test]
 fn without_a_concurrent_history_the_verdict_is_incomplete() {
-    let one_list = Wanted { scripts: Some(1), ..budget(20_000) };
+    let one_list = Options { scripts: Some(1), ..budget(20_000) };
     let checked = compare(LOCKOUT, LOCKOUT, &one_list);
     assert_verdict(&checked, Judgement::Incomplete, "no history of concurrent clients was compared");
     assert!(checked.lacks_only_concurrency());
-    let one_client = compare(LOCKOUT, LOCKOUT, &Wanted { clients: Some(1), ..one_list });
+    let one_client = compare(LOCKOUT, LOCKOUT, &Options { clients: Some(1), ..one_list });
     assert!(
         one_client.judgement() == Judgement::Matched && !one_client.lacks_only_concurrency(),
         "{one_client}"

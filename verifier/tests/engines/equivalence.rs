@@ -169,7 +169,7 @@ fn late_responses_are_compared_in_long_runs() {
 /// The difference needs six requests for one key in one order, which no random list has.
 #[test]
 fn lists_grow_while_they_lead_somewhere() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::{Judgement, Options, of_sources};
     let step = |n: u32| {
         format!(
             "request step{n}(k: u64) -> () at node;
@@ -187,7 +187,7 @@ fn lists_grow_while_they_lead_somewhere() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |answer: u32| {
-        let wanted = Wanted { budget: 200_000, ..Wanted::default() };
+        let wanted = Options { budget: 200_000, ..Options::default() };
         of_sources(&program(7), &program(answer), &Default::default(), &wanted).expect("two programs")
     };
     let right = compared(7);
@@ -204,7 +204,7 @@ fn lists_grow_while_they_lead_somewhere() {
 fn against_changed(text: &str, from: &str, to: &str, budget: usize) -> check::Checked {
     assert!(text.contains(from), "{from}");
     let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
-    let wanted = check::Wanted { budget, ..Default::default() };
+    let wanted = check::Options { budget, ..Default::default() };
     check::of_sources(&program(text), &program(&text.replace(from, to)), &Default::default(), &wanted)
         .expect("two programs")
 }
@@ -222,7 +222,7 @@ fn a_timer_meets_the_request_of_a_single_client() {
         .map(|request| Call { request: request.into(), at: 0, args: Vec::new() })
         .to_vec();
     for asks in [asks, Vec::new()] {
-        let wanted = check::Wanted { budget: 50_000, clients: Some(1), asks, ..Default::default() };
+        let wanted = check::Options { budget: 50_000, clients: Some(1), asks, ..Default::default() };
         let (right, wrong) = (program(text), program(&text.replace(", !late(x)", "")));
         let compared =
             |derived| check::of_sources(&right, derived, &Default::default(), &wanted).expect("two programs");
@@ -286,7 +286,7 @@ fn a_named_list_is_compared_at_rest_and_params_are_reported() {
         at back { table kept(k: u64); kept(k) <= copy(k); reply has(r, true) <~ has(r, k), kept(k); reply has(r, false) <~ has(r, k), !kept(k); }";
     let program = |text: &str| anabranch_lang::parse_str(text).protocol.expect("a program");
     let call = |request: &str| Call { request: request.into(), at: 0, args: vec![Value::Int(0)] };
-    let wanted = check::Wanted { asks: vec![call("add"), call("has")], ..Default::default() };
+    let wanted = check::Options { asks: vec![call("add"), call("has")], ..Default::default() };
     let lossy = program(&text.replace("<= copy(k)", "<= copy(k), if k > 0"));
     let wrong =
         check::of_sources(&program(text), &lossy, &Default::default(), &wanted).expect("two programs");
@@ -344,7 +344,7 @@ fn a_long_row_of_choices_is_no_difference() {
     let text = "protocol p; role n; request go(k: u64) -> (x: u64) at n; at n { reply go(r, choose(x)) <~ go(r, _), for x in 0..5u64; }";
     let whole = "role n; request go(k: u64) -> (x: u64) at n;";
     let parts = "role n, partitioned; request go(k: u64) -> (x: u64) at n routed by k;";
-    let right = against_changed(text, whole, parts, check::Wanted::default().budget);
+    let right = against_changed(text, whole, parts, check::Options::default().budget);
     assert_eq!(right.judgement(), check::Judgement::Matched, "{right}");
 }
 
@@ -378,7 +378,7 @@ fn time_passes_between_requests() {
 /// A single instance has no peer to send to. The state machine's `Sessions` has another name here.
 #[test]
 fn instances_that_talk_are_compared_with_several() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::{Judgement, Options, of_sources};
     let program = |copied: &str| {
         let text = format!(
             "protocol p; use crate::Counted; role node; request add(n: u64) -> (copies: u64) at node;
@@ -393,7 +393,7 @@ fn instances_that_talk_are_compared_with_several() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     let compared = |copied: &str| {
-        let wanted = Wanted { budget: 100_000, ..Wanted::default() };
+        let wanted = Options { budget: 100_000, ..Options::default() };
         of_sources(&program("true"), &program(copied), &Default::default(), &wanted).expect("two programs")
     };
     let right = compared("true");
@@ -405,7 +405,7 @@ fn instances_that_talk_are_compared_with_several() {
 /// Generated values differ between protocols whose ticks have different facts. That is not a difference.
 #[test]
 fn chosen_and_generated_values_are_no_difference() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::{Judgement, Options, of_sources};
     let compared = |base: &str, derived: &str| {
         let program = |answer: &str, first: &str| {
             let text = format!(
@@ -414,7 +414,7 @@ fn chosen_and_generated_values_are_no_difference() {
             );
             anabranch_lang::parse_str(&text).protocol.expect("a program")
         };
-        let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+        let wanted = Options { budget: 50_000, ..Options::default() };
         let (base, derived) = (program(base, ""), program(derived, "message other() to node;"));
         of_sources(&base, &derived, &Default::default(), &wanted).expect("two programs").judgement()
     };
@@ -429,7 +429,7 @@ fn chosen_and_generated_values_are_no_difference() {
 /// With each of these constants, all the default seeds put two requests of a tick in the same order.
 #[test]
 fn an_order_that_few_seeds_do_not_give_is_no_difference() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::{Judgement, Options, of_sources};
     let program = |constant: u64| {
         let text = format!(
             "protocol p; role n; request q() -> (i: u64) at n;
@@ -438,7 +438,7 @@ fn an_order_that_few_seeds_do_not_give_is_no_difference() {
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
     for constant in [4, 5, 10] {
-        let wanted = Wanted { budget: 20_000, ..Wanted::default() };
+        let wanted = Options { budget: 20_000, ..Options::default() };
         let compared =
             of_sources(&program(constant), &program(0), &Default::default(), &wanted).expect("two programs");
         assert!(compared.judgement() == Judgement::Matched, "{compared}");
@@ -447,7 +447,7 @@ fn an_order_that_few_seeds_do_not_give_is_no_difference() {
 
 #[test]
 fn constants_are_found_in_products_and_in_the_rust_around() {
-    use check::{Judgement, Wanted, of_sources};
+    use check::{Judgement, Options, of_sources};
     let items = anabranch_verifier::eval::Items::of_file(
         "const _: () = (); const LIMIT: u64 = 5000; const NEVER: bool = false; fn big(x: u64) -> bool { x > LIMIT }",
     );
@@ -458,7 +458,7 @@ fn constants_are_found_in_products_and_in_the_rust_around() {
         );
         anabranch_lang::parse_str(&text).protocol.expect("a program")
     };
-    let wanted = Wanted { budget: 50_000, ..Wanted::default() };
+    let wanted = Options { budget: 50_000, ..Options::default() };
     let compared =
         |base| of_sources(&program(base), &program("false"), &items, &wanted).expect("two programs");
     assert_eq!(compared("big(x)").judgement(), Judgement::Different);

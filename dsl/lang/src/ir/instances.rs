@@ -117,10 +117,6 @@ impl Protocol {
             && !self.has_peers(role)
             && !self.invariants.iter().any(compares)
     }
-    #[doc(hidden)]
-    pub fn serves_alone(&self, role: RoleId) -> bool {
-        self.has_unrelated_instances(role)
-    }
 
     /// Whether a message to another role carries an address of this role, so that several instances would interact
     /// there.

@@ -26,8 +26,6 @@ pub enum ItemKind {
     /// A block: the tokens before `{`, the comments after `{` on the same line, and the items inside.
     Block(Vec<Tok>, Vec<Tok>, Vec<Item>),
 }
-#[doc(hidden)]
-pub use self::ItemKind as What;
 
 /// Splits tokens into items. Their brackets must match.
 pub fn items(toks: &[Tok]) -> Vec<Item> {

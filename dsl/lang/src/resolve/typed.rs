@@ -24,8 +24,6 @@ pub struct InferredType {
     /// How well it is known.
     pub known: Known,
 }
-#[doc(hidden)]
-pub use self::InferredType as Told;
 
 /// How well a type is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

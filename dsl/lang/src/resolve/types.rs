@@ -54,8 +54,6 @@ pub fn is_known(name: &str) -> bool {
 pub fn is_builtin(p: &crate::ir::Protocol, name: &str) -> bool {
     is_known(name) && !p.uses.iter().any(|u| crate::names::imported(&u.0).contains(name))
 }
-#[doc(hidden)]
-pub use self::is_builtin as is_everybodys;
 
 /// Integer types.
 pub const INTEGERS: &[&str] = &["u8", "u16", "u32", "u64", "u128", "i8", "i16", "i32", "i64", "i128"];

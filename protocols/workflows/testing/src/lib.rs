@@ -23,12 +23,6 @@
 
 mod serial;
 
-#[doc(hidden)]
-pub use self::History as Told;
-#[doc(hidden)]
-pub use self::Operation as Did;
-#[doc(hidden)]
-pub use self::Rng as Dice;
 pub use anabranch_verifier::random::Rng;
 pub use serial::{Operation, Transaction, strictly_serializable};
 
@@ -153,8 +147,6 @@ pub struct Simulations {
     check: Check,
     requests: u32,
 }
-#[doc(hidden)]
-pub use self::Simulations as Worlds;
 
 impl Simulations {
     /// Creates a campaign. `ask` generates the n-th request of a simulation. `check` returns an error if its history is
@@ -261,10 +253,6 @@ impl Simulations {
         }
         assert!(worlds > 0, "nothing happened");
         worlds
-    }
-    #[doc(hidden)]
-    pub fn die_at_every_step(self) -> usize {
-        self.crash_at_every_step()
     }
 
     /// Runs up to `worlds` simulations, and asserts that the check finds an injected bug.

@@ -381,10 +381,6 @@ impl<S: Sock> Client<S> {
             (window.turn, window.preferred) = (instances.iter().sum(), instances.clone());
         }
     }
-    #[doc(hidden)]
-    pub fn begin_with(&mut self, instances: Vec<u32>) {
-        self.set_preferred_instances(instances)
-    }
 
     /// Uses one session for all shards, so that requests have the `Req`s that they would have without shards. Call it before the
     /// client connects.
@@ -396,10 +392,6 @@ impl<S: Sock> Client<S> {
     /// Accepts nodes with these other fingerprints, provided that they know this client's requests.
     pub fn set_compatible(&mut self, versions: &[u64]) {
         self.version.compatible = versions.to_vec();
-    }
-    #[doc(hidden)]
-    pub fn get_on_with(&mut self, versions: &[u64]) {
-        self.set_compatible(versions)
     }
 
     /// Merges `directory`, which lists empty member slots and the addresses of moved nodes. Connected nodes send such
@@ -476,10 +468,6 @@ impl<S: Sock> Client<S> {
     /// Whether the client [is far ahead](Client::is_far_ahead), or the queue to some node is full.
     pub fn is_backlogged(&self) -> bool {
         self.is_far_ahead() || self.remotes.iter().flatten().any(|r| r.stream.queued() > QUEUE_BYTES)
-    }
-    #[doc(hidden)]
-    pub fn clogged(&self) -> bool {
-        self.is_backlogged()
     }
 
     /// Returns whether some request can be made, because each role that accepts or responds to it has a connected node,

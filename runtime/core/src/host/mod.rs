@@ -39,14 +39,6 @@ mod speculation;
 mod step;
 mod trace;
 
-#[doc(hidden)]
-pub use self::Environment as Outside;
-#[doc(hidden)]
-pub use self::HostObserver as Onlooker;
-#[doc(hidden)]
-pub use self::PROGRESS_TIMEOUT as PATIENCE;
-#[doc(hidden)]
-pub use self::SpeculationConfig as Speculates;
 pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
 pub use conn::{Fill, Sock, append_by};
@@ -341,10 +333,6 @@ impl<O: Environment> Host<O> {
     pub fn dependencies(&self) -> impl Iterator<Item = &Point> {
         self.speculation.iter().flat_map(|speculation| speculation.on.iter())
     }
-    #[doc(hidden)]
-    pub fn rests_on(&self) -> impl Iterator<Item = &Point> {
-        self.dependencies()
-    }
 
     /// The nodes whose WALs delay this node's next responses, or have delayed responses for long.
     pub fn waits_for(&self) -> impl Iterator<Item = u32> {
@@ -422,5 +410,3 @@ pub struct PeerStatus<'a> {
     /// The reason for the last refused handshake since the last accepted one.
     pub refusal: Option<&'a str>,
 }
-#[doc(hidden)]
-pub use self::PeerStatus as Seen;

@@ -186,10 +186,6 @@ impl Recovered {
         let has_points = |one| parts(one).is_ok_and(|(all, _)| all.iter().any(|parts| !parts.on.is_empty()));
         self.records.chunks(1).any(has_points)
     }
-    #[doc(hidden)]
-    pub fn names_others(&self) -> bool {
-        self.has_dependencies()
-    }
 
     /// Loads this state into a new node. Returns a message for each stored relation or column that this version of the
     /// program drops.

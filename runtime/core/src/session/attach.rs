@@ -50,18 +50,10 @@ impl Eviction {
         self.dropped = connected.is_none().then_some(now);
         self.refused = connected.or(self.refused);
     }
-    #[doc(hidden)]
-    pub fn give_up(&mut self, stream: &mut Stream, connected: Option<u64>, now: Duration) {
-        self.evict(stream, connected, now)
-    }
 
     /// Whether the receiver is evicted and must restart. `known` is the boot id of the incarnation that was met last.
     pub fn is_evicted(&self, known: Option<u64>) -> bool {
         self.dropped.is_some() || self.refused.is_some() && self.refused == known
-    }
-    #[doc(hidden)]
-    pub fn is_given_up(&self, known: Option<u64>) -> bool {
-        self.is_evicted(known)
     }
 
     /// Admits or rejects an incarnation that wants to connect.

@@ -130,10 +130,6 @@ impl Directory {
             _ => self.change_of(seat),
         }
     }
-    #[doc(hidden)]
-    pub fn greeting(&self, seat: u32) -> Directory {
-        self.handshake_entry(seat)
-    }
 
     /// Whether the directory has no entries.
     pub fn is_empty(&self) -> bool {
@@ -164,8 +160,6 @@ impl fmt::Display for Directory {
 /// The error for a line that is not a valid directory entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InvalidEntry(pub String);
-#[doc(hidden)]
-pub use self::InvalidEntry as NoEntry;
 
 impl fmt::Display for InvalidEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -46,5 +46,3 @@ pub struct PeerIncarnation {
     /// The durable position that the peer has reported, in this incarnation or an earlier one.
     pub stable: Extent,
 }
-#[doc(hidden)]
-pub use self::PeerIncarnation as Life;

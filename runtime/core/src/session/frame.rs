@@ -123,10 +123,6 @@ impl Header {
         *count += 1;
         Header { ack: *count, ..Header::side(Kind::Hello) }
     }
-    #[doc(hidden)]
-    pub fn greeting(count: &mut u64) -> Header {
-        Self::hello(count)
-    }
 }
 
 /// Why bytes are not a valid frame.

@@ -19,8 +19,6 @@ pub enum Dialler {
     /// A tool that asks for counters or tables.
     Tool,
 }
-#[doc(hidden)]
-pub use self::Dialler as Who;
 
 /// The dialling side's handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]

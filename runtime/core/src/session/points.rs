@@ -94,8 +94,6 @@ impl Points {
 
 /// The longest dependency header that a frame may have.
 pub const MAX_DEPENDENCY_HEADER: usize = u16::MAX as usize;
-#[doc(hidden)]
-pub use self::MAX_DEPENDENCY_HEADER as MOST_HEAD;
 /// The tag of the dependency header's part that holds the sender's last record (8 bytes) and its points.
 const KIND: u8 = 2;
 
@@ -140,15 +138,11 @@ pub struct WalStatus {
     /// `upto`, up to this `upto`, ended at `record`.
     pub ends: Vec<(u64, u64)>,
 }
-#[doc(hidden)]
-pub use self::WalStatus as Known;
 
 /// The end of incarnations whose data directory is lost: all their records count as durable. Clients have seen
 /// responses that depend on some of them, and each peer knows a different prefix to be durable. Under group commit,
 /// peers also keep what they received from such a node.
 pub const ALL_RECORDS: u64 = u64::MAX;
-#[doc(hidden)]
-pub use self::ALL_RECORDS as WHOLE;
 
 /// The last incarnation in these [ends](WalStatus::ends) whose data directory is lost, or 0 if there is none.
 pub(super) fn last_lost(ends: &[(u64, u64)]) -> u64 {

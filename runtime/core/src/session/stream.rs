@@ -165,10 +165,6 @@ impl Stream {
             start = end;
         }
     }
-    #[doc(hidden)]
-    pub fn rests_on(&mut self, record: u64) {
-        self.depends_on(record)
-    }
 
     /// The payload bytes of the open frame.
     #[inline]
@@ -226,10 +222,6 @@ impl Stream {
         }
         self.payload(kind).extend_from_slice(bytes);
         closed
-    }
-    #[doc(hidden)]
-    pub fn go_on(&mut self, kind: Kind, bytes: &[u8], most: usize, pressed: bool) -> u64 {
-        self.continue_message(kind, bytes, most, pressed)
     }
 
     /// Closes the open frame, if any; it is not released yet.
@@ -350,10 +342,6 @@ impl Stream {
         }
         (end - self.acked) as usize
     }
-    #[doc(hidden)]
-    pub fn under_way(&self) -> usize {
-        self.oldest_payload_bytes()
-    }
 
     /// The released bytes that wait behind the oldest payload. A large number means that the peer is not receiving.
     pub fn overdue(&self) -> usize {
@@ -443,10 +431,6 @@ impl Stream {
     #[inline]
     pub fn unacknowledged_bytes(&self) -> usize {
         if self.told == self.received { 0 } else { self.untold.max(1) }
-    }
-    #[doc(hidden)]
-    pub fn untold(&self) -> usize {
-        self.unacknowledged_bytes()
     }
 
     /// The header of a heartbeat, which acknowledges all frames received.

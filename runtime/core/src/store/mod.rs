@@ -47,8 +47,6 @@ pub mod timer;
 mod words;
 
 #[doc(hidden)]
-pub use self::seed_hashes as keep_secret;
-#[doc(hidden)]
 pub use aggregate::Aggregated;
 #[doc(hidden)]
 pub use counted::Counted;

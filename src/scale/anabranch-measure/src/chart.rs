@@ -78,8 +78,6 @@ pub fn to_svg(charts: &[Chart]) -> String {
     }
     svg + "</svg>\n"
 }
-#[doc(hidden)]
-pub use self::to_svg as drawn;
 
 #[cfg(test)]
 mod tests {

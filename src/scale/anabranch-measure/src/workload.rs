@@ -353,8 +353,6 @@ fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut
 pub fn random_value(schema: &Schema, layout: &Layout, shape: &Shape, random: &mut Random) -> Value {
     generate(schema, layout, &Distribution::of(shape), random)
 }
-#[doc(hidden)]
-pub use self::random_value as draw;
 
 fn generate(schema: &Schema, layout: &Layout, values: &Distribution, random: &mut Random) -> Value {
     let mut all = |schemas: &mut dyn Iterator<Item = &Schema>| -> Arc<[Value]> {

@@ -7,8 +7,6 @@ mod rules;
 pub mod source;
 pub mod types;
 
-#[doc(hidden)]
-pub use self::Rng as Dice;
 pub use anabranch_verifier::random::Rng;
 pub use program::program;
 pub use source::Source;

@@ -77,10 +77,6 @@ impl<S: Sock> Client<S> {
         self.lose_orphans();
         all
     }
-    #[doc(hidden)]
-    pub fn rest_on(&mut self, on: &Points) -> Points {
-        self.depend_on(on)
-    }
 
     /// Treats the dependencies as lost if no node can confirm them: one is on a node that no longer speculates, or the
     /// deployment was rescaled.

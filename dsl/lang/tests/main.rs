@@ -1,0 +1,14 @@
+//! The integration tests of this crate, in one binary so that they are linked once.
+
+mod calls;
+mod codegen;
+mod cost;
+mod diagnostics;
+mod modules;
+mod print;
+mod programs;
+mod protocols;
+mod reference;
+mod structure;
+
+use anabranch_allocator as _;

@@ -1,1 +1,0 @@
-//! Empty: this package only has the compatibility tests in `tests/main.rs`.
