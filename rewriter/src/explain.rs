@@ -1,6 +1,6 @@
 //! Finds the rewrites that spread a role's work over more nodes, their gains, and the obstacles to the other rewrites.
 //!
-//! [`ways`] tries every rewrite. [`outlook`] sorts the results by importance, and merges equal reasons. [`table`]
+//! [`rewrite_options`] tries every rewrite. [`outlook`] sorts the results by importance, and merges equal reasons. [`table`]
 //! renders the summary that `anabranch explain` prints first.
 
 mod alternatives;
@@ -387,7 +387,7 @@ pub struct Outlook {
     pub role: String,
     /// Whether the role is already partitioned.
     pub partitioned: bool,
-    /// All candidate rewrites, as [`ways`] returns them.
+    /// All candidate rewrites, as [`rewrite_options`] returns them.
     pub ways: Vec<RewriteOption>,
     /// The key that would partition the role without the rules that the first obstacles name.
     pub nearly: Option<String>,

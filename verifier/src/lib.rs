@@ -12,7 +12,7 @@
 //!
 //! ```
 //! use anabranch_verifier::eval::Items;
-//! use anabranch_verifier::explore::command::Options;
+//! use anabranch_verifier::explore::command::Settings;
 //!
 //! let text = "protocol register; role server;
 //!     request put(n: u64) -> () at server;
@@ -23,7 +23,7 @@
 //!     }
 //!     never lost(n) <= acknowledged(n) at s, !stored(n) at s;";
 //! let protocol = anabranch_lang::parse_str(text).protocol.expect("it has no errors");
-//! let options = Options { crashes: 1, ..Options::default() };
+//! let options = Settings { crashes: 1, ..Settings::default() };
 //! let report = options.explore_source(&protocol, &Items::of_file(""), "register")?;
 //! assert!(report.text.contains("lost("), "{}", report.text);
 //! # Ok::<(), String>(())

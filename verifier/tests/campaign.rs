@@ -148,7 +148,7 @@ fn executor_and_interpreter_agree_on_a_sample() {
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn executor_and_interpreter_agree() {
     let options = Options { programs: 2500, seed: 1, threads: 2, ..Options::default() };
     let report = campaign(&options, Some(&executor));

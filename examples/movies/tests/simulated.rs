@@ -1,7 +1,7 @@
 //! Runs the real workflow functions in deterministic simulation, with many reviews while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
-use anabranch_workflows_testing::{Ask, Simulations, Told};
+use anabranch_workflows_testing::{Ask, History, Simulations};
 use movies::films::{self, ADD_MOVIE, Movie};
 use movies::reviews::{self, Rating};
 use movies::{Draft, REVIEW, REVIEW_APART, functions, users};
@@ -57,7 +57,7 @@ fn ask(review: Workflow<Draft, Result<String, String>>, n: u32) -> Ask {
     }
 }
 
-fn check(told: &Told<'_>) -> Result<(), String> {
+fn check(told: &History<'_>) -> Result<(), String> {
     let reviews: Vec<_> = told.runs(REVIEW).into_iter().chain(told.runs(REVIEW_APART)).collect();
     for look in told.runs(LOOK) {
         let Some((of_movies, by_users, stars)) = look.result else { continue };

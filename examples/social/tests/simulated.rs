@@ -1,7 +1,7 @@
 //! Runs the real workflow functions in deterministic simulation, with many posts while nodes crash.
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
-use anabranch_workflows_testing::{Ask, Simulations, Told};
+use anabranch_workflows_testing::{Ask, History, Simulations};
 use social::graph::FOLLOW;
 use social::posts::{self, Post, Timeline};
 use social::{Draft, POST, POST_APART, functions};
@@ -45,7 +45,7 @@ fn ask(post: Workflow<Draft, String>, n: u32) -> Ask {
     }
 }
 
-fn check(told: &Told<'_>) -> Result<(), String> {
+fn check(told: &History<'_>) -> Result<(), String> {
     let posted: Vec<_> = told.runs(POST).into_iter().chain(told.runs(POST_APART)).collect();
     let follows = told.runs(FOLLOW);
     for look in told.runs(LOOK) {

@@ -2,7 +2,7 @@
 
 use anabranch_workflows::{Ctx, Definition, Workflow};
 use anabranch_workflows_testing::{
-    Ask, Operation, Rng, Run, Simulations, Told, Transaction, strictly_serializable,
+    Ask, History, Operation, Rng, Run, Simulations, Transaction, strictly_serializable,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use travel::money::{Account, cents};
@@ -64,7 +64,7 @@ fn is_booked(run: &Run<Trip, Outcome>) -> bool {
     matches!(run.result, Some(Outcome::Booked { .. }))
 }
 
-fn check(told: &Told<'_>) -> Result<(), String> {
+fn check(told: &History<'_>) -> Result<(), String> {
     let bookings: Vec<Run<Trip, Outcome>> =
         told.runs(BOOK).into_iter().chain(told.runs(BOOK_APART)).collect();
     let mut given = BTreeSet::new();
@@ -139,7 +139,7 @@ fn rush(book: Workflow<Trip, Outcome>, dice: &mut Rng, n: u32) -> Ask {
 }
 
 /// Checks strict serializability. This workload releases nothing, so rooms and seats are taken in numerical order.
-fn serial(told: &Told<'_>) -> Result<(), String> {
+fn serial(told: &History<'_>) -> Result<(), String> {
     let row = |what: &str, day: u32| format!("{what}, day {day}");
     let booked = |run: Run<Trip, Outcome>| -> Option<Transaction> {
         let maybe = run.result.is_none() || is_booked(&run);

@@ -3,7 +3,7 @@
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::Deployment;
 use anabranch_core::host::Sock;
-use anabranch_core::session::hello::{Refusal, Who};
+use anabranch_core::session::hello::{Dialler, Refusal};
 use std::io::{self, IoSlice};
 use std::net::TcpStream;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(super) enum Credentials {}
 
 impl Credentials {
-    pub fn open(_: &Deployment, folder: &Path, _: Who) -> Result<Credentials, TlsError> {
+    pub fn open(_: &Deployment, folder: &Path, _: Dialler) -> Result<Credentials, TlsError> {
         let reason = "this program was built without encryption\n  help: in its Cargo.toml, give `anabranch-cli` (or `anabranch`, if it \
                       embeds nodes) the feature `tls`";
         Err(TlsError::new(folder, reason))
@@ -46,7 +46,7 @@ impl Session {
     pub fn verify(&self, _: u32) -> Result<(), String> {
         match *self {}
     }
-    pub fn permits(&self, _: Who) -> Result<(), Refusal> {
+    pub fn permits(&self, _: Dialler) -> Result<(), Refusal> {
         match *self {}
     }
 }

@@ -3,7 +3,7 @@
 use anabranch_core::node::{Layout, NodePosition, Protocol, Setup};
 use anabranch_verifier::compiled::Compiled;
 use anabranch_verifier::engine::Engine;
-use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
+use anabranch_verifier::equivalence::check::{self, Judgement, of_compiled};
 use anabranch_verifier::sim::campaign::{Options, Report, campaign};
 use anabranch_verifier::sim::file::Counterexample;
 use anabranch_verifier::sim::{Ask, Faults, Kind, Runtime, Shape, Tester, Workload};
@@ -788,7 +788,7 @@ fn a_comparison_tries_the_numbers_of_both_and_needs_more_than_refusals() {
     use Judgement::{Different, Matched, Vacuous};
     for (code, judgement) in [(0, Matched), (1, Different), (2, Different), (10, Vacuous)] {
         let params = [("code".to_string(), anabranch_core::value::Value::Int(code))].into();
-        let wanted = Options { budget: 100_000, ..Options::default() };
+        let wanted = check::Options { budget: 100_000, ..check::Options::default() };
         let checked =
             of_compiled(door::door::protocol(), door::edited::protocol(), &params, &wanted).unwrap();
         assert_eq!(checked.judgement(), judgement, "{code}: {checked}");

@@ -2,7 +2,7 @@
 
 use anabranch_lang::ir::Protocol;
 use anabranch_verifier::equivalence::check::{
-    Checked, Evidence, Judgement, QUICK, Options, of_files, of_sources,
+    Checked, Evidence, Judgement, Options, QUICK, of_files, of_sources,
 };
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::Call;
@@ -134,7 +134,7 @@ fn constants_are_crossed_up_to_a_hundred_and_larger_ones_are_named() {
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn concurrent_clients_are_compared_in_random_runs() {
     // Executes in order of arrival, not by `seq`.
     let ordered = &PBFT[PBFT.find("table queue").unwrap()..PBFT.rfind("result(req").unwrap()];

@@ -124,7 +124,7 @@ fn reductions_lose_nothing() {
             let shown: BTreeSet<_> = report
                 .histories
                 .iter()
-                .map(|h| anabranch_verifier::equivalence::history::Shown::of(&world, h))
+                .map(|h| anabranch_verifier::equivalence::history::ClientHistory::of(&world, h))
                 .collect();
             (report, shown)
         };

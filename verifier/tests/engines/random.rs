@@ -8,7 +8,7 @@ use anabranch_lang::keys::body::{Columns, Dependency};
 use std::collections::BTreeMap;
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn programs_are_accepted() {
     let mut codes: BTreeMap<String, (usize, String)> = BTreeMap::new();
     for seed in 0..2000 {
@@ -27,7 +27,7 @@ fn programs_are_accepted() {
 }
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn rows_do_not_contradict_what_is_claimed() {
     let report = campaign(0, 600, 10, &|_, _| vec![]);
     if let Some((seed, wrong)) = report.contradictions.first() {
