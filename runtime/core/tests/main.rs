@@ -8,6 +8,7 @@ mod fuzz;
 mod host;
 mod log;
 mod members;
+mod quota;
 mod session;
 mod speculation;
 mod stable;

@@ -5,7 +5,7 @@ use anabranch_campaigns::mutants::{Scaled, justified};
 use anabranch_core::id::Id;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::Protocol;
-use anabranch_verifier::equivalence::check::{Judgement, USUAL, Options, of_sources};
+use anabranch_verifier::equivalence::check::{Judgement, Options, USUAL, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::world::{Call, told};
 use std::path::{Path, PathBuf};

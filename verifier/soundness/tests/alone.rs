@@ -6,7 +6,7 @@ use anabranch_lang::ir::{Protocol, RoleId};
 use anabranch_rewriter::partial::force_partial;
 use anabranch_rewriter::{Cut, Outcome, functional, monotone, state_machine};
 use anabranch_soundness::items::{Forced, all};
-use anabranch_verifier::equivalence::check::{Checked, Judgement, QUICK, Options, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Judgement, Options, QUICK, of_sources};
 use anabranch_verifier::eval::Items;
 
 /// The reason for most entries of [`UNSEEN`].

@@ -385,6 +385,8 @@ impl World<'_> {
         let (layout, names) = (&self.plan.layout, self.names.clone());
         let mut config = Config::new(self.protocol, layout, seat, names, incarnation, home.boot);
         config.endless = ENDLESS;
+        config.requests_per_round =
+            Some(self.plan.vary.requests_per_tick).filter(|&n| n > 0 && self.plan.vary.batches);
         config.stateless = Catalog::of(self.protocol, seat.role).is_empty();
         let is_arbiter = self.plan.vary.cuts_off
             && (0..self.nodes()).find(|&n| self.plan.vary.role_speculates(self.role(n))) == Some(node);

@@ -89,6 +89,9 @@ pub struct Vary {
     pub delays: bool,
     /// Whether a tick may read only part of the pending input.
     pub batches: bool,
+    /// With `batches`, and if not 0: the bound on the requests of a tick. Deployed nodes derive it from their speed.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub requests_per_tick: u64,
     /// Whether a tick may fire only some of the due timers.
     pub timers: bool,
     /// Whether `forget` rules may miss events.
@@ -142,6 +145,7 @@ impl Vary {
     pub const ALL: Vary = Vary {
         delays: true,
         batches: true,
+        requests_per_tick: 0,
         timers: true,
         forgets: true,
         uneven: true,
@@ -276,6 +280,7 @@ impl Plan {
         // In half of the runs `forget` rules see every event, as they do in deployed nodes.
         let vary = Vary {
             forgets: Rng::part(seed, 3).percent(50),
+            requests_per_tick: [1, 2, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0][Rng::part(seed, 23).below(12)],
             uneven: Rng::part(seed, 6).percent(40),
             repeats: Rng::part(seed, 7).percent(50) && shape.repeats && !shape.speculates,
             speculates: shape.speculates,

@@ -3,7 +3,7 @@
 //!
 //! ```
 //! use anabranch_workflows::{Ctx, Table, Workflow};
-//! use anabranch_workflows_testing::{Ask, History, Worlds};
+//! use anabranch_workflows_testing::{Ask, History, Simulations};
 //!
 //! const VISIT: Workflow<String, i64> = Workflow::new("visit");
 //! const VISITS: Table<String, i64> = Table::new("visits");
@@ -18,7 +18,7 @@
 //!     if numbers.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(format!("two visits have one number: {numbers:?}")) }
 //! }
 //!
-//! Worlds::new([VISIT.is(visit)], |_, n| Ask::run(VISIT, &format!("visit-{n}"), "home".into()), check).pass(100);
+//! Simulations::new([VISIT.is(visit)], |_, n| Ask::run(VISIT, &format!("visit-{n}"), "home".into()), check).pass(100);
 //! ```
 
 mod serial;
@@ -130,6 +130,7 @@ const NOTHING: Vary = Vary {
     insists: true,
     beat_us: 0,
     silence_us: 0,
+    requests_per_tick: 0,
 };
 
 /// The results of external operations take longer than this to arrive.

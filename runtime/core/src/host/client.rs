@@ -39,9 +39,12 @@ use std::{fmt, io};
 use window::{Ticket, Window};
 
 const SILENT: Duration = Duration::from_secs(5);
-/// A `resend` request is retried at another instance after this time without a response, or after four times the usual
-/// response time if that is longer. The timeout doubles with each retry.
+/// A `resend` request is retried at another instance after this time without a response, or once the response is
+/// [`OVERDUE`] if that is later. The timeout doubles with each retry, and is extended while a queue drains
+/// (`late.rs`).
 const RETRY_AFTER: Duration = Duration::from_millis(300);
+/// A response is overdue after this many times the usual response time.
+const OVERDUE: u64 = 4;
 /// The retry timeout is at least this much per byte of the request, up to half of the request's remaining time.
 const PER_BYTE: Duration = Duration::from_micros(2);
 /// How many redirects are followed immediately. Later ones are delayed, since no node seems to know the leader.
@@ -56,7 +59,7 @@ const MOST_LAG_US: u64 = REMEMBERED_FOR.as_micros() as u64 / 5;
 /// How often a client that reaches no node tries the spare member slots of its deployment file. All other nodes may
 /// have left.
 const SPARE_PAUSE: Duration = Duration::from_millis(500);
-/// The size limit for a frame with several requests. A node processes whole frames, so it can start on the first while
+/// The size limit for a frame with several requests. A node reads whole frames, so it can start on the first while
 /// the next is in flight.
 const FRAME: usize = 16 << 10;
 
@@ -160,6 +163,8 @@ struct Pending {
     deadline: Duration,
     /// When the next retry is due, if any.
     retry_at: Option<Duration>,
+    /// Whether that retry has no other reason than a timeout.
+    is_timeout: bool,
 }
 
 /// A client of a deployment. It has a session with each node that accepts or responds to requests.
@@ -677,6 +682,7 @@ impl<S: Sock> Client<S> {
             since: now,
             deadline,
             retry_at: None,
+            is_timeout: false,
         };
         self.windows[index].queue(fresh);
         if resend {
@@ -695,8 +701,8 @@ impl<S: Sock> Client<S> {
         // Multiplying a `Duration` costs a division.
         let travel = (nanos(PER_BYTE) * pending.args.len() as u64)
             .min(nanos(pending.deadline.saturating_sub(now)) / 2);
-        let patience = nanos(RETRY_AFTER).max(4 * usual_ns) << pending.repeats.min(4);
-        self.retry_at(ticket, now + Duration::from_nanos(patience.max(travel)));
+        let patience = nanos(RETRY_AFTER).max(OVERDUE * usual_ns) << pending.repeats.min(4);
+        self.set_retry(ticket, now + Duration::from_nanos(patience.max(travel)), true);
     }
 
     /// The window of the requests that go to a node.
@@ -889,7 +895,7 @@ impl<S: Sock> Client<S> {
             // The notice has no dependencies, and is not traced.
             self.remote(node).stream.headed(&[], false);
             self.write(self.ticket(node, number), word, node, &Bytes::new());
-            // A node processes a frame as a whole, and must see this notice before later requests.
+            // A node ticks after the frame with this notice, and must see it before later requests.
             if word == LEFT {
                 self.remote(node).stream.close(false);
             }

@@ -93,6 +93,8 @@ pub struct Config {
     pub early: Vec<u16>,
     /// Bounds on memory and frames.
     pub limits: Limits,
+    /// A constant bound on the requests of a round, for simulations. Without it, the bound follows their cost.
+    pub requests_per_round: Option<u64>,
     /// The greatest number of connected clients.
     pub guests: usize,
     /// The number of ticks after which a macro-step counts as endless.
@@ -159,6 +161,7 @@ impl Config {
             numbers_tell_time: clock::numbers_tell_time(protocol),
             early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
+            requests_per_round: None,
             guests: usize::MAX,
             endless: 1_000_000,
             pace: Pace::default(),

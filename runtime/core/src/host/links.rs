@@ -305,6 +305,10 @@ impl<S: Sock> Links<S> {
         !self.readable.is_empty()
     }
 
+    pub fn readable_len(&self) -> usize {
+        self.readable.len()
+    }
+
     /// The read queue. An entry is `None` if its connection has closed.
     pub fn readable(&self) -> impl Iterator<Item = Option<&Link<S>>> {
         self.readable.iter().map(|&number| self.table[number].as_deref())
@@ -330,8 +334,12 @@ impl<S: Sock> Links<S> {
         self.put_back(link);
     }
 
-    /// Moves the connection `first` to the front of the next round's queue, and reuses the memory of the old `queue`.
-    pub fn end_reading(&mut self, queue: Vec<usize>, first: Option<usize>) {
+    /// Orders the next round's queue, and reuses the memory of the old `queue`. The connection `last`, which has had its
+    /// turn, moves to the back, and `first` to the front.
+    pub fn end_reading(&mut self, queue: Vec<usize>, first: Option<usize>, last: Option<usize>) {
+        if let Some(at) = last.and_then(|last| self.readable.iter().position(|&number| number == last)) {
+            self.readable[at..].rotate_left(1);
+        }
         if let Some(at) = first.and_then(|first| self.readable.iter().position(|&number| number == first)) {
             self.readable.swap(0, at);
         }

@@ -6,7 +6,8 @@
 //!
 //! A [`Host::round`] reads a bounded amount of input (`receive.rs`), runs a macro-step on it (`step.rs`), and writes
 //! once to each destination (`send.rs`). What arrives meanwhile is the next round's batch, so batching adapts to the
-//! load. Handshakes are in `connect.rs`, and periodic work is in `housekeeping.rs`.
+//! load, up to a bound on a tick's time (`quota.rs`). Handshakes are in `connect.rs`, and periodic work is in
+//! `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
 //! `durability`, `membership`, `barrier`, `group`, `trace` and `speculation`.
@@ -33,6 +34,7 @@ mod membership;
 mod network;
 mod outside;
 mod peers;
+mod quota;
 mod receive;
 mod send;
 mod speculation;
@@ -81,6 +83,7 @@ pub struct Host<O: Environment> {
     node: Box<dyn Node>,
     out: Outbox,
     steps: step::Steps,
+    quota: quota::Quota,
     watched: gone::Watched,
 
     net: Network<O::Sock>,
@@ -123,6 +126,7 @@ impl<O: Environment> Host<O> {
             node,
             out,
             steps: step::Steps::new(config.boot),
+            quota: quota::Quota::new(config.requests_per_round),
             watched: gone::Watched::default(),
             net: Network {
                 links: links::Links::new(&config, &members, now),
@@ -169,7 +173,14 @@ impl<O: Environment> Host<O> {
         if self.barrier.is_waiting() {
             self.advance_barrier(now);
         }
+        let timed =
+            self.quota.end_reading().map(|requests| (requests, self.steps.inputs, self.outside.clock()));
         self.step(clock_ms, look)?;
+        if let Some((requests, inputs, began)) = timed {
+            let took = self.outside.clock().saturating_sub(began);
+            let (writes, waiting) = (self.net.peers.dirty().len(), self.net.links.readable_len());
+            self.quota.adapt(requests, &quota::Round { took, inputs, writes, waiting });
+        }
         self.send(now)?;
         if let Some(speculation) = self.speculation.as_mut().filter(|_| self.members.is_leaving()) {
             speculation.leave(&mut self.members, &self.durability, &mut self.net, clock_ms);

@@ -3,6 +3,8 @@
 //! A payload of messages is delivered whole or not at all. In a client's frame, the requests before a malformed one
 //! count, and nothing more is taken from that client. Malformed input closes its connection, is counted and logged with
 //! the reason, and affects nothing else.
+//!
+//! A round may stop inside a client's frame (`quota.rs`). The frame is acknowledged only once all of it is taken.
 
 use super::conn::{Conn, Fill, Sock as _};
 use super::connect::End;
@@ -139,10 +141,10 @@ impl<O: Environment> Host<O> {
             return Ok(());
         }
         let admits = self.admits_requests(now);
-        let queue = self.net.links.begin_reading();
+        let (queue, mut spent_by) = (self.net.links.begin_reading(), None);
         for &number in &queue {
             let Some(mut link) = self.net.links.take(number) else { continue };
-            if !self.reads(&link, admits) {
+            if !self.reads(&link, admits && spent_by.is_none()) {
                 self.net.links.skipped(link);
                 continue;
             }
@@ -150,8 +152,9 @@ impl<O: Environment> Host<O> {
                 Ok(more) => self.net.links.was_read(link, more),
                 Err(end) => self.end(*link, end, now)?,
             }
+            spent_by = spent_by.or(self.quota.is_nearly_spent().then_some(number));
         }
-        self.net.links.end_reading(queue, self.tracer.take_deferred());
+        self.net.links.end_reading(queue, self.tracer.take_deferred(), spent_by);
         Ok(())
     }
 
@@ -208,6 +211,9 @@ impl<O: Environment> Host<O> {
             if matches!(header.kind, Kind::Messages | Kind::Requests) {
                 // The first macro-step takes no input.
                 if self.counters.steps == 0 && !self.is_suspended() {
+                    return Ok(true);
+                }
+                if header.kind == Kind::Requests && self.quota.is_nearly_spent() {
                     return Ok(true);
                 }
                 cause = link
@@ -268,6 +274,9 @@ impl<O: Environment> Host<O> {
                         self.net.clients.mark_dirty(slot);
                     }
                     let stream = &mut self.net.clients[slot].stream;
+                    if header.kind == Kind::Requests && header.seq > stream.received() {
+                        return Ok(true);
+                    }
                     if stream.unacknowledged_bytes() > ACK_BYTES {
                         link.conn.push(stream.beat(self.backpressure.is_pressed()), &[]);
                         self.net.clients.mark_dirty(slot);
@@ -436,16 +445,20 @@ impl<O: Environment> Host<O> {
             }
         }
         let payload = frame.accept(&mut client.stream)?;
+        let taken = if payload.is_some() { client.stream.take_offset() } else { 0 };
         let Some(on) = on else {
             self.counters.void += u64::from(payload.is_some());
             return Ok(Some(Barrier::answer(0, Verdict::Lost)));
         };
         let Some(payload) = payload else { return Ok(None) };
-        self.counters.frames_in += 1;
         let before = self.counters.requests_in;
-        if let Err(error) = self.requests(slot, &payload, frame.conn.own_frame(), &on, look) {
-            self.net.clients[slot].banned = true;
-            return Err(End::Malformed(format!("request: {error}")));
+        match self.requests(slot, &payload, taken, frame.conn.own_frame(), &on, look) {
+            Ok(0) => self.counters.frames_in += 1,
+            Ok(left) => self.net.clients[slot].stream.pause(payload.len() - left, frame.used),
+            Err(error) => {
+                self.net.clients[slot].banned = true;
+                return Err(End::Malformed(format!("request: {error}")));
+            }
         }
         let count = self.counters.requests_in - before;
         // The first tag follows two numbers: the lowest open one, and the first request's.
@@ -456,21 +469,23 @@ impl<O: Environment> Host<O> {
     }
 
     /// Delivers a payload of requests: the lowest number that the client still waits for, then the number, tag, length
-    /// and arguments of each request.
+    /// and arguments of each request. Earlier rounds have `taken` its first bytes. Returns the bytes that must wait for
+    /// the next round.
     fn requests<L: HostObserver>(
         &mut self,
         slot: usize,
         payload: &[u8],
+        taken: usize,
         frame: Option<&Bytes>,
         on: &Points,
         look: &mut L,
-    ) -> Result<(), WireError> {
+    ) -> Result<usize, WireError> {
         let latest = if self.config.numbers_tell_time { self.clock.latest_number() } else { u64::MAX };
         let client = &mut self.net.clients[slot];
         let mut input = Reader::new(payload);
-        let _lowest_open = input.array::<8>()?;
+        input.take(taken.max(size_of::<u64>()))?;
         client.begin_frame(self.counters.steps);
-        while !input.rest().is_empty() {
+        while !input.rest().is_empty() && !self.quota.is_spent() {
             let [number @ .., tag_low, tag_high, a, b, c, d] = input.array::<14>()?;
             let (number, tag) = (u64::from_le_bytes(number), u16::from_le_bytes([tag_low, tag_high]));
             let len = u32::from_le_bytes([a, b, c, d]);
@@ -500,7 +515,8 @@ impl<O: Environment> Host<O> {
             }
             self.counters.requests_in += 1;
             self.steps.inputs += 1;
+            self.quota.take();
         }
-        Ok(())
+        Ok(input.rest().len())
     }
 }

@@ -49,6 +49,8 @@ pub struct Stream {
     received: u64,
     /// The received prefix of a payload that spans several frames.
     parts: Vec<u8>,
+    /// The bytes that were processed of the frame after `received`. See [`Stream::pause`].
+    offset: usize,
     /// The last acknowledgement sent to the peer.
     told: u64,
     /// Bytes received after that acknowledgement.
@@ -422,6 +424,19 @@ impl Stream {
         self.received -= 1;
     }
 
+    /// Undoes [`Stream::accept`] for the last frame, of `bytes`, because only `offset` bytes of its payload were
+    /// processed. The offset outlasts the connection, since the peer sends the same frame again.
+    pub fn pause(&mut self, offset: usize, bytes: usize) {
+        self.unaccept();
+        (self.offset, self.untold) = (offset, self.untold - bytes);
+    }
+
+    /// The bytes that were processed of the frame just accepted, before it was [paused](Stream::pause).
+    #[inline]
+    pub fn take_offset(&mut self) -> usize {
+        std::mem::take(&mut self.offset)
+    }
+
     /// The last frame received.
     pub fn received(&self) -> u64 {
         self.received
@@ -441,7 +456,7 @@ impl Stream {
 
     /// Whether nothing has ever arrived, in either direction.
     pub fn untouched(&self) -> bool {
-        self.received == 0 && self.acked_seq == 0
+        self.received == 0 && self.offset == 0 && self.acked_seq == 0
     }
 
     /// Resumes on a new connection to the same incarnation, which has all frames up to `seq`. Returns false if that is
@@ -478,6 +493,7 @@ impl Stream {
         self.touched = self.acked;
         self.received = 0;
         self.parts = Vec::new();
+        self.offset = 0;
         self.told = 0;
         self.untold = 0;
         self.last_seq = 0;

@@ -11,13 +11,18 @@ use anabranch_core::node::{Batch, Layout, Node, NodeIndex, Protocol, Setup};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::extent::Extent;
 use mock::ASK;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, IoSlice};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
+
+thread_local! {
+    /// The clock within rounds, which behaviours advance to simulate work.
+    pub static WORKED: Cell<Duration> = Cell::default();
+}
 
 /// Earlier incarnations, each with its last record.
 type Ends = Vec<(u64, u64)>;
@@ -143,6 +148,9 @@ impl Environment for Desk {
     }
     fn traces(&self) -> bool {
         true
+    }
+    fn clock(&self) -> Duration {
+        WORKED.get()
     }
     fn traced(&mut self, span: &Span) {
         self.spans.push(span.clone());

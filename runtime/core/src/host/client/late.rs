@@ -1,6 +1,6 @@
 //! The client's failure handling: broken connections, dead nodes, deadlines and retries.
 
-use super::{Alarm, CallError, Client, LEFT, Pending, Phase, Remote, SILENT, Ticket};
+use super::{Alarm, CallError, Client, LEFT, OVERDUE, Pending, Phase, RETRY_AFTER, Remote, SILENT, Ticket};
 use crate::host::conn::Sock;
 use crate::node::NodeIndex;
 use std::time::Duration;
@@ -179,12 +179,28 @@ impl<S: Sock> Client<S> {
 
     /// Schedules a retry at `at`, replacing any earlier schedule.
     pub(super) fn retry_at(&mut self, ticket: Ticket, at: Duration) {
+        self.set_retry(ticket, at, false);
+    }
+
+    pub(super) fn set_retry(&mut self, ticket: Ticket, at: Duration, is_timeout: bool) {
         let Some(pending) = self.pending_mut(ticket) else { return };
-        pending.retry_at = Some(at);
+        (pending.retry_at, pending.is_timeout) = (Some(at), is_timeout);
         self.windows[ticket.window].alarms.push((at, ticket.number, Alarm::Retry));
     }
 
+    /// The new end of a timeout, if the request is probably just queued: responses keep arriving, and have waited
+    /// about as long. The timeout was set before the queue grew, and retries would make the queue longer still.
+    fn extended_timeout(&mut self, ticket: Ticket, now: Duration) -> Option<Duration> {
+        let since = self.pending_mut(ticket).filter(|pending| pending.is_timeout && pending.sent)?.since;
+        let window = &self.windows[ticket.window];
+        let overdue_at = since + Duration::from_nanos(OVERDUE * window.usual_ns);
+        Some(overdue_at.min(window.answered_at + RETRY_AFTER)).filter(|at| *at > now)
+    }
+
     fn retry(&mut self, ticket: Ticket, now: Duration) {
+        if let Some(at) = self.extended_timeout(ticket, now) {
+            return self.set_retry(ticket, at, true);
+        }
         let Some(pending) = self.pending_mut(ticket) else { return };
         let (tag, was_sent, node, named) = (pending.tag, pending.sent, pending.node, pending.named);
         if was_sent && !pending.resend {

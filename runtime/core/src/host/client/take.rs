@@ -200,6 +200,7 @@ impl<S: Sock> Client<S> {
     /// Decodes a payload of responses. Each has a number, tag, kind, length and content.
     fn replies(&mut self, window: usize, payload: &[u8], now: Duration) -> Result<(), WireError> {
         let mut input = Reader::new(payload);
+        self.windows[window].answered_at = now;
         while !input.rest().is_empty() {
             let [number @ .., _, _, kind, a, b, c, d] = input.array::<15>()?;
             let ticket = Ticket { window, number: u64::from_le_bytes(number) };

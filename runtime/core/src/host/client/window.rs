@@ -4,6 +4,7 @@ use super::Pending;
 use super::alarms::{Alarm, Alarms};
 use crate::sessions::REMEMBERED;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// Identifies a request within its client.
 #[derive(Clone, Copy)]
@@ -22,6 +23,8 @@ pub(super) struct Window {
     pub lags: bool,
     /// The moving average of the response time.
     pub usual_ns: u64,
+    /// When the last response arrived.
+    pub answered_at: Duration,
     pub alarms: Alarms,
     /// By role: the instance that last seemed to be the leader.
     pub preferred: Vec<u32>,
@@ -30,8 +33,8 @@ pub(super) struct Window {
 
 impl Window {
     pub fn new(session: u64, preferred: Vec<u32>, turn: u32) -> Window {
-        let (pending, alarms) = Default::default();
-        Window { session, pending, first: 1, lags: false, usual_ns: 0, alarms, preferred, turn }
+        let (pending, alarms, answered_at) = Default::default();
+        Window { session, pending, first: 1, lags: false, usual_ns: 0, answered_at, alarms, preferred, turn }
     }
 
     pub fn next_number(&self) -> u64 {
