@@ -59,8 +59,6 @@ mod verify;
 #[path = "workflows/args.rs"]
 mod workflows;
 
-#[cfg(feature = "protocols")]
-#[cfg(feature = "protocols")]
 pub use bench::Bench;
 pub(crate) use bench::MoreBench;
 pub use call::Call;
@@ -98,6 +96,9 @@ pub use workflows::{RunName, Workflows, WorkflowsCommand};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use std::net::{SocketAddr, ToSocketAddrs};
+
+/// Upper bound of `--clients`, because one thread generates the load.
+pub(crate) const MOST_CLIENTS: i64 = 262_144;
 
 const EXIT_CODES: &str = "\
 Exit codes:

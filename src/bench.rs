@@ -2,7 +2,7 @@
 //! an original protocol with its scaled versions.
 
 use crate::Protocols;
-use crate::args::{Bench, Format, MoreBench};
+use crate::args::{Bench, Format, MOST_CLIENTS, MoreBench};
 use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{CommandError, Exit, Result};
@@ -10,15 +10,15 @@ use crate::workload::{Scratch, read_workload};
 use anabranch::core::count;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
-use anabranch::launch::Cluster;
 use anabranch_measure::interleave::measure;
+use anabranch_measure::load::mostly_failed;
 use anabranch_measure::{
-    Comparison, Deployed, Gain, Plan, Report, Saturated, Shape, Share, Slice, Target, Workload, WorkloadFile,
-    comparisons, gain, gains, saturated,
+    Comparison, Deployed, Gains, Plan, Report, Shape, Share, Sweep, Target, Workload, WorkloadFile,
+    comparisons, gain, gains,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -31,7 +31,9 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
             "`--clients` and `--duration` must be positive, and the duration less than 1000000 seconds",
         ));
     }
-    let slice = args.slice.as_deref().map(share).transpose()?;
+    if args.clients.iter().any(|clients| *clients > MOST_CLIENTS as usize) {
+        return Err(CommandError::usage(format!("`--clients` is at most {MOST_CLIENTS}")));
+    }
     let mut named_protocols = Vec::new();
     for (i, name) in args.protocols.iter().enumerate() {
         if args.protocols[..i].contains(name) {
@@ -54,22 +56,14 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
         };
         running.push(start(args, more, workload.as_ref(), protocol, deployment)?);
     }
-    let found = match slice {
-        Some(slice) => saturate(args, slice, &mut running).map(|found| {
-            let all = serde_json::to_value(&found).expect("figures are plain data");
-            (found.text(), all)
-        }),
-        None if more.running => load(args, &mut running).map(|report| compared(args, &report, RUNNING, &[])),
-        None => load(args, &mut running)
-            .and_then(|report| Ok(compared(args, &report, LOCAL, &gain(args, &running)?))),
-    };
-    for Running { cluster, target, .. } in running {
-        drop(target);
-        if let Some(cluster) = cluster {
-            cluster.stop(Duration::from_secs(10));
-        }
-    }
-    let (text, all) = found?;
+    let measured = load(args, &mut running).and_then(|report| {
+        let compares = running.len() > 1 && !more.running;
+        Ok((report, compares.then(|| gain(args, &mut running)).transpose()?))
+    });
+    BAR.get().iter().for_each(|bar| bar.finish_and_clear());
+    drop(running);
+    let (report, gains) = measured?;
+    let (text, all) = compared(args, &report, if more.running { RUNNING } else { LOCAL }, gains);
     show(args, &text, &all)
 }
 
@@ -77,15 +71,6 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
 fn rules_of(protocol: &dyn Protocol) -> Result<anabranch_lang::ir::Protocol> {
     let rules = anabranch_lang::parse_str(protocol.text()).protocol;
     rules.ok_or_else(|| CommandError::failure(format!("the rules of `{}` cannot be read", protocol.name())))
-}
-
-/// Parses a share of a CPU, such as `5%`.
-fn share(text: &str) -> Result<Slice> {
-    let percent = text.strip_suffix('%').and_then(|n| n.trim().parse::<f64>().ok());
-    let slice = percent.and_then(|n| Slice::of(n / 100.0));
-    slice.ok_or_else(|| {
-        CommandError::usage(format!("{text:?} is not a valid share of a CPU\n  help: write a percentage from 0.1% to 50%, such as `5%`"))
-    })
 }
 
 const LOCAL: &str = "
@@ -96,11 +81,11 @@ wakes/op  turns of the nodes' event loops per operation";
 const LEGEND: &str = "
 busiest   the bottleneck: the node that uses the most CPU time per operation (its µs/op)
 limit/s   what the busiest node could do on a dedicated core, at this number of clients
-batch     operations per tick (op/tick); larger batches are cheaper, so scaled protocols also run with more clients
+batch     operations per tick (op/tick); larger batches are cheaper
 ";
 
 /// Reports all runs and compares the original with each scaled protocol. Returns the text and the JSON document.
-fn compared(args: &Bench, report: &Report, setting: &str, gains: &[Gain]) -> (String, Value) {
+fn compared(args: &Bench, report: &Report, setting: &str, gains: Option<Gains>) -> (String, Value) {
     let scaled = args.protocols[1..].iter();
     let compared: Vec<Comparison> =
         scaled.flat_map(|scaled| comparisons(report, &args.protocols[0], scaled)).collect();
@@ -110,21 +95,22 @@ fn compared(args: &Bench, report: &Report, setting: &str, gains: &[Gain]) -> (St
         text += &format!("\n{}", comparison.text());
     }
     text.extend([setting, LEGEND]);
-    if !gains.is_empty() {
-        text += &format!("\n{}", gain::table(gains));
+    if let Some(Gains { gains, warning }) = &gains {
+        text += "\nWith a machine for each node:\n";
+        text.extend(gains[1..].iter().map(|scaled| format!("\n{}", scaled.table(&gains[0]))));
+        text.extend([gain::METHOD].into_iter().chain(warning.as_deref()).map(|line| format!("{line}\n")));
     }
+    let gains = gains.map(|gains| gains.gains).unwrap_or_default();
     (text, json!({ "runs": runs, "comparisons": compared, "gains": gains }))
 }
 
-/// Measures the gain of each scaled protocol. The result is empty if only one protocol runs.
-fn gain(args: &Bench, running: &[Running]) -> Result<Vec<Gain>> {
-    if running.len() < 2 {
-        return Ok(Vec::new());
-    }
-    let targets: Vec<&Deployed> = running.iter().map(|one| &one.target).collect();
-    let begin =
-        |round| eprintln!("gain with a machine for each node: round {round} of {}", args.rounds.max(1));
-    gains(&targets, args.rounds, Duration::from_secs_f64(args.duration / 4.0), begin).map_err(failure)
+/// Measures the gain of each scaled protocol. The nodes stay slowed, so this comes last.
+fn gain(args: &Bench, running: &mut [Deployed]) -> Result<Gains> {
+    let duration = Duration::from_secs_f64(args.duration / 4.0);
+    let sweep = Sweep { clients: args.clients.clone(), rounds: args.rounds, duration };
+    eprintln!("measuring the gain on slowed nodes");
+    let begin = |step: &str| BAR.get().iter().for_each(|bar| bar.set_message(step.to_owned()));
+    gains(running, &sweep, begin).map_err(failure)
 }
 
 /// Prints the results, and writes them to `--out` if it is given.
@@ -143,22 +129,14 @@ fn show(args: &Bench, text: &str, all: &Value) -> Result {
     Ok(Exit::Ok)
 }
 
-/// A running deployment of one protocol.
-struct Running {
-    /// The nodes, if this process started them.
-    cluster: Option<Cluster>,
-    target: Deployed,
-    /// The largest number of partitions per instance, over all roles.
-    partitions: u32,
-}
-
+/// Starts a deployment or attaches to it, and loads its keys.
 fn start(
     args: &Bench,
     more: &MoreBench,
     file: Option<&WorkloadFile>,
     protocol: &'static dyn Protocol,
     deployment: Deployment,
-) -> Result<Running> {
+) -> Result<Deployed> {
     let shape = Shape { payload: args.payload, ..Shape::default() };
     let named = |arg: &String| {
         let wrong = || CommandError::usage(format!("--arg {arg}: write NAME=VALUE"));
@@ -189,17 +167,18 @@ fn start(
             first.name
         );
     }
-    let partitions = deployment.roles.iter().map(|r| r.partitions).max().unwrap_or(1);
-    if more.running {
-        let target = Deployed::attach(protocol.name(), shared(protocol), &deployment, workload);
-        return Ok(Running { target: target.map_err(failure)?, cluster: None, partitions });
+    let (name, protocol) = (protocol.name(), shared(protocol));
+    let mut target = match more.running {
+        true => Deployed::attach(name, protocol, &deployment, workload),
+        // The nodes are not supervised, because a restart would hide a node's exit from the measurement.
+        false => {
+            Deployed::launch_with(name, protocol, deployment, workload, this_program("node", Format::Text)?)
+        }
     }
-    // The nodes are not supervised, because a restart would hide a node's exit from the measurement.
-    let cluster =
-        Cluster::launch(shared(protocol), deployment, this_program("node", Format::Text)?, &mut |_| {})
-            .map_err(|e| CommandError::failure(e.to_string()))?;
-    let target = Deployed::new(protocol.name(), shared(protocol), cluster.deployment().clone(), workload);
-    Ok(Running { target: target.map_err(failure)?, cluster: Some(cluster), partitions })
+    .map_err(failure)?;
+    eprintln!("  sending the setup requests, and loading the keys");
+    target.prepare().map_err(failure)?;
+    Ok(target)
 }
 
 fn failure(error: std::io::Error) -> CommandError {
@@ -321,14 +300,6 @@ fn default_deployment(
 /// The progress bar. It is a static because measurements take a plain function as their callback.
 static BAR: OnceLock<ProgressBar> = OnceLock::new();
 
-/// The factors by which a scaled protocol gets more clients. The first is its number of partitions, so that its nodes
-/// see batches as large as the original's. The second is twice that, because more nodes on the same cores switch more
-/// often.
-fn more(partitions: u32) -> [usize; 2] {
-    let n = partitions as usize;
-    if n > 1 { [n, 2 * n] } else { [1; 2] }
-}
-
 /// Creates the progress bar if standard error is a terminal, and returns whether it is.
 fn bar() -> bool {
     let terminal = std::io::stderr().is_terminal();
@@ -338,14 +309,6 @@ fn bar() -> bool {
         BAR.get_or_init(|| ProgressBar::new(100)).set_style(style);
     }
     terminal
-}
-
-/// Shows the name of the run that starts.
-fn begin(text: &str) {
-    match BAR.get() {
-        Some(bar) => bar.set_message(text.to_owned()),
-        None => eprintln!("{text}"),
-    }
 }
 
 fn plan(args: &Bench, rounds: usize) -> Plan {
@@ -360,39 +323,15 @@ fn plan(args: &Bench, rounds: usize) -> Plan {
     }
 }
 
-/// Measures at saturation, with each node limited to a share of a CPU.
-fn saturate(args: &Bench, slice: Slice, running: &mut [Running]) -> Result<Saturated> {
-    let mut targets: Vec<&mut dyn Target> =
-        running.iter_mut().map(|r| &mut r.target as &mut dyn Target).collect();
-    let found = saturated(&mut targets, slice, &plan(args, args.rounds.max(1)), begin).map_err(failure);
-    BAR.get().iter().for_each(|bar| bar.finish_and_clear());
-    found
-}
-
-/// Measures all deployments in turn, round by round. A scaled protocol also runs with more clients ([`more`]).
-fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
-    let plan = plan(args, if running.len() > 1 { args.rounds.max(1) } else { 1 });
-    let mut report =
-        Report { targets: running.iter().map(|r| r.target.name()).collect(), ..Report::default() };
-    let mut all = plan.clients.clone();
-    for one in running.iter().skip(1).filter(|one| one.partitions > 1) {
-        for times in more(one.partitions) {
-            all.extend(plan.clients.iter().map(|n| n * times));
-        }
-    }
-    all.sort_unstable();
-    all.dedup();
+/// Measures all deployments in turn, round by round, at full speed.
+fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
+    let (plan, n) = (plan(args, if running.len() > 1 { args.rounds.max(1) } else { 1 }), running.len());
+    let mut report = Report { targets: running.iter().map(Target::name).collect(), ..Report::default() };
     let mut turns = Vec::new();
     for round in 0..plan.rounds {
-        for &clients in &all {
-            let n = running.len();
-            for i in 0..n {
-                // Rotate the order, so that no protocol always runs first on an idle machine.
-                let at = (i + round) % n;
-                let times = if at == 0 { [1; 2] } else { more(running[at].partitions) };
-                let meant = |&c: &usize| c == clients || times.iter().any(|n| c * n == clients);
-                turns.extend(plan.clients.iter().any(meant).then_some((at, clients)));
-            }
+        for clients in BTreeSet::from_iter(plan.clients.iter().copied()) {
+            // Rotate the order, so that no protocol always runs first on an idle machine.
+            turns.extend((0..n).map(|i| ((i + round) % n, clients)));
         }
     }
     eprintln!(
@@ -401,7 +340,7 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         (plan.warm_up + plan.duration).as_secs_f64() * turns.len() as f64
     );
     for (number, (at, clients)) in (1..).zip(turns) {
-        let target = &mut running[at].target;
+        let target = &mut running[at];
         let name = format!("{number}. {}, {}", target.name(), count(clients, "client"));
         BAR.get().iter().for_each(|bar| bar.set_message(name.clone()));
         let run = report.runs.push_mut(measure(target, clients, &plan).map_err(failure)?);
@@ -417,12 +356,11 @@ fn load(args: &Bench, running: &mut [Running]) -> Result<Report> {
         }
         if 2 * failed > run.operations {
             let (name, answered) = (&run.target, run.operations - failed);
-            let message = gain::mostly_failed(name, answered, run.refused, run.unknown);
-            return Err(CommandError::failure(message + ", or `--request NAME --arg NAME=VALUE`"));
+            let message = mostly_failed(name, answered, run.refused, run.unknown);
+            return Err(CommandError::failure(message));
         }
         let tell = || eprintln!("{name}: {:.0} op/s", run.throughput);
         BAR.get().map_or_else(tell, |bar| bar.suspend(tell));
     }
-    BAR.get().iter().for_each(|bar| bar.finish_and_clear());
     Ok(report)
 }

@@ -1,7 +1,6 @@
 //! `anabranch scale`: profiles a protocol, searches for a plan, checks and builds the result, and measures its gain.
 
 mod availability;
-mod doubt;
 mod estimate;
 mod manifest;
 mod measure;
@@ -11,6 +10,7 @@ mod package;
 mod profiles;
 mod program;
 mod report;
+mod size;
 mod stored;
 mod worker;
 
@@ -20,23 +20,17 @@ use crate::rewrite::choose::{self, Chosen};
 use crate::rewrite::{Comparison, Original, compare};
 use crate::workload::read_workload;
 use anabranch_lang::ir::RelationKind;
-use anabranch_measure::{Gain, WorkloadFile};
+use anabranch_measure::WorkloadFile;
 use anabranch_rewriter::plan::search::{Found, Grant, Limits, Prediction, Search, Sizes, Subject};
 use anabranch_rewriter::plan::{Derivation, Plan};
 use anabranch_rewriter::shard::Shard;
 use anabranch_scale_worker::{Profiled, Verdict};
 use availability::Availability;
-use doubt::Judged;
 use measure::Bench;
 use out::Out;
 use package::Package;
+use size::Measured;
 use std::time::Instant;
-
-/// A measured gain below this is within the noise.
-const LEAST_MEASURED_GAIN: f64 = 1.05;
-
-/// A smaller deployment replaces the planned one if it gains this much more.
-const CLEARLY_BETTER: f64 = 1.2;
 
 /// Everything that is known about a scaled protocol.
 struct Scaled {
@@ -45,11 +39,7 @@ struct Scaled {
     compiled: String,
     /// The prediction for each node budget, with the best numbers of partitions, in ascending order.
     curve: Vec<Prediction>,
-    /// The original, then the scaled protocol at several numbers of nodes. The last one is the plan's.
-    gains: Vec<Gain>,
-    /// See [`Judged`].
-    doubts: Vec<String>,
-    is_decisive: bool,
+    measured: Measured,
     availability: Availability,
 }
 
@@ -76,8 +66,15 @@ pub fn run(args: &Scale) -> Result {
     // A kept plan that no longer applies fails before anything is built.
     let kept = kept.map(|plan| keep(original, plan, &sizes, args)).transpose()?;
 
-    let bench =
-        Bench { original, package: &package, workload: &workload, sizes: sizes.clone(), out: &args.out };
+    let clients = args.clients.map(|clients| clients as usize);
+    let bench = Bench {
+        original,
+        package: &package,
+        workload: &workload,
+        sizes: sizes.clone(),
+        clients,
+        out: &args.out,
+    };
     let mut limits =
         Limits { nodes: Some(args.nodes), grants: Grant::named(&args.assume), ..Limits::default() };
     stage("Estimating from the rules");
@@ -180,37 +177,26 @@ pub fn run(args: &Scale) -> Result {
         let (planned, mut curve) = predict(&search, &chosen.found.plan, &Vec::from_iter(1..=args.nodes))?;
         curve.dedup_by_key(|prediction| prediction.nodes);
         // Smaller deployments may replace a new plan's, but not a kept one's.
-        let counts = three_counts(if kept.is_some() { &[] } else { &curve }, planned);
-        let predicted = Vec::from_iter(counts.iter().map(|count| count.gain));
-        let Judged { mut gains, doubts, is_decisive } =
-            doubt::measure(&predicted, || bench.measure(&worker, &chosen, &counts))?;
-        let measured = Vec::from_iter(gains[1..].iter().map(|gain| gain.gain.value));
-        if let Some(better) = better_than_last(&measured).filter(|_| is_decisive && kept.is_none()) {
-            println!("\nMore nodes gain less, so the deployment gets {}.", counts[better].nodes);
-            chosen.found.plan = measure::resized(&chosen.found.plan, &counts[better]);
-            chosen.found.prediction = counts[better].clone();
-            gains[1 + better..].rotate_left(1);
+        let counts = size::candidates(if kept.is_some() { &[] } else { &curve }, planned, clients);
+        let measured = Measured::new(bench.measure(&worker, &chosen, &counts)?, clients);
+        print!("{}", measured.text());
+        if measured.is_resized() {
+            chosen.found.prediction = counts[measured.chosen].clone();
+            chosen.found.plan = measure::resized(&chosen.found.plan, &chosen.found.prediction);
+        }
+        if let Some(message) = measured.rejection().filter(|_| kept.is_none()) {
+            let offers = choose::offers(&search, &limits, &chosen.found);
+            offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
+            return Err(CommandError { exit: Exit::Violation, message });
         }
         stage("Simulating failures of hosts");
         let availability = Availability::new(original, &chosen, bench.outages(&worker, &chosen));
         print!("{}", availability.text());
-        break (Scaled { chosen, compiled, curve, gains, doubts, is_decisive, availability }, worker);
+        break (Scaled { chosen, compiled, curve, measured, availability }, worker);
     };
 
     let offers = choose::offers(&search, &limits, &scaled.chosen.found);
     offers.iter().for_each(|offer| println!("\nMore is possible: {}", offer.text()));
-    if let Some(last) = scaled
-        .gains
-        .last()
-        .filter(|last| last.gain.value < LEAST_MEASURED_GAIN && scaled.is_decisive && kept.is_none())
-    {
-        let message = format!(
-            "the best plan gains nothing when it is measured, so nothing is written\n  {}\n  after the rewrite, `{}` limits it",
-            choose::bottleneck(original, &search.original()),
-            last.bottleneck().role
-        );
-        return Err(CommandError { exit: Exit::Violation, message });
-    }
     scaled.chosen.checked = format!("{} {}", scaled.chosen.checked, scaled.compiled).trim().to_owned();
     let report = report::Report { bench: &bench, scaled: &scaled, mix, offers: &offers, budget: args.nodes };
     stage("Writing the results");
@@ -296,35 +282,4 @@ fn keep(original: &Original, mut plan: Plan, sizes: &Sizes, args: &Scale) -> Res
 fn predict(search: &Search<'_>, plan: &Plan, budgets: &[u32]) -> Result<(Prediction, Vec<Prediction>)> {
     let help = "the cost model cannot follow this plan\n  help: put its `cohash`, `carry` and `partial` steps last, or use `rewrite --plan`";
     search.predict(plan, budgets).ok_or_else(|| CommandError::usage(help))
-}
-
-/// Up to two evenly spaced smaller deployments, followed by the planned one.
-fn three_counts(curve: &[Prediction], planned: Prediction) -> Vec<Prediction> {
-    let smaller: Vec<&Prediction> =
-        curve.iter().filter(|prediction| prediction.nodes < planned.nodes).collect();
-    let mut picked = vec![smaller.len() / 3, smaller.len() * 2 / 3];
-    picked.dedup();
-    picked.into_iter().filter_map(|i| smaller.get(i).copied().cloned()).chain([planned]).collect()
-}
-
-/// The index of the highest gain, if it is clearly above the last gain, or is a real gain while the last one is not.
-fn better_than_last(gains: &[f64]) -> Option<usize> {
-    let (last, smaller) = gains.split_last()?;
-    let least = if *last < LEAST_MEASURED_GAIN { LEAST_MEASURED_GAIN } else { last * CLEARLY_BETTER };
-    (0..smaller.len())
-        .max_by(|a, b| smaller[*a].total_cmp(&smaller[*b]))
-        .filter(|best| smaller[*best] >= least)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_smaller_deployment_is_written_if_it_measures_clearly_better() {
-        assert_eq!(better_than_last(&[1.84, 2.04, 0.62]), Some(1));
-        assert_eq!(better_than_last(&[1.1, 0.9, 1.0]), Some(0));
-        assert_eq!(better_than_last(&[2.8, 5.0, 4.9]), None);
-        assert_eq!(better_than_last(&[0.9, 0.7, 0.5]), None);
-    }
 }

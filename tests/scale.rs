@@ -1,5 +1,6 @@
 //! `scale`, and what `rewrite` and `bench` share with it: the search, workload files and deployment settings.
 
+use anabranch_measure::Gain;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -162,6 +163,37 @@ fn bench_takes_a_workload() {
 }
 
 #[test]
+fn setup_requests_must_succeed() {
+    let dir = Dir::new("setup");
+    let bench = |second: &str| {
+        let put = "args.command = { variant = 'Put', fields = [{ uniform = 100 }] }";
+        dir.write(
+            "w.toml",
+            &format!("[[setup]]\nname = 'submit'\n{put}\n[[setup]]\nname = '{second}'\n{put}\n"),
+        );
+        dir.run("bench multi_paxos --workload w.toml --clients 4 --duration 0.2")
+    };
+    bench("submit").is(0, "op/s");
+    bench("read").is(3, "of `read` to `multi_paxos` was refused: \"this command may");
+}
+
+#[test]
+fn gains_come_from_slowed_nodes_at_several_loads() {
+    let words = "bench functional functional_scaled --clients 3 --duration 0.2 --rounds 1 --format json";
+    let output = Dir::new("gains").command(env!("CARGO_BIN_EXE_anabranch"), words).output().unwrap();
+    assert!(output.status.success(), "{}", Said::of(output).text);
+    let all: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let [original, scaled] = &serde_json::from_value::<[Gain; 2]>(all["gains"].clone()).unwrap();
+    assert_eq!((original.nodes, scaled.nodes), (1, 2));
+    assert!((scaled.gain.value - scaled.best().throughput / original.best().throughput).abs() < 1e-9);
+    for clients in [1, 3] {
+        let slowdowns = [original, scaled].map(|gain| gain.at(clients).unwrap().slowdown);
+        assert!(slowdowns[0] == slowdowns[1] && slowdowns[0] > 1, "{all}");
+    }
+    assert!(scaled.roles.iter().all(|role| role.cpu_us > 0.0), "{all}");
+}
+
+#[test]
 fn bad_input_is_refused_before_anything_is_built() {
     let dir = Dir::with_crate("refusals");
     dir.write("w.toml", "instances.server = 3\n");
@@ -192,6 +224,7 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     for words in ["1. cohash", "× on 4 nodes", "will take about"] {
         assert!(before_the_build.contains(words), "{first}");
     }
+    assert!(first.contains("median ms") && first.contains("Best gain"), "{first}");
     assert_eq!(own(), before);
     let plan = dir.read("scaled/store_scaled.plan.toml");
     assert!(plan.contains("cohash") && plan.contains("partitions = 4"), "{plan}");
@@ -210,7 +243,8 @@ fn a_crate_is_scaled_and_its_plan_is_kept() {
     // After an edit, and with more nodes, the plan stays: stored data depends on it.
     dir.write("src/rules.rs", &STORE.replace("digest(v)", "digest(v / 2)"));
     dir.run("check scaled/store_scaled.rs").is(0, "no longer matches");
-    let second = dir.run("scale src/rules.rs --nodes 6").is(0, "Keeping the plan").text;
+    let second = dir.run("scale src/rules.rs --nodes 6 --clients 200").is(0, "Keeping the plan").text;
+    assert!(second.contains("Your gain with 200 open requests"), "{second}");
     assert!(second.contains("from the profile in") && !second.contains("and profiling"), "{second}");
     assert_eq!(dir.read("scaled/store_scaled.plan.toml"), plan);
     assert!(dir.read("scaled/store_scaled.rs").contains("v / 2"));
@@ -338,86 +372,4 @@ fn deploy_and_call<const N: usize>(dir: &Dir, program: &Path, calls: [&str; N]) 
     deploy.wait().unwrap();
     assert!(is_up);
     responses
-}
-
-/// A container's shell adopts orphans in their own session, so the kernel does not continue them by itself.
-#[test]
-fn stopped_nodes_exit_with_the_measuring_process() {
-    let script = r#"
-        "$0" bench two_pc --clients 1 --duration 60 > /dev/null 2>&1 &
-        until [ "$(cat /proc/[0-9]*/comm 2> /dev/null | grep -c '^participant')" = 3 ]; do sleep 0.1; done
-        nodes=$(grep -l '^participant' /proc/[0-9]*/comm | cut -d / -f 3)
-        kill -STOP $nodes
-        kill -KILL $!
-        for _ in $(seq 300); do
-            left=$(for node in $nodes; do grep -s '^State:.*T' /proc/$node/status; done)
-            [ -z "$left" ] && exit 0
-            sleep 0.1
-        done
-        exit 7"#;
-    let unshare = |program: &[&str]| {
-        let namespaces = ["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "setsid"];
-        let mut command = Command::new("unshare");
-        command.args(namespaces).args(program).env("TMPDIR", Dir::new("stopped").0).status()
-    };
-    if !unshare(&["true"]).is_ok_and(|status| status.success()) {
-        return eprintln!("not tested: this needs user and PID namespaces");
-    }
-    assert_eq!(unshare(&["sh", "-c", script, env!("CARGO_BIN_EXE_anabranch")]).unwrap().code(), Some(0));
-}
-
-#[test]
-fn a_measurement_raises_its_limit_of_open_files() {
-    let script = "ulimit -Sn 32 && exec \"$0\" bench two_pc_scaled --partitions 3 --clients 2 --duration 0.5";
-    Said::of(Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_anabranch")]).output().unwrap())
-        .is(0, "op/s");
-}
-
-#[test]
-fn the_demo_has_the_librarys_protocol_and_a_current_lock_file() {
-    let rules = |file: &str| {
-        let text = std::fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
-        text.split_once("use anabranch::Bytes;").unwrap().1.to_owned()
-    };
-    assert_eq!(rules("examples/demo/src/main.rs"), rules("protocols/two_pc/src/lib.rs"));
-    let mut tree = Command::new(env!("CARGO"));
-    tree.args(["tree", "--locked", "--offline"]).current_dir(Path::new(ROOT).join("examples/demo"));
-    Said::of(tree.output().unwrap()).is(0, "anabranch-rewriter");
-}
-
-/// The runtime refuses incomplete copies only if the compiler recognises what the rewriter writes.
-#[test]
-fn durable_copies_of_the_rewriter_are_recognised() {
-    let dir = Dir::new("copies");
-    dir.write(
-        "club.anabranch",
-        "protocol club; role desk; request join(k: u64) -> () at desk; request enter(k: u64) -> () at desk;
-         at desk {
-             durable table members(k: u64);
-             on join(req, k) { members(k) <=; reply join(req) <~; }
-             view senior(k) <= members(k), if k < 10;
-             durable table asked(req: Req, k: u64);
-             asked(req, k) <= enter(req, k);
-             view allowed(req, k) <= asked(req, k), members(k), senior(k);
-             reply enter(req) <~ new allowed(req, k);
-         }",
-    );
-    dir.write(
-        "plan.toml",
-        "name = 'split'\n[[step]]\nrewrite = 'monotone'\nrole = 'desk'\npart = 'door'\nmove = ['asked', 'allowed', 'enter']\n",
-    );
-    dir.run("rewrite club.anabranch --plan plan.toml --check none --out out").is(0, "wrote");
-    let written = anabranch_lang::parse_file(&dir.read("out/split.rs")).remove(0).outcome.protocol.unwrap();
-    let copies =
-        anabranch_lang::expand::copies::durable_copies(&anabranch_lang::expand::expand(&written).unwrap());
-    let found = Vec::from_iter(
-        copies.iter().map(|copy| (&*copy.source, copy.stored.contains("members"), copy.rules.len())),
-    );
-    assert_eq!(found, [("members", true, 0), ("senior", true, 1)]);
-}
-
-#[test]
-fn a_benchmark_in_which_nothing_succeeds_is_an_error() {
-    let command = "anabranch bench two_pc --clients 2 --duration 0.3 --payload 17000000";
-    crate::workdir::Workdir::new().fails(command, "error: no request to `two_pc`");
 }

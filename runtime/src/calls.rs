@@ -37,6 +37,7 @@
 
 use crate::linger::Linger;
 use crate::metrics::CallStats;
+use crate::slow;
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::node::{
     Batch, CallBounds, CallFuture, CallInfo, Equipped, Functions, NodePosition, Protocol,
@@ -526,7 +527,7 @@ impl Shared {
         let id = call.id(self.deployment, key).expect("a node understands its own calls");
         let (CallBounds { within, .. }, room) = &self.room[&call.tag];
         let _place = room.acquire().await.expect("the semaphore is never closed");
-        let begun = Instant::now();
+        let (begun, slept) = (Instant::now(), slow::slept());
         // Drop the future only after the result is queued, since dropping may panic too.
         let mut called = pin!(async {
             let functions = self.protocol.functions();
@@ -540,6 +541,14 @@ impl Shared {
         });
         let result = tokio::time::timeout(*within, caught).await;
         let result = result.unwrap_or_else(|_| Err(format!("no response within {within:?}")));
+        if slow::is_slowed() {
+            let took = begun.elapsed().saturating_sub(slow::slept() - slept);
+            slow::pay();
+            // A shorter call was computing, which the thread has just paid for.
+            if took >= Duration::from_millis(1) {
+                tokio::time::sleep(slow::delay(took)).await;
+            }
+        }
         if let Err(why) = &result {
             tracing::debug!(call = call.name, id = %CallId(id), "failed: {why}");
         }

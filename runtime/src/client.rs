@@ -55,6 +55,7 @@ pub use speculate::{RolledBack, SpeculativeSession, Uncommitted};
 
 use crate::deploy::Deployment;
 use crate::deploy::names::Names;
+use crate::slow::Clock;
 use crate::transport::channel::{Channel, Security, TlsError};
 use anabranch_core::host::Sock;
 use anabranch_core::host::client as core;
@@ -64,7 +65,7 @@ use anabranch_core::session::hello::{Dialler, Refusal};
 use anabranch_core::session::placement::Placement;
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Why a client could not connect.
 pub enum ConnectError {
@@ -131,7 +132,9 @@ pub(crate) struct Core<S> {
     deployment: Deployment,
     addresses: Vec<SocketAddr>,
     hosts: Names,
-    began: Instant,
+    clock: Clock,
+    /// The Unix time at which the clock read zero.
+    epoch: Duration,
     /// The connection timeout.
     patience: Duration,
 }
@@ -154,12 +157,14 @@ impl<S: Sock> Core<S> {
         client.set_compatible(&deployment.compatible);
         client.follow_rescales();
         client.trace(deployment.traces.as_ref().map_or(0, |traces| traces.one_in));
-        client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let (clock, epoch) =
+            (Clock::start(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        client.number_by_time(epoch);
         client.learn(&deployment.directory()?, Duration::ZERO);
         let security = Security::new(deployment, Dialler::Client(session))?;
         let (deployment, patience) = (deployment.clone(), Duration::from_secs(10));
         let hosts = Names::of(&deployment);
-        Ok(Core { client, security, deployment, addresses, hosts, began: Instant::now(), patience })
+        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, patience })
     }
 
     /// A node's current address.
@@ -168,20 +173,27 @@ impl<S: Sock> Core<S> {
     }
 
     /// Creates a speculative client of the same deployment, with a new session.
-    fn another(&self) -> Result<Core<S>, ConnectError> {
+    fn speculative(&self) -> Result<Core<S>, ConnectError> {
+        let mut core =
+            self.another(Clock::start(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?;
+        core.client.speculate();
+        Ok(core)
+    }
+
+    /// Creates a client of the same deployment, with a new session.
+    fn another(&self, clock: Clock, epoch: Duration) -> Result<Core<S>, ConnectError> {
         let session = crate::transport::fresh_boot();
         let mut client = self.client.another(session);
-        client.number_by_time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-        client.speculate();
+        client.number_by_time(epoch);
         let security = Security::new(&self.deployment, Dialler::Client(session))?;
         let (deployment, addresses) = (self.deployment.clone(), self.addresses.clone());
         let (hosts, patience) = (self.hosts.clone(), self.patience);
-        Ok(Core { client, security, deployment, addresses, hosts, began: Instant::now(), patience })
+        Ok(Core { client, security, deployment, addresses, hosts, clock, epoch, patience })
     }
 
     /// The time since the client was created.
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.clock.now()
     }
 
     /// Opens the connections that are due.

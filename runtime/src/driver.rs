@@ -14,6 +14,7 @@ use crate::linger::Linger;
 use crate::monitor::Board;
 use crate::observe::Telling;
 use crate::rescale::drain::Drain;
+use crate::slow;
 use crate::store::{Store, StoreError};
 use crate::traces::{self, Traces};
 use crate::transport::Tcp;
@@ -30,7 +31,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fmt, io};
 
 const LISTENER: Token = Token(usize::MAX);
@@ -283,7 +284,7 @@ pub(crate) struct Driver {
     drain: Option<Drain>,
     board: Option<Arc<Board>>,
     publish_at: Duration,
-    started: Instant,
+    clock: slow::Clock,
     base_ms: u64,
     name: String,
     index: NodeIndex,
@@ -354,7 +355,7 @@ impl Driver {
             drain: setting.drain,
             board: None,
             publish_at: Duration::ZERO,
-            started: Instant::now(),
+            clock: slow::Clock::start(),
             base_ms: base.as_millis() as u64,
             name,
             index,
@@ -413,7 +414,7 @@ impl Driver {
 
     /// The time since the driver started, and the clock that rules see, in milliseconds.
     fn now(&self) -> (Duration, u64) {
-        let now = self.started.elapsed();
+        let now = self.clock.now();
         (now, self.base_ms + now.as_millis() as u64)
     }
 
@@ -433,15 +434,17 @@ impl Driver {
 
     /// Runs one round. Returns `true` if it was the last.
     fn round(&mut self, events: &mut Events) -> Result<bool, Exit> {
+        slow::pay();
         let (now, clock_ms) = self.now();
         let wait = self.host.idle(now, clock_ms);
         let wait = self.accept_at.map_or(wait, |at| wait.min(at.saturating_sub(now)));
         let lingered = if wait.is_zero() { None } else { self.linger(events) };
-        match lingered.unwrap_or_else(|| self.poll.poll(events, Some(wait))) {
+        match lingered.unwrap_or_else(|| self.poll.poll(events, Some(self.clock.real(wait)))) {
             // For example after SIGCONT. Poll again first, since much input may have arrived.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(false),
             other => other?,
         }
+        self.clock.set_factor(slow::factor());
         let (now, clock_ms) = self.now();
         if self.shared.abort.load(Ordering::Acquire) {
             return Ok(true);
@@ -471,7 +474,7 @@ impl Driver {
             self.host.pause_requests(is_draining);
         }
         for (link, question) in self.host.questions() {
-            let answer = self.answer(&question, now);
+            let answer = slow::exempt(|| self.answer(&question, now));
             self.host.answer(link, &[answer], now);
         }
         if let Some(board) = self.board.as_ref().filter(|_| now >= self.publish_at) {

@@ -9,6 +9,7 @@
 //! supervisor → node   peers 127.0.0.1:23456 127.0.0.1:23457 …          (when all addresses are known)
 //! node → supervisor   runs                                             (it has opened its data directory)
 //! node → supervisor   ready
+//! supervisor → node   slow 20                                          (only in measurements)
 //! node → supervisor   reset                                            (a new incarnation starts in the same process)
 //! node → supervisor   behind                                           (its peers have evicted it)
 //! node → supervisor   left                                             (it was removed or moved)
@@ -236,6 +237,14 @@ impl Cluster {
     /// Waits until a restarted node, and the nodes restarted with it, have connected to their peers.
     pub fn wait_ready(&mut self, node: NodeIndex) -> Result<(), StartError> {
         self.wait(&self.fate_of(node), Stage::Ready, &mut |_| {})
+    }
+
+    /// Makes the running nodes and their clocks `factor` times slower than normal, so that in a measurement each
+    /// behaves as if it had a machine of its own. Their clients must be [slowed](crate::client::LoadClient::slow_down)
+    /// too.
+    pub fn slow_down(&mut self, factor: u32) {
+        // If the write fails, the process has exited, and the end of its output reports that.
+        self.running().for_each(|process| _ = process.say(&format!("slow {factor}")));
     }
 
     /// Kills a node as `kill -9` does, for fault tests.

@@ -65,6 +65,8 @@ mod monitor;
 pub mod observe;
 pub mod replace;
 pub mod rescale;
+#[doc(hidden)]
+pub mod slow;
 mod start;
 pub mod storage;
 mod store;

@@ -20,6 +20,10 @@ pub(crate) struct Linger {
 impl Linger {
     /// Polls `look` repeatedly, yielding in between. Returns `None` if the caller should sleep instead.
     pub fn until<T>(&mut self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+        // A slowed thread would pay for its spinning as if it were work.
+        if crate::slow::is_slowed() {
+            return None;
+        }
         if self.credit == 0 {
             self.skipped = (self.skipped + 1) % TRY;
             if self.skipped != 1 {

@@ -40,6 +40,10 @@ pub struct NodeStats {
     pub cpu_user_us: u64,
     /// CPU time in the kernel.
     pub cpu_system_us: u64,
+    /// The CPU time of the node's event loop while a measurement slowed it.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_zero")]
+    pub slowed_cpu_ns: u64,
     /// The process's resident memory.
     pub rss_bytes: u64,
     /// The process id.
@@ -399,6 +403,10 @@ pub fn time(ms: u64) -> String {
         s @ 7200..172_800 => format!("{} h", s / 3600),
         s => format!("{} days", s / 86_400),
     }
+}
+
+fn is_zero(n: &u64) -> bool {
+    *n == 0
 }
 
 /// User and system CPU time in microseconds: of this process, or of this thread alone. Only Linux reports it for

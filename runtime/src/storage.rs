@@ -396,6 +396,9 @@ impl Server {
                     if !self.delay.is_zero() {
                         std::thread::sleep(self.delay);
                     }
+                    if crate::slow::is_slowed() {
+                        std::thread::sleep(crate::slow::delay(begun.elapsed()));
+                    }
                     self.tell(News::Group { batch, stable, took: begun.elapsed() });
                     // Mark after reporting, since no output waits for the mark.
                     self.log.mark();

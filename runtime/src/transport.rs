@@ -21,6 +21,7 @@ impl Sock for Tcp {
         Ok(Fill::of(rustix::io::read(&self.0, rustix::buffer::spare_capacity(to))?, room))
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        crate::slow::pay();
         match from {
             [one] => io::Write::write(&mut self.0, one),
             _ => io::Write::write_vectored(&mut self.0, from),

@@ -34,12 +34,6 @@ pub struct Bench {
     /// Numbers of closed-loop clients; each is measured separately
     #[arg(long, value_name = "N,N,…", value_delimiter = ',', default_values_t = [1, 64, 1024])]
     pub clients: Vec<usize>,
-    /// Limit each node process to this share of a CPU, such as 5%, and measure at saturation
-    ///
-    /// Adds clients until throughput stops growing, to estimate the throughput with one machine per node. Then measures
-    /// one node of each role on a dedicated core. Needs cgroups.
-    #[arg(long, value_name = "SHARE")]
-    pub slice: Option<String>,
     /// Seconds per measurement
     #[arg(long, value_name = "S", default_value_t = 1.0)]
     pub duration: f64,
@@ -61,6 +55,6 @@ pub(crate) struct MoreBench {
     /// Start no nodes: load the deployments that already run at the addresses of --deployment
     ///
     /// The requests are real, and change the deployment's data. CPU times come from the nodes' metrics.
-    #[arg(long, requires = "deployment", conflicts_with_all = ["slice", "partitions"])]
+    #[arg(long, requires = "deployment", conflicts_with = "partitions")]
     pub running: bool,
 }

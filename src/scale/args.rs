@@ -1,6 +1,6 @@
 //! The options of `anabranch scale`. The doc comments are the text of `--help`.
 
-use super::{ASSUMPTIONS, Effort};
+use super::{ASSUMPTIONS, Effort, MOST_CLIENTS};
 use clap::Parser;
 use std::path::PathBuf;
 
@@ -21,6 +21,11 @@ pub struct Scale {
     /// The requests to measure with; by default the first request and those that share an argument with it
     #[arg(long, value_name = "FILE")]
     pub workload: Option<PathBuf>,
+    /// Your load, as a number of open requests; by default the plan is judged at its best load
+    ///
+    /// The measurement with this many clients decides how many nodes the deployment gets, and whether it is written.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MOST_CLIENTS))]
+    pub clients: Option<u32>,
     /// Kinds of assumptions that the plan may make; the report says what each would gain
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = ASSUMPTIONS)]
     pub assume: Vec<String>,

@@ -1,6 +1,5 @@
 //! The jobs of `scale` that need compiled protocols: profiling, comparing and measuring on this machine.
 
-use super::doubt::Measurement;
 use super::manifest::{Main, subtable};
 use super::package::Package;
 use super::program::Program;
@@ -10,7 +9,7 @@ use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::{Original, deployment};
 use anabranch_lang::ir::RoleId;
-use anabranch_measure::WorkloadFile;
+use anabranch_measure::{Gains, WorkloadFile};
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
 use anabranch_rewriter::plan::{Derivation, Plan, emit};
@@ -30,6 +29,8 @@ pub struct Bench<'a> {
     pub package: &'a Package,
     pub workload: &'a WorkloadFile,
     pub sizes: Sizes,
+    /// The load of `--clients`.
+    pub clients: Option<usize>,
     /// The directory of `--out`.
     pub out: &'a Path,
 }
@@ -89,12 +90,12 @@ impl Bench<'_> {
     }
 
     /// Measures the original, and the scaled protocol with the partitions of each prediction.
-    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Measurement> {
+    pub fn measure(&self, worker: &Worker, chosen: &Chosen, counts: &[Prediction]) -> Result<Gains> {
         let scaled =
             counts.iter().map(|count| self.local(&chosen.derivation, &resized(&chosen.found.plan, count)));
         let all = std::iter::once(self.unchanged()).chain(scaled).collect();
-        let job = |directory| Job::Measure(self.measuring(all, directory));
-        worker.run_observed(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
+        let job = |directory| Job::Measure(self.measuring(all, directory), self.clients);
+        worker.run(job, |said| if let Said::Measured(gains) = said { Some(gains) } else { None })
     }
 
     /// Estimates the failures that stop the original, and those that stop the plan's deployment.

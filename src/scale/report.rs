@@ -7,8 +7,8 @@ use super::measure::{Bench, partitions};
 use crate::rewrite::choose::{self, Offer};
 use crate::rewrite::compare::assumptions;
 use anabranch_lang::ir::{Protocol, RoleId};
-use anabranch_measure::Gain;
-use anabranch_measure::page::{self, Bar, Line, Page, Point};
+use anabranch_measure::page::{self, Line, Page, Point};
+use anabranch_measure::{Gain, gain};
 use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::search::Grant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,21 +38,26 @@ pub fn workload(mix: &[(String, u32)], bench: &Bench<'_>) -> String {
 
 impl Report<'_> {
     fn before(&self) -> &Gain {
-        &self.scaled.gains[0]
+        &self.scaled.measured.original
     }
 
     fn after(&self) -> &Gain {
-        &self.scaled.gains[self.scaled.gains.len() - 1]
+        self.scaled.measured.result()
     }
 
     fn protocol(&self) -> &Protocol {
         &self.scaled.chosen.derivation.protocol
     }
 
-    /// Gain against the number of nodes.
+    /// Latency against throughput.
     pub fn gain_chart(&self) -> String {
+        gain::chart(&self.bench.original.base.name, [self.before(), self.after()])
+    }
+
+    /// The best gain against the number of nodes.
+    fn size_chart(&self) -> String {
         let predicted = self.scaled.curve.iter().map(|p| Point { x: p.nodes.into(), y: p.gain, range: None });
-        let measured = self.scaled.gains.iter().map(|g| Point {
+        let measured = self.scaled.measured.sizes.iter().map(|g| Point {
             x: g.nodes as f64,
             y: g.gain.value,
             range: Some((g.gain.low, g.gain.high)),
@@ -62,7 +67,7 @@ impl Report<'_> {
             Line { name: "measured, with its range".into(), points: measured.collect(), is_joined: false },
         ];
         page::lines(
-            &format!("{}: throughput relative to the original", self.protocol().name),
+            &format!("{}: best throughput relative to the original", self.protocol().name),
             "nodes, each on its own machine",
             &lines,
         )
@@ -70,27 +75,21 @@ impl Report<'_> {
 
     pub fn html(&self) -> String {
         let (original, before, after) = (&self.bench.original.base, self.before(), self.after());
+        let measured = &self.scaled.measured;
         let mut page = Page::new(&format!(
-            "`{}` on {} nodes: {:.1}× the throughput",
-            original.name, after.nodes, after.gain.value
+            "`{}` on {} nodes: {:.1}× the throughput{}",
+            original.name,
+            after.nodes,
+            measured.gain(after),
+            measured.load()
         ));
-        page.paragraph(&format!(
-            "With a machine for each node, `{}` would carry {} the load of the original, which runs on {}. {}",
-            after.name,
-            after.gain,
-            before.nodes,
-            workload(self.mix, self.bench)
-        ));
-        if let [doubt, observed @ ..] = &self.scaled.doubts[..] {
-            page.heading("The measurement is in doubt");
-            page.paragraph(doubt);
-            page.list(false, observed.iter().cloned());
-        }
+        page.paragraph(&workload(self.mix, self.bench));
+        page.list(false, after.verdict(before).into_iter().chain(measured.remarks()));
         self.gain(&mut page);
         self.scaled.availability.write(&mut page);
         page.heading("CPU time by role");
         page.paragraph("The busiest node of each role, in microseconds per operation of the whole deployment. The longest bar is the bottleneck.");
-        page.picture(&page::bars(&[before, after].map(|gain| (gain.name.clone(), bars(gain))), "µs"));
+        page.picture(&page::bars(&[before, after].map(|gain| (gain.name.clone(), gain.bars())), "µs"));
         page.heading("Dataflow");
         page.picture(&dataflow::svg(original, before));
         page.picture(&dataflow::svg(self.protocol(), after));
@@ -103,39 +102,15 @@ impl Report<'_> {
     fn gain(&self, page: &mut Page) {
         page.heading("Gain");
         page.picture(&self.gain_chart());
-        let row = |(i, gain): (usize, &Gain)| {
-            let predicted = self
-                .scaled
-                .curve
-                .iter()
-                .chain([&self.scaled.chosen.found.prediction])
-                .rfind(|p| p.nodes as usize == gain.nodes);
-            let (busiest, ran) = (gain.bottleneck(), gain.throughput);
-            vec![
-                format!("`{}`", gain.name),
-                gain.nodes.to_string(),
-                if i == 0 { "1".into() } else { gain.gain.to_string() },
-                predicted.filter(|_| i > 0).map_or(String::new(), |p| format!("{:.2}×", p.gain)),
-                format!("`{}`, {:.2} µs", busiest.role, busiest.cpu_us),
-                format!("{:.0} ({:.0}–{:.0})", ran.value, ran.low, ran.high),
-                format!("{:.0}%", 100.0 * gain.failed),
-            ]
-        };
-        let columns = [
-            "Protocol",
-            "Nodes",
-            "Measured gain",
-            "Predicted",
-            "Busiest node",
-            "Operations/s as run",
-            "Failed",
-        ];
-        page.table(&columns, &Vec::from_iter(self.scaled.gains.iter().enumerate().map(row)));
-        page.paragraph(
-            "The gain is the ratio of the busiest nodes' CPU times per operation at saturation, each the lower quartile of the rounds. The range is that of single rounds. \
-             As run, all nodes shared one machine. Failed requests are not counted. The measurement uses loopback without TLS, and a local \
-             disk; a slower network or disk may limit a real deployment first.",
-        );
+        let columns = ["Clients", "Original, op/s", "Median ms", "Result, op/s", "Median ms", "Gain"];
+        page.table(&columns, &Vec::from_iter(self.after().rows(self.before()).into_iter().map(Vec::from)));
+        let failed = self.before().failed.max(self.after().failed);
+        page.paragraph(&format!(
+            "Each client has one request open. Failed requests, at most {:.0}% here, are not counted. The measurement uses \
+             loopback without TLS, and a local disk; a slower network or disk may limit a real deployment first.",
+            100.0 * failed
+        ));
+        page.picture(&self.size_chart());
     }
 
     fn steps(&self, page: &mut Page) {
@@ -227,20 +202,13 @@ impl Report<'_> {
             self.budget,
             choose::bottleneck(original, &prediction)
         ));
-        if prediction.roles[prediction.bottleneck].partitions.is_some() {
+        if self.scaled.measured.is_resized() {
+            page.paragraph(&format!("More machines gained no more{}.", self.scaled.measured.load()));
+        } else if prediction.roles[prediction.bottleneck].partitions.is_some() {
             page.paragraph("It is partitioned, so more machines would help as long as its keys spread.");
         } else {
             page.paragraph("It is not partitioned, so more machines would not help. `anabranch explain` says this of the original's role:");
             page.preformatted(&choose::obstacles(original, &prediction));
         }
     }
-}
-
-fn bars(gain: &Gain) -> Vec<Bar> {
-    let bar = |role: &anabranch_measure::gain::RoleTime| Bar {
-        name: format!("{} × {}", role.role, role.nodes),
-        value: role.cpu_us,
-        is_marked: role.role == gain.bottleneck().role,
-    };
-    gain.roles.iter().map(bar).collect()
 }

@@ -5,7 +5,6 @@ use super::program::Program;
 use crate::exit::{CommandError, Result};
 use crate::rewrite::put;
 use crate::workload::Scratch;
-use anabranch_measure::observed::Observed;
 use anabranch_scale_worker::{Availability, Job, Outages, Said};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -144,21 +143,9 @@ impl Worker {
         job: impl FnOnce(PathBuf) -> Job,
         pick: impl FnOnce(Said) -> Option<T>,
     ) -> Result<T> {
-        self.run_observed(job, pick).map(|(result, _)| result)
-    }
-
-    /// [`Worker::run`], with what the job observed.
-    pub fn run_observed<T>(
-        &self,
-        job: impl FnOnce(PathBuf) -> Job,
-        pick: impl FnOnce(Said) -> Option<T>,
-    ) -> Result<(T, Observed)> {
-        let (mut last, mut observed) = (None, Observed::default());
-        let status = self.exchange(job, |line| match serde_json::from_slice(line) {
-            Ok(said) => last = Some(said),
-            Err(_) => serde_json::from_slice(line).into_iter().for_each(|found| observed = found),
-        })?;
-        last.and_then(pick).map(|result| (result, observed)).ok_or_else(|| no_result(status))
+        let mut last = None;
+        let status = self.exchange(job, |line| last = serde_json::from_slice(line).ok().or(last.take()))?;
+        last.and_then(pick).ok_or_else(|| no_result(status))
     }
 
     /// Estimates the availability of deployments.

@@ -1,5 +1,6 @@
 //! The results of one part.
 
+pub use anabranch_measure::gain::grouped as thousands;
 use serde::Serialize;
 use serde_json::Value;
 use std::fmt;
@@ -65,25 +66,5 @@ impl Findings {
     pub fn row<const N: usize>(&mut self, title: &'static str, cells: [(&'static str, String); N]) {
         let (columns, cells) = cells.into_iter().unzip();
         self.rows.push(Row { title, columns, cells });
-    }
-}
-
-/// A rounded number with thousands separators.
-pub fn thousands(number: f64) -> String {
-    let mut text = (number.round() as u64).to_string();
-    for at in (1..text.len()).rev().skip(2).step_by(3) {
-        text.insert(at, ',');
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn digits_are_grouped() {
-        assert_eq!(
-            [0.0, 999.4, 999.6, 1_234_567.0].map(super::thousands),
-            ["0", "999", "1,000", "1,234,567"]
-        );
     }
 }

@@ -1,7 +1,6 @@
 //! The evaluation that `cargo bench` runs. `docs/internals/benchmarks.md` describes its methods.
 
 mod catalog;
-mod curves;
 mod durability;
 mod failover;
 mod findings;
@@ -71,11 +70,7 @@ fn parts() -> Vec<Part> {
     for program in catalog::paper() {
         parts.push(Part::new("paper", program.pair.name, move |context| rewrites::paper(context, &program)));
     }
-    for pair in catalog::paper().map(|program| program.pair) {
-        parts.push(Part::new("curves", pair.name, move |context| curves::run(context, &pair)));
-    }
-    let [paxos, _] = catalog::sharded();
-    parts.push(Part::new("curves", "multi_paxos_sharded", move |context| curves::run(context, &paxos)));
+    parts.push(Part::new("unslowed", "functional", rewrites::unslowed));
     for pair in catalog::micro() {
         parts.push(Part::new("micro", pair.name, move |context| rewrites::micro(context, &pair)));
     }

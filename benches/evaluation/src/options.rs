@@ -13,7 +13,6 @@ Runs the parts whose names contain any FILTER, or all parts.
   --list         print the names of the selected parts
   --smoke        one very short round, only to check that everything runs
   --long         more and longer rounds
-  --no-throttle  do not use control groups
   --out DIR      where results and temporary data go (default: target/evaluation)";
 
 /// The number and length of the measurements.
@@ -44,7 +43,6 @@ pub struct Options {
     pub help: bool,
     pub list: bool,
     pub effort: Effort,
-    pub throttle: bool,
     /// Cargo's target directory.
     pub target: PathBuf,
     pub out: PathBuf,
@@ -60,7 +58,6 @@ impl Options {
             help: false,
             list: false,
             effort: Effort::DEFAULT,
-            throttle: true,
             target: target.to_owned(),
             out: target.join("evaluation"),
         };
@@ -70,7 +67,6 @@ impl Options {
                 "--list" => options.list = true,
                 "--smoke" => options.effort = Effort::SMOKE,
                 "--long" => options.effort = Effort::LONG,
-                "--no-throttle" => options.throttle = false,
                 "--skip" => options.skips.push(args.next().ok_or("`--skip` needs a filter")?),
                 "--out" => options.out = args.next().ok_or("`--out` needs a directory")?.into(),
                 _ if arg.starts_with('-') => return Err(format!("there is no option `{arg}`")),

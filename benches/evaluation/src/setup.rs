@@ -102,15 +102,17 @@ impl Setup {
         file.workload(self.protocol, &self.deployment.layout()).map_err(Error::other)
     }
 
-    /// Starts a process for each node. They stop when the result is dropped, or when this process exits.
+    /// Starts a process for each node, and loads the keys. They stop when the result is dropped, or when this process exits.
     pub fn launch(&self) -> Result<Deployed> {
         let options = LaunchOptions::this_program(&[NODE])?;
-        Deployed::launch_with(
+        let mut deployed = Deployed::launch_with(
             &self.label,
             Arc::new(self.protocol),
             self.deployment.clone(),
             self.workload()?,
             options,
-        )
+        )?;
+        deployed.prepare()?;
+        Ok(deployed)
     }
 }

@@ -16,6 +16,9 @@ use mio::{Events, Interest, Poll, Token};
 use std::io;
 use std::time::{Duration, Instant};
 
+/// More than a deployment has nodes. A socket's token holds its session and its node.
+const NODES: usize = 1 << 20;
+
 /// The timeouts of a [`LoadClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct LoadOptions {
@@ -33,7 +36,8 @@ impl Default for LoadOptions {
 
 /// A single-threaded client for load generators, which keeps many requests in flight without an async runtime.
 pub struct LoadClient {
-    core: Core<Tcp>,
+    /// One for each session. They have the same clock.
+    cores: Vec<Core<Tcp>>,
     poll: Poll,
     events: Events,
     options: LoadOptions,
@@ -49,36 +53,60 @@ impl LoadClient {
         deployment: &Deployment,
         options: LoadOptions,
     ) -> Result<LoadClient, ConnectError> {
-        let core = Core::new(protocol, deployment)?;
         let mut client = LoadClient {
-            core,
+            cores: vec![Core::new(protocol, deployment)?],
             poll: Poll::new()?,
-            events: Events::with_capacity(64),
+            events: Events::with_capacity(1024),
             options,
             batch_at: None,
         };
         loop {
-            if let Some(connected) = client.core.connected(options.connect_timeout) {
+            if let Some(connected) = client.cores[0].connected(options.connect_timeout) {
                 return connected.map(|()| client);
             }
             client.turn(Duration::from_millis(20))?;
         }
     }
 
-    /// The session's number: `Req::session` of all its requests.
+    /// Spreads later requests over `count` sessions, each with its own connections, as that many applications would. A
+    /// request's token selects its session. No request may be in flight.
+    pub fn set_sessions(&mut self, count: usize) -> Result<(), ConnectError> {
+        let now = self.now();
+        self.cores.drain(count.clamp(1, self.cores.len())..).for_each(|mut core| core.client.bye(now));
+        while self.cores.len() < count {
+            let first = &self.cores[0];
+            self.cores.push(first.another(first.clock, first.epoch)?);
+        }
+        Ok(())
+    }
+
+    /// Makes the client's clock, and so its timeouts and retries, `factor` times slower than normal. See
+    /// [`Cluster::slow_down`](crate::launch::Cluster::slow_down).
+    pub fn slow_down(&mut self, factor: u32) {
+        let mut clock = self.cores[0].clock;
+        clock.set_factor(factor.max(1));
+        self.cores.iter_mut().for_each(|core| core.clock = clock);
+    }
+
+    /// Whether each session is connected to all nodes that receive or respond to requests.
+    pub fn is_connected(&self) -> bool {
+        self.cores.iter().all(|core| core.client.unreachable().is_none())
+    }
+
+    /// The number of the first session: `Req::session` of its requests.
     pub fn session(&self) -> u64 {
-        self.core.client.session()
+        self.cores[0].client.session()
     }
 
     /// The number of requests in flight.
     pub fn open(&self) -> usize {
-        self.core.client.open()
+        self.cores.iter().map(|core| core.client.open()).sum()
     }
 
     /// Whether the caller should stop submitting until some requests complete: too much data waits to be written, or a
     /// retry of an old request would no longer be recognised as a duplicate.
     pub fn is_backlogged(&self) -> bool {
-        self.core.client.is_backlogged()
+        self.cores.iter().any(|core| core.client.is_backlogged())
     }
 
     /// Queues a request; [`LoadClient::poll`] writes it. `route` is the route of the argument named
@@ -88,62 +116,65 @@ impl LoadClient {
     /// with [`Sessions`](anabranch_core::sessions::Sessions), keep at most
     /// [`REMEMBERED`](anabranch_core::sessions::REMEMBERED) requests in flight.
     pub fn submit(&mut self, tag: u16, args: &[u8], route: Option<u64>, token: u64) {
-        let now = *self.batch_at.get_or_insert_with(|| self.core.now());
-        self.core.client.submit(tag, args, route, token, self.options.timeout, now);
+        let now = *self.batch_at.get_or_insert_with(|| self.cores[0].now());
+        let session = token as u32 % self.cores.len() as u32;
+        self.cores[session as usize].client.submit(tag, args, route, token, self.options.timeout, now);
     }
 
     /// Writes the submitted requests, waits up to `timeout` for responses, and appends the completed requests to
     /// `done`. Returns immediately if some have already completed.
     pub fn poll(&mut self, timeout: Duration, done: &mut Vec<Completion>) -> io::Result<()> {
-        let until = Instant::now() + timeout;
+        let (until, before) = (Instant::now() + timeout, done.len());
         loop {
-            let now = Instant::now();
-            let wait = if self.core.client.done.is_empty() {
-                until.saturating_duration_since(now)
-            } else {
-                Duration::ZERO
+            let wait = match self.cores.iter().all(|core| core.client.done.is_empty()) {
+                true => until.saturating_duration_since(Instant::now()),
+                false => Duration::ZERO,
             };
             self.turn(wait)?;
-            if !self.core.client.done.is_empty() {
+            for core in &mut self.cores {
                 match done.is_empty() {
-                    true => std::mem::swap(done, &mut self.core.client.done),
-                    false => done.append(&mut self.core.client.done),
+                    true => std::mem::swap(done, &mut core.client.done),
+                    false => done.append(&mut core.client.done),
                 }
-                return Ok(());
             }
-            if Instant::now() >= until {
+            if done.len() > before || Instant::now() >= until {
                 return Ok(());
             }
         }
     }
 
-    fn turn(&mut self, wait: Duration) -> io::Result<()> {
+    fn now(&self) -> Duration {
+        self.cores[0].now()
+    }
+
+    fn turn(&mut self, mut wait: Duration) -> io::Result<()> {
         self.batch_at = None;
-        let registry = self.poll.registry();
-        self.core.dial(|node, address| {
-            let mut socket = TcpStream::connect(address)?;
-            registry.register(&mut socket, Token(node), Interest::READABLE | Interest::WRITABLE)?;
-            Ok(Tcp(socket))
-        });
-        let now = self.core.now();
-        self.core.client.flush(now);
-        let wait = wait.min(self.core.client.next_alarm().saturating_sub(now));
+        let (registry, now) = (self.poll.registry(), self.now());
+        for (session, core) in self.cores.iter_mut().enumerate() {
+            core.dial(|node, address| {
+                let (mut socket, token) = (TcpStream::connect(address)?, Token(session * NODES + node));
+                registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+                Ok(Tcp(socket))
+            });
+            core.client.flush(now);
+            wait = wait.min(core.clock.real(core.client.next_alarm().saturating_sub(now)));
+        }
         match self.poll.poll(&mut self.events, Some(wait)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             other => other?,
         }
-        let now = self.core.now();
-        for event in self.events.iter() {
-            self.core.client.ready(event.token().0, now);
+        let now = self.now();
+        for Token(token) in self.events.iter().map(|event| event.token()) {
+            self.cores[token / NODES].client.ready(token % NODES, now);
         }
-        self.core.client.alarms(now);
+        self.cores.iter_mut().for_each(|core| core.client.alarms(now));
         Ok(())
     }
 }
 
 impl Drop for LoadClient {
     fn drop(&mut self) {
-        let now = self.core.now();
-        self.core.client.bye(now);
+        let now = self.now();
+        self.cores.iter_mut().for_each(|core| core.client.bye(now));
     }
 }

@@ -432,7 +432,7 @@ impl Task {
             match self.queue.poll_recv(cx) {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
                     // The caller may be gone.
-                    let _ = answer.send(self.core.another());
+                    let _ = answer.send(self.core.speculative());
                 }
                 Poll::Ready(Some(Ask::Rest(on, answer))) => {
                     let _ = answer.send(self.core.client.depend_on(&on));

@@ -91,6 +91,7 @@ impl Driver {
             clock_ms: self.now().1,
             cpu_user_us,
             cpu_system_us,
+            slowed_cpu_ns: crate::slow::charged().as_nanos() as u64,
             rss_bytes: rss_bytes(),
             pid: std::process::id(),
             peers: seen.iter().filter(|seen| !seen.absent).map(peer).collect(),

@@ -16,9 +16,6 @@ use std::time::{Duration, Instant};
 /// Runs one node under a supervisor, which controls it over standard input and output. Returns the exit code. `find`
 /// looks up this program's protocols by name.
 pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
-    // A measurement stops nodes with SIGSTOP. If it dies, they must continue, to see their standard input close.
-    #[cfg(target_os = "linux")]
-    let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGCONT);
     let why = match launched(&find) {
         Ok(Exit::Stopped) => return 0,
         Ok(exit) => {
@@ -74,10 +71,13 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     };
     let driver = node.start().map_err(|e| without_name(&e, &spec.seat))?;
     say("runs");
-    // The supervisor sends no more lines. The end of standard input stops the node.
+    // The end of standard input stops the node.
     let stopper = handle.clone();
     std::thread::spawn(move || {
-        lines.for_each(drop);
+        for factor in lines.filter_map(|line| line.strip_prefix("slow ")?.parse().ok()) {
+            crate::slow::set(factor);
+            stopper.wake();
+        }
         stopper.stop();
     });
     when_ready(handle, board, || say("ready"));

@@ -31,6 +31,10 @@ impl Handle {
         current.remote.iter().for_each(Remote::stop);
     }
 
+    pub fn wake(&self) {
+        self.lock().remote.iter().for_each(Remote::wake);
+    }
+
     /// Whether an incarnation has finished its recovery.
     pub fn has_started(&self) -> bool {
         self.lock().remote.is_some()

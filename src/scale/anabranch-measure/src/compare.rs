@@ -1,9 +1,6 @@
-//! Compares an original protocol with a scaled one, by measured throughput and by the busiest node.
+//! Compares an original protocol with a scaled one as they ran, with the same number of clients.
 //!
-//! Nodes on one machine share its cores, so measured throughput says little about separate machines. The busiest node
-//! says more: with a machine for each node, throughput is at most the inverse of its CPU time per operation. That time
-//! falls as the batch (the inputs of one tick) grows. So the two sides are compared at the same number of clients, and
-//! also where their busiest nodes have the most similar batches.
+//! Nodes on one machine share its cores, so this says little about separate machines. [`gains`](crate::gains) does.
 
 use super::report::{Measurement, NodeFigures, Report, median};
 use serde::Serialize;
@@ -55,16 +52,12 @@ pub struct RoleFigures {
 /// Two sides and their ratios.
 #[derive(Clone, Debug, Serialize)]
 pub struct Comparison {
-    /// How the two runs were paired: by the same number of clients, or by the most similar batches.
-    pub at: &'static str,
     /// The original protocol.
     pub base: Side,
     /// The scaled protocol.
     pub scaled: Side,
     /// The ratio of measured throughputs, scaled to original.
     pub throughput: f64,
-    /// The ratio of the throughputs that the busiest nodes allow, scaled to original.
-    pub allowed: f64,
     /// The ratio of the total CPU times, scaled to original.
     pub total_cpu: f64,
 }
@@ -127,36 +120,16 @@ impl Side {
     }
 }
 
-/// Compares a scaled target with its original, `base`: once for each number of clients that both ran with, and once
-/// where their busiest nodes had the most similar batches.
+/// Compares a scaled target with its original, `base`, at each number of clients.
 pub fn comparisons(report: &Report, base: &str, scaled: &str) -> Vec<Comparison> {
-    let sides = |target: &str| -> Vec<Side> {
-        report.clients().into_iter().filter_map(|clients| Side::of(report, target, clients)).collect()
-    };
-    let (bases, scales) = (sides(base), sides(scaled));
-    let mut out = Vec::new();
-    for b in &bases {
-        out.extend(scales.iter().find(|s| s.clients == b.clients).map(|s| pair("the same clients", b, s)));
-    }
-    // The ratio between two batch sizes, at least 1.
-    let apart = |b: &Side, s: &Side| {
-        let ratio = b.busiest_batch.max(0.01) / s.busiest_batch.max(0.01);
-        ratio.max(1.0 / ratio)
-    };
-    let pairs = bases.iter().flat_map(|b| scales.iter().map(move |s| (b, s)));
-    let busy = pairs.filter(|(b, _)| bases.len() == 1 || b.clients == bases[bases.len() - 1].clients);
-    if let Some((b, s)) = busy.min_by(|x, y| apart(x.0, x.1).total_cmp(&apart(y.0, y.1))) {
-        out.push(pair("similar batches", b, s));
-    }
-    out
+    let sides = |clients| Some(pair(&Side::of(report, base, clients)?, &Side::of(report, scaled, clients)?));
+    report.clients().into_iter().filter_map(sides).collect()
 }
 
-fn pair(at: &'static str, base: &Side, scaled: &Side) -> Comparison {
+fn pair(base: &Side, scaled: &Side) -> Comparison {
     let over = |a: f64, b: f64| if b > 0.0 { a / b } else { 0.0 };
     Comparison {
-        at,
         throughput: over(scaled.throughput, base.throughput),
-        allowed: over(scaled.allowed, base.allowed),
         total_cpu: over(scaled.total_cpu_us, base.total_cpu_us),
         base: base.clone(),
         scaled: scaled.clone(),
@@ -169,7 +142,7 @@ impl Comparison {
         let mut out = String::new();
         let Comparison { base, scaled, .. } = self;
         let wide = base.target.len().max(scaled.target.len()).max(8);
-        let _ = writeln!(out, "{} against {}, at {}", scaled.target, base.target, self.at);
+        let _ = writeln!(out, "{} against {}, as run", scaled.target, base.target);
         let _ = writeln!(
             out,
             "  {:wide$} {:>7} {:>9} {:>9}  {:16} {:>9} {:>9} {:>9} {:>10}",
@@ -259,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_scaled_over_base_and_batches_are_matched() {
+    fn ratios_are_scaled_over_base() {
         let runs = vec![
             run("p", 10, 100.0, &[("c.0", 4.0, 20.0), ("q.0", 1.0, 5.0)]),
             run("s", 10, 150.0, &[("c.0", 2.0, 4.0), ("e.0.0", 1.0, 4.0), ("e.0.1", 1.5, 4.0)]),
@@ -267,15 +240,12 @@ mod tests {
         ];
         let report = Report { targets: vec!["p".into(), "s".into()], runs };
         let all = comparisons(&report, "p", "s");
-        let [same, similar] = &all[..] else { panic!("two comparisons, not {all:?}") };
-        assert_eq!((same.at, same.scaled.clients), ("the same clients", 10));
-        assert_eq!((same.throughput, same.allowed, same.total_cpu), (1.5, 2.0, 0.9));
-        assert_eq!((similar.at, similar.scaled.clients), ("similar batches", 50));
-        assert_eq!((similar.allowed, similar.scaled.busiest_batch), (4.0, 19.0));
+        let [same] = &all[..] else { panic!("one comparison, not {all:?}") };
+        assert_eq!((same.scaled.clients, same.throughput, same.total_cpu), (10, 1.5, 0.9));
         let e = same.scaled.roles.iter().find(|r| r.role == "e").expect("the role");
         assert_eq!((e.nodes, e.cpu_us, e.busiest_cpu_us), (2, 2.5, 1.5));
         let text = same.text();
-        assert!(text.contains("s against p, at the same clients"), "{text}");
+        assert!(text.contains("s against p, as run"), "{text}");
         assert!(text.contains("ratio") && text.contains("1.50×") && text.contains("0.90×"), "{text}");
     }
 }

@@ -1,27 +1,24 @@
 //! A running Anabranch deployment as a target.
 
 use super::process::{NodeProcess, Usage};
-use super::{Outcome, Recorder, Shape, Target, Workload};
-use anabranch::client::{CallError, Completion, ConnectError, LoadClient, LoadOptions};
+use super::{Recorder, Shape, Target, Workload};
+use anabranch::client::{LoadClient, LoadOptions};
 use anabranch::control::Control;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
-use anabranch::core::sessions::REMEMBERED;
+use anabranch::core::wire::Reader;
 use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions};
 use anabranch::members::Survey;
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The argument that makes a program run as a node. See [`maybe_node`].
 pub const NODE: &str = "deployed-node";
-/// The maximum number of logical clients per session, since state machines remember only that many of its requests.
-pub(crate) const SESSION: usize = REMEMBERED as usize;
-
-/// How long a running node may take to complete a handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least number of sessions that the load comes from. A single one would give nodes unusually large batches.
+const CONNECTIONS: usize = 4;
 
 /// Runs as a node and exits if the command line asks for that. Otherwise returns.
 pub fn maybe_node(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) {
@@ -37,39 +34,41 @@ pub struct Deployed {
     deployment: Deployment,
     pub(crate) workload: Workload,
     nodes: Vec<(NodeProcess, Control)>,
+    /// The load generator's client. It outlasts a run, because its clock must stay with those of slowed nodes.
+    pub(crate) client: Option<LoadClient>,
     /// Stops the nodes when dropped.
     cluster: Option<Cluster>,
     /// Whether the nodes may be on other hosts, where their process ids mean nothing here.
-    is_remote: bool,
-    /// The tags of the requests whose response is one `bool`.
-    boolean: Vec<u16>,
+    pub(crate) is_remote: bool,
+    /// The least number of sessions.
+    pub(crate) connections: usize,
+    /// The requests of the workload that were sent so far.
+    pub(crate) sent: u64,
+    pub(crate) slowdown: u32,
 }
 
 impl Deployed {
-    /// Connects to every node's control port.
-    pub fn new(
+    fn new(
         name: &str,
         protocol: Arc<dyn Protocol>,
         deployment: Deployment,
         workload: Workload,
-    ) -> Result<Deployed> {
-        let mut nodes = Vec::new();
-        for index in (0..deployment.layout().nodes()).map(NodeIndex) {
-            let mut control =
-                Control::connect(protocol.as_ref(), &deployment, index).map_err(Error::other)?;
-            let stats = control.stats().map_err(Error::other)?;
-            nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
-        }
-        Ok(Deployed {
+        nodes: Vec<(NodeProcess, Control)>,
+        cluster: Option<Cluster>,
+    ) -> Deployed {
+        Deployed {
             name: name.to_owned(),
-            boolean: boolean(protocol.as_ref()),
             protocol,
             deployment,
             workload,
             nodes,
-            cluster: None,
-            is_remote: false,
-        })
+            client: None,
+            is_remote: cluster.is_none(),
+            cluster,
+            connections: CONNECTIONS,
+            sent: 0,
+            slowdown: 1,
+        }
     }
 
     /// Connects to a deployment that runs on any hosts. All nodes that have joined it must be ready.
@@ -95,24 +94,18 @@ impl Deployed {
                 nodes.push((NodeProcess { name: node, pid: stats.pid }, control));
             }
         }
-        Ok(Deployed {
-            name: name.to_owned(),
-            boolean: boolean(protocol.as_ref()),
-            protocol,
-            deployment,
-            workload,
-            nodes,
-            cluster: None,
-            is_remote: true,
-        })
+        Ok(Deployed::new(name, protocol, deployment, workload, nodes, None))
     }
 
     /// Starts a process per node, with the protocol's first request as the workload. The nodes run the current
-    /// executable, which must call [`maybe_node`] first.
+    /// executable, which must call [`maybe_node`] first. The load comes over one connection, as that of peers does.
     pub fn launch(name: &str, protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<Deployed> {
         let workload = Workload::new(protocol.as_ref(), &deployment.layout(), &[], &Shape::default());
         let options = LaunchOptions::this_program(&[NODE])?;
-        Deployed::launch_with(name, protocol, deployment, workload.map_err(Error::other)?, options)
+        let mut deployed =
+            Deployed::launch_with(name, protocol, deployment, workload.map_err(Error::other)?, options)?;
+        deployed.connections = 1;
+        Ok(deployed)
     }
 
     /// Starts a process per node with the given command, and loads it with a workload.
@@ -129,9 +122,14 @@ impl Deployed {
         let cluster =
             Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
         let deployment = cluster.deployment().clone();
-        let mut deployed = Deployed::new(name, protocol, deployment, workload)?;
-        deployed.cluster = Some(cluster);
-        Ok(deployed)
+        let mut nodes = Vec::new();
+        for index in (0..deployment.layout().nodes()).map(NodeIndex) {
+            let mut control =
+                Control::connect(protocol.as_ref(), &deployment, index).map_err(Error::other)?;
+            let stats = control.stats().map_err(Error::other)?;
+            nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
+        }
+        Ok(Deployed::new(name, protocol, deployment, workload, nodes, Some(cluster)))
     }
 
     /// Replaces the workload.
@@ -140,24 +138,59 @@ impl Deployed {
         self
     }
 
-    /// Opens a client session. Keeps waiting for a node that is throttled and busy, while its process is alive.
-    pub(crate) fn session(&self) -> Result<LoadClient> {
-        let until = Instant::now() + CONNECT_TIMEOUT;
-        loop {
-            match LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default()) {
-                Err(ConnectError::Unreachable { .. }) if !self.is_remote && Instant::now() < until => {
-                    if let Some((node, _)) = self.nodes.iter().find(|(node, _)| Usage::of(node.pid).is_none())
-                    {
-                        return Err(Error::other(format!("{} exited during the measurement", node.name)));
-                    }
-                }
-                other => return other.map_err(Error::other),
-            }
-        }
+    pub(crate) fn connect(&self) -> Result<LoadClient> {
+        self.check_alive()?;
+        LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default())
+            .map_err(Error::other)
     }
 
-    pub(crate) fn replies_bool(&self, tag: u16) -> bool {
-        self.boolean.contains(&tag)
+    /// Fails if a node that was launched here has exited.
+    pub(crate) fn check_alive(&self) -> Result<()> {
+        let mut local = self.nodes.iter().filter(|_| !self.is_remote);
+        local.find(|(node, _)| !node.is_alive()).map_or(Ok(()), |(node, _)| {
+            Err(Error::other(format!(
+                "{} exited under this workload\n  help: `anabranch verify` finds rules that stop a node, such as two rows for one key",
+                node.name
+            )))
+        })
+    }
+
+    /// Slows the nodes and the client's clock.
+    pub(crate) fn slow_down(&mut self, factor: u32) -> Result<()> {
+        let mut client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        let cluster = self.cluster.as_mut();
+        cluster
+            .ok_or_else(|| Error::other("only nodes that were started here can be slowed"))?
+            .slow_down(factor);
+        client.slow_down(factor);
+        (self.client, self.slowdown) = (Some(client), factor);
+        Ok(())
+    }
+
+    /// By node: the CPU time that it has used while slowed.
+    pub(crate) fn slowed_cpu_ns(&mut self) -> Result<Vec<u64>> {
+        let ask = |(node, control): &mut (NodeProcess, Control)| {
+            control
+                .stats()
+                .map(|stats| stats.slowed_cpu_ns)
+                .map_err(|error| Error::other(format!("{}: {error}", node.name)))
+        };
+        let all = self.nodes.iter_mut().map(ask).collect();
+        self.check_alive().and(all)
+    }
+
+    /// The error of a refused request, as text.
+    pub(crate) fn refusal(&self, tag: u16, error: &[u8]) -> String {
+        let schema = self
+            .protocol
+            .requests()
+            .into_iter()
+            .find(|request| request.tag == tag)
+            .and_then(|request| request.error);
+        let print = |schema: Schema| {
+            Some(schema.print(&schema.decode(&mut Reader::new(error)).ok()?, self.protocol.roles()))
+        };
+        schema.and_then(print).unwrap_or_default()
     }
 
     /// The deployment, with the nodes' actual addresses.
@@ -168,9 +201,18 @@ impl Deployed {
     /// Stops the nodes, if they were launched here.
     pub fn stop(&mut self) {
         self.nodes.clear();
-        if let Some(cluster) = self.cluster.take() {
+        self.client = None;
+        if let Some(mut cluster) = self.cluster.take() {
+            cluster.slow_down(1);
             cluster.stop(Duration::from_secs(5));
         }
+    }
+}
+
+/// Slowed nodes would take long to stop.
+impl Drop for Deployed {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 
@@ -184,48 +226,7 @@ impl Target for Deployed {
     }
 
     fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
-        let sessions = 0..recorder.clients.div_ceil(SESSION);
-        let mut sessions: Vec<LoadClient> = sessions.map(|_| self.session()).collect::<Result<_>>()?;
-        recorder.begin();
-        let mut issued = vec![Instant::now(); recorder.clients];
-        let mut done: Vec<Completion> = Vec::new();
-        let mut next = 0;
-        let mut submit = |session: &mut LoadClient, token: usize| {
-            let request = self.workload.nth(next);
-            next += 1;
-            session.submit(request.tag, &request.args, request.route, token as u64);
-        };
-        for token in 0..recorder.clients {
-            submit(&mut sessions[token / SESSION], token);
-        }
-        // With several sessions, only the first one blocks, and only briefly.
-        let patience =
-            if sessions.len() == 1 { Duration::from_millis(100) } else { Duration::from_micros(200) };
-        let (mut is_answered, mut unsent) = (false, None);
-        while sessions.iter().any(|session| session.open() > 0) {
-            for (i, session) in sessions.iter_mut().enumerate() {
-                session.poll(if i == 0 { patience } else { Duration::ZERO }, &mut done)?;
-                let now = Instant::now();
-                for completion in done.drain(..) {
-                    let token = completion.token as usize;
-                    recorder.ended(issued[token], now, outcome(&completion));
-                    match completion.outcome {
-                        Ok(_) | Err(CallError::Refused(_)) => is_answered = true,
-                        Err(CallError::NotSent(why)) => unsent = Some(why),
-                        Err(_) => {}
-                    }
-                    if recorder.running() {
-                        issued[token] = now;
-                        submit(session, token);
-                    }
-                }
-                recorder.at(now);
-            }
-        }
-        match unsent.filter(|_| !is_answered) {
-            Some(why) => Err(Error::other(format!("no request to `{}` could be sent: {why}", self.name))),
-            None => Ok(()),
-        }
+        self.closed_loop(recorder)
     }
 
     fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
@@ -261,23 +262,5 @@ impl Target for Deployed {
             all.insert(node.name.clone(), numbers.collect());
         }
         all
-    }
-}
-
-fn boolean(protocol: &dyn Protocol) -> Vec<u16> {
-    let requests = protocol.requests();
-    requests
-        .iter()
-        .filter(|request| matches!(request.reply[..], [(_, Schema::Bool)]))
-        .map(|request| request.tag)
-        .collect()
-}
-
-pub(crate) fn outcome(completion: &Completion) -> Outcome {
-    match &completion.outcome {
-        Ok(_) => Outcome::Answered,
-        Err(CallError::Refused(_)) => Outcome::Refused,
-        // An unsent request counts as a failure too, so that the figures do not hide it.
-        Err(_) => Outcome::Unknown,
     }
 }

@@ -2,19 +2,15 @@
 //! time per operation.
 //!
 //! A [`Target`] is a running deployment that accepts load. [`interleave()`] measures several targets in turn, so that
-//! noise on the machine affects all of them, and [`report`] takes medians. [`gain`] estimates the throughput of a
-//! scaled protocol with a machine for each node. A node's CPU time is read from this machine's `/proc`.
+//! noise on the machine affects all of them, and [`report`] takes medians. [`gains`] compares scaled protocols with
+//! their original, on slowed nodes. A node's CPU time is read from this machine's `/proc`.
 
 pub mod chart;
 pub mod compare;
-#[cfg_attr(not(target_os = "linux"), path = "cores_unsupported.rs")]
-#[doc(hidden)]
-pub mod cores;
 pub mod deployed;
 pub mod gain;
 pub mod interleave;
 pub mod load;
-pub mod observed;
 pub mod open;
 pub mod page;
 #[doc(hidden)]
@@ -23,23 +19,21 @@ pub mod process;
 pub mod random;
 pub mod recorder;
 pub mod report;
-pub mod saturated;
-pub mod slice;
-mod turns;
+pub mod slowed;
+pub mod sweep;
 pub mod workload;
 pub mod workload_file;
 
 pub use compare::{Comparison, comparisons};
 pub use deployed::Deployed;
-pub use gain::{Gain, gains};
+pub use gain::Gain;
 pub use interleave::{Plan, interleave};
-pub use load::{Outcome, closed_loop};
+pub use load::Outcome;
 pub use open::{Arrivals, curve, open_loop};
 pub use process::{NodeProcess, Usage};
 pub use recorder::Recorder;
 pub use report::{Measurement, NodeFigures, Report};
-pub use saturated::{Saturated, saturated};
-pub use slice::Slice;
+pub use sweep::{Gains, Sweep, gains};
 pub use workload::{Shape, Share, Workload, WorkloadError};
 pub use workload_file::WorkloadFile;
 

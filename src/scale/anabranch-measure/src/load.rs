@@ -1,10 +1,21 @@
-//! Closed-loop load: each logical client issues its next operation when the previous one has completed.
+//! Closed-loop load on a deployment: each logical client issues its next request when the previous one has completed.
 
-use super::Recorder;
-use std::cell::RefCell;
-use std::future::Future;
-use std::rc::Rc;
-use std::time::Instant;
+use crate::workload::{Prepared, Setup};
+use crate::{Deployed, Recorder, Target};
+use anabranch::client::{CallError, Completion, LoadClient};
+use anabranch::core::sessions::REMEMBERED;
+use std::io::{Error, Result};
+use std::time::{Duration, Instant};
+
+/// The logical clients of one session. A state machine remembers only `REMEMBERED` requests of a session, counted from
+/// the newest, and responses may arrive out of order.
+const SESSION: usize = REMEMBERED as usize / 2;
+const POLL: Duration = Duration::from_millis(100);
+/// A first request is sent again at this interval, since it may be lost while a leader is elected.
+const FIRST_AGAIN: Duration = Duration::from_secs(1);
+const FIRST_TRIES: u32 = 10;
+/// The setup requests in flight.
+const SETUP_CLIENTS: usize = 64;
 
 /// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,83 +28,159 @@ pub enum Outcome {
     Unknown,
 }
 
-/// Runs a recorder's clients as tasks on the current thread. `call(client, n)` is a client's n-th operation.
-///
-/// Must run within a `tokio::task::LocalSet` or `Runtime::block_on`; it creates its own `LocalSet`. The tasks cost the
-/// load generator about half a microsecond per operation, and the nodes nothing.
-pub async fn closed_loop<F, C>(recorder: &mut Recorder, call: C)
-where
-    F: Future<Output = Outcome>,
-    C: Fn(usize, u64) -> F + 'static,
-    F: 'static,
-{
-    let clients = recorder.clients;
-    let placeholder = Recorder::new(0, recorder.warm_up, recorder.duration, Vec::new());
-    let shared = Rc::new(RefCell::new(std::mem::replace(recorder, placeholder)));
-    let call = Rc::new(call);
-    let local = tokio::task::LocalSet::new();
-    let tasks: Vec<_> = (0..clients)
-        .map(|client| {
-            let (shared, call) = (shared.clone(), call.clone());
-            local.spawn_local(async move {
-                let mut n = 0;
-                let mut now = Instant::now();
-                while shared.borrow().running() {
-                    let issued = now;
-                    let outcome = call(client, n).await;
-                    n += 1;
-                    now = Instant::now();
-                    {
-                        let mut recorder = shared.borrow_mut();
-                        recorder.ended(issued, now, outcome);
-                        recorder.at(now);
-                    }
-                    if outcome == Outcome::Unknown {
-                        // Back off, or an unresponsive target would get a million requests per second.
-                        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-                        now = Instant::now();
-                    }
-                }
-            })
-        })
-        .collect();
-    local
-        .run_until(async {
-            for task in tasks {
-                task.await.expect("a client's task panicked");
-            }
-        })
-        .await;
-    *recorder = Rc::try_unwrap(shared).expect("all clients have ended").into_inner();
+impl Outcome {
+    fn of(completion: &Completion) -> Outcome {
+        match &completion.outcome {
+            Ok(_) => Outcome::Answered,
+            Err(CallError::Refused(_)) => Outcome::Refused,
+            // An unsent request counts as a failure too, so that the figures do not hide it.
+            Err(_) => Outcome::Unknown,
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::cell::Cell;
-    use std::time::Duration;
+/// The error message for a workload whose requests mostly fail.
+pub fn mostly_failed(protocol: &str, answered: u64, refused: u64, unanswered: u64) -> String {
+    format!(
+        "most requests to `{protocol}` fail, so there is nothing to measure: {answered} answered, {refused} refused, \
+         {unanswered} without a response\n  help: choose valid requests and arguments with `--workload FILE`, whose \
+         `[[setup]]` can create what they need"
+    )
+}
 
-    #[test]
-    fn each_client_has_one_operation_in_flight() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let mut recorder = Recorder::new(5, Duration::ZERO, Duration::from_secs(1000), Vec::new());
-        recorder.at_most = Some(1000);
-        let in_flight = Rc::new(RefCell::new(vec![0; 5]));
-        let most = Rc::new(Cell::new(0));
-        let (inner, peak) = (in_flight.clone(), most.clone());
-        runtime.block_on(closed_loop(&mut recorder, move |client, _| {
-            let (in_flight, peak) = (inner.clone(), peak.clone());
-            async move {
-                in_flight.borrow_mut()[client] += 1;
-                assert_eq!(in_flight.borrow()[client], 1);
-                peak.set(peak.get().max(in_flight.borrow().iter().sum::<usize>()));
-                tokio::task::yield_now().await;
-                in_flight.borrow_mut()[client] -= 1;
-                Outcome::Answered
+fn submit(client: &mut LoadClient, request: &Prepared, token: usize) {
+    client.submit(request.tag, &request.args, request.route, token as u64);
+}
+
+impl Deployed {
+    /// Sends the workload's setup requests, and then loads its keys, so that tables do not grow during a measurement.
+    /// Returns the last throughput of the loading.
+    pub fn prepare(&mut self) -> Result<f64> {
+        let workload = self.workload.clone();
+        let first = workload.setup.first().map_or(workload.nth(0), |setup| &setup.requests[0]);
+        let mut first = Some(self.first_response(first)?);
+        let mut client = self.connect()?;
+        for setup in workload.setup.iter() {
+            self.set_up(&mut client, setup, first.take())?;
+        }
+        let (until, mut clients) = (Instant::now() + workload.loading_limit, 4);
+        loop {
+            let mut recorder = Recorder::new(clients, Duration::ZERO, FIRST_AGAIN, Vec::new());
+            recorder.at_most = Some(workload.len().saturating_sub(self.sent).clamp(1, 16 * clients as u64));
+            self.drive(&mut recorder)?;
+            if self.sent >= workload.len() || Instant::now() >= until {
+                return Ok(recorder.answered as f64 / recorder.measured.as_secs_f64().max(1e-9));
             }
-        }));
-        assert!(recorder.operations() >= 1000);
-        assert_eq!(most.get(), 5);
-        assert_eq!(in_flight.borrow().iter().sum::<usize>(), 0);
+            if recorder.measured < FIRST_AGAIN / 4 {
+                clients = (4 * clients).min(4096);
+            }
+        }
+    }
+
+    /// Waits until the deployment serves. A repeated request may be refused because it has succeeded, which counts as
+    /// success.
+    fn first_response(&self, request: &Prepared) -> Result<Completion> {
+        let (mut client, mut done) = (self.connect()?, Vec::new());
+        for attempt in 0..FIRST_TRIES {
+            submit(&mut client, request, 0);
+            client.poll(FIRST_AGAIN, &mut done)?;
+            match done.pop().map(|completion| completion.outcome) {
+                Some(outcome @ Err(CallError::Refused(_))) if attempt == 0 => {
+                    return Ok(Completion { token: 0, outcome });
+                }
+                Some(Ok(response) | Err(CallError::Refused(response))) => {
+                    return Ok(Completion { token: 0, outcome: Ok(response) });
+                }
+                Some(Err(CallError::NotSent(why))) => return Err(self.unsent(&why)),
+                _ => self.check_alive()?,
+            }
+        }
+        Err(Error::other(mostly_failed(&self.name(), 0, 0, FIRST_TRIES.into())))
+    }
+
+    /// `first` is the outcome of the first request, if that was sent already.
+    fn set_up(&self, client: &mut LoadClient, setup: &Setup, first: Option<Completion>) -> Result<()> {
+        let check = |Completion { token, outcome }: Completion| {
+            let what = match outcome {
+                Ok(_) => return Ok(()),
+                // A deployment that was running before may have been set up already.
+                Err(CallError::Refused(_)) if self.is_remote => return Ok(()),
+                Err(CallError::Refused(error)) => {
+                    format!("was refused: {}", self.refusal(setup.requests[0].tag, &error))
+                }
+                Err(CallError::NotSent(why) | CallError::Unknown(why)) => format!("failed: {why}"),
+            };
+            self.check_alive()?;
+            Err(Error::other(format!(
+                "setup request {} of `{}` to `{}` {what}\n  help: check its arguments, and the order of the `[[setup]]` tables",
+                token + 1,
+                setup.request,
+                self.name()
+            )))
+        };
+        let (mut requests, mut done) =
+            (setup.requests.iter().enumerate().skip(first.iter().len()), Vec::new());
+        first.map_or(Ok(()), check)?;
+        loop {
+            let room = SETUP_CLIENTS - client.open();
+            requests.by_ref().take(room).for_each(|(number, request)| submit(client, request, number));
+            let is_last = requests.len() == 0 && client.open() == 0;
+            client.poll(if is_last { Duration::ZERO } else { POLL }, &mut done)?;
+            done.drain(..).try_for_each(check)?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// See [`Target::drive`].
+    pub(crate) fn closed_loop(&mut self, recorder: &mut Recorder) -> Result<()> {
+        let mut client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        let sessions = recorder.clients.div_ceil(SESSION).max(self.connections.min(recorder.clients));
+        client.set_sessions(sessions).map_err(Error::other)?;
+        let (until, mut done) = (Instant::now() + FIRST_AGAIN * self.slowdown, Vec::new());
+        // The first poll also finds the connections that nodes have closed since the last run.
+        client.poll(Duration::ZERO, &mut done)?;
+        while !client.is_connected() && Instant::now() < until {
+            client.poll(Duration::from_millis(1), &mut done)?;
+        }
+        recorder.begin();
+        let mut issued = vec![Instant::now(); recorder.clients];
+        let mut sent = self.sent;
+        let mut send = |client: &mut LoadClient, token: usize| {
+            submit(client, self.workload.nth(sent), token);
+            sent += 1;
+        };
+        (0..recorder.clients).for_each(|token| send(&mut client, token));
+        let (mut open, mut is_answered, mut unsent) = (recorder.clients, false, None);
+        while open > 0 {
+            client.poll(POLL, &mut done)?;
+            let now = Instant::now();
+            if done.is_empty() {
+                self.check_alive()?;
+            }
+            for completion in done.drain(..) {
+                let token = completion.token as usize;
+                recorder.ended(issued[token], now, Outcome::of(&completion));
+                match completion.outcome {
+                    Ok(_) | Err(CallError::Refused(_)) => is_answered = true,
+                    Err(CallError::NotSent(why)) => unsent = Some(why),
+                    Err(_) => {}
+                }
+                if recorder.running() {
+                    issued[token] = now;
+                    send(&mut client, token);
+                } else {
+                    open -= 1;
+                }
+            }
+            recorder.at(now);
+        }
+        (self.sent, self.client) = (sent, Some(client));
+        unsent.filter(|_| !is_answered).map_or(Ok(()), |why| Err(self.unsent(&why)))
+    }
+
+    fn unsent(&self, why: &str) -> Error {
+        Error::other(format!("no request to `{}` could be sent: {why}", self.name()))
     }
 }

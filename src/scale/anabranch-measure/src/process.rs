@@ -16,6 +16,13 @@ pub struct NodeProcess {
     pub pid: u32,
 }
 
+impl NodeProcess {
+    /// False once the process has exited, even if it is not yet reaped.
+    pub(crate) fn is_alive(&self) -> bool {
+        std::fs::read_link(format!("/proc/{}/exe", self.pid)).is_ok()
+    }
+}
+
 /// A process's resource usage. Subtract two readings to get the usage in between.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct Usage {
@@ -66,14 +73,14 @@ impl Usage {
 }
 
 #[cfg(target_os = "linux")]
-fn cpu_ns(pid: u32) -> Option<u64> {
+pub(crate) fn cpu_ns(pid: u32) -> Option<u64> {
     let clock =
         nix::time::ClockId::pid_cpu_clock_id(nix::unistd::Pid::from_raw(pid.try_into().ok()?)).ok()?;
     Some(std::time::Duration::from(clock.now().ok()?).as_nanos() as u64)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn cpu_ns(_pid: u32) -> Option<u64> {
+pub(crate) fn cpu_ns(_pid: u32) -> Option<u64> {
     None
 }
 

@@ -19,6 +19,9 @@ pub struct Recorder {
     pub duration: Duration,
     /// Ends the run early after this many operations.
     pub at_most: Option<u64>,
+    /// Whether the measured interval is extended to a whole number of operations per client. Responses come in waves,
+    /// and a part of a long wave would distort the throughput.
+    pub whole_waves: bool,
     /// Called about ten times per second with the run's progress, from 0 to 1.
     pub progress: Option<fn(f64)>,
     nodes: Vec<NodeProcess>,
@@ -39,7 +42,7 @@ pub struct Recorder {
 #[derive(Debug)]
 enum State {
     WarmUp,
-    Measuring { since: Instant, before: Vec<Option<Usage>>, own: Usage },
+    Measuring { since: Instant, before: Vec<Option<Usage>>, own: Usage, until: Option<u64> },
     Over,
 }
 
@@ -52,6 +55,7 @@ impl Recorder {
             warm_up,
             duration,
             at_most: None,
+            whole_waves: false,
             progress: None,
             nodes,
             started: now,
@@ -85,17 +89,23 @@ impl Recorder {
 
     /// Advances the time, which opens and closes the measured interval. Call it once per round of the load generator.
     pub fn at(&mut self, now: Instant) {
+        let wave = if self.whole_waves { self.clients as u64 } else { 0 };
+        let operations = self.operations();
+        if let State::Measuring { since, until: until @ None, .. } = &mut self.state
+            && now >= *since + self.duration
+        {
+            *until = Some(operations.max(wave).next_multiple_of(wave.max(1)));
+        }
         match &self.state {
-            State::WarmUp if now >= self.started + self.warm_up => {
-                let before = self.sample();
-                let own = Usage::of(std::process::id()).unwrap_or_default();
-                self.state = State::Measuring { since: Instant::now(), before, own };
+            State::WarmUp if now >= self.started + self.warm_up && self.total >= wave => {
+                let (before, own) = (self.sample(), self.own_usage());
+                self.state = State::Measuring { since: Instant::now(), before, own, until: None };
             }
-            State::Measuring { since, before, own }
-                if now >= *since + self.duration || self.at_most.is_some_and(|n| self.operations() >= n) =>
+            State::Measuring { since, before, own, until }
+                if [*until, self.at_most].into_iter().flatten().any(|n| operations >= n) =>
             {
                 self.measured = now.saturating_duration_since(*since);
-                self.own = Usage::of(std::process::id()).unwrap_or_default() - *own;
+                self.own = self.own_usage() - *own;
                 self.usage = self.sample().iter().zip(before).map(|(a, b)| Some((*a)? - (*b)?)).collect();
                 self.state = State::Over;
             }
@@ -140,6 +150,11 @@ impl Recorder {
         &self.nodes
     }
 
+    /// Reading it stalls the load, so it is read only together with the nodes' usage.
+    fn own_usage(&self) -> Usage {
+        self.nodes.first().and_then(|_| Usage::of(std::process::id())).unwrap_or_default()
+    }
+
     fn sample(&self) -> Vec<Option<Usage>> {
         self.nodes.iter().map(|n| Usage::of(n.pid)).collect()
     }
@@ -167,6 +182,17 @@ mod tests {
         assert_eq!((r.answered, r.refused, r.unknown), (1, 0, 1));
         assert_eq!(r.measured, second);
         assert!(r.latency.value_at_quantile(0.5).abs_diff(500_000_000) < 1_000_000);
+    }
+
+    #[test]
+    fn an_interval_of_whole_waves_begins_and_ends_with_a_wave() {
+        let mut r = Recorder::new(3, Duration::ZERO, Duration::ZERO, Vec::new());
+        r.whole_waves = true;
+        while r.running() {
+            r.ended(r.started, Instant::now(), Outcome::Answered);
+            r.at(Instant::now());
+        }
+        assert_eq!((r.total, r.operations()), (6, 3));
     }
 
     #[test]

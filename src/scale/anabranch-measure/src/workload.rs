@@ -9,6 +9,7 @@ use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, Protocol, RequestInfo, RequestRoute, shards};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use std::time::Duration;
 const POOL: usize = 4096;
 /// More requests are prepared only while they take less memory than this.
 const POOL_BYTES: usize = 128 << 20;
+/// The limit on the time for loading keys, if a workload does not say how many it has.
+const SHORT_LOADING: Duration = Duration::from_secs(1);
 
 /// The default sizes and ranges of generated arguments.
 #[derive(Clone, Debug)]
@@ -27,11 +30,13 @@ pub struct Shape {
     pub keys: u64,
     /// The seed of the random number generator.
     pub seed: u64,
+    /// Whether the n-th request takes the n-th key, instead of a random one.
+    pub in_order: bool,
 }
 
 impl Default for Shape {
     fn default() -> Shape {
-        Shape { payload: 16, keys: 10_000, seed: 1 }
+        Shape { payload: 16, keys: 10_000, seed: 1, in_order: false }
     }
 }
 
@@ -91,6 +96,37 @@ pub struct Prepared {
 #[derive(Clone, Debug)]
 pub struct Workload {
     pool: Arc<[Prepared]>,
+    /// Sent in this order, before any request of the pool.
+    pub(crate) setup: Arc<[Setup]>,
+    /// Keys are loaded by sending the pool once, for at most this time.
+    pub(crate) loading_limit: Duration,
+}
+
+/// The requests of one `[[setup]]` table. There is at least one.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub request: String,
+    pub requests: Vec<Prepared>,
+}
+
+impl Setup {
+    pub fn new(
+        protocol: &dyn Protocol,
+        layout: &Layout,
+        kind: Kind,
+        shape: &Shape,
+        count: usize,
+    ) -> Result<Setup, WorkloadError> {
+        let requests =
+            prepare_all(protocol, layout, std::slice::from_ref(&kind), shape, count, 8 * POOL_BYTES)?;
+        if requests.len() < count {
+            return Err(WorkloadError::Malformed(format!(
+                "the setup requests `{}` take more than a gigabyte\n  help: lower their `count` or `payload`",
+                kind.request
+            )));
+        }
+        Ok(Setup { request: kind.request, requests })
+    }
 }
 
 impl Workload {
@@ -120,38 +156,13 @@ impl Workload {
         shape: &Shape,
         wanted: usize,
     ) -> Result<Workload, WorkloadError> {
-        let requests = protocol.requests();
-        let (mut parts, mut weights) = (Vec::new(), 0);
-        for kind in kinds {
-            let Some(info) = requests.iter().find(|r| r.name == kind.request) else {
-                let all = requests.iter().map(|r| r.name).collect();
-                return Err(WorkloadError::NoSuchRequest(kind.request.clone(), all));
-            };
-            weights += u64::from(kind.weight);
-            parts.push((weights, info, sources(info, kind, shape, protocol, layout)?));
-        }
-        if weights == 0 {
-            return Err(WorkloadError::NoWeight);
-        }
-        let (mut random, mut pool, mut bytes) = (Random(shape.seed), Vec::new(), 0);
-        while pool.len() < wanted.max(POOL) && bytes < POOL_BYTES {
-            let at = random.next() % weights;
-            let (_, info, sources) = &parts[parts.partition_point(|(upto, ..)| *upto <= at)];
-            let prepared = prepare(info, sources, layout, &mut random);
-            let has_key = |route: RequestRoute| {
-                route(Req { session: 0, number: 0 }, &mut Reader::new(&prepared.args)).is_some()
-            };
-            if protocol.is_sharded() && !info.route.is_none_or(has_key) {
-                return Err(WorkloadError::Malformed(format!(
-                    "a `{}` has a command without a key, which a sharded protocol does not accept\n  \
-                     help: choose commands with `variant` in a workload file",
-                    info.name
-                )));
-            }
-            bytes += prepared.args.len() + size_of::<Prepared>();
-            pool.push(prepared);
-        }
-        Ok(Workload { pool: pool.into() })
+        let pool = prepare_all(protocol, layout, kinds, shape, wanted.max(POOL), POOL_BYTES)?.into();
+        Ok(Workload { pool, setup: Arc::default(), loading_limit: SHORT_LOADING })
+    }
+
+    /// The number of different requests.
+    pub(crate) fn len(&self) -> u64 {
+        self.pool.len() as u64
     }
 
     /// The n-th request. The sequence wraps around.
@@ -159,6 +170,49 @@ impl Workload {
     pub fn nth(&self, n: u64) -> &Prepared {
         &self.pool[(n % self.pool.len() as u64) as usize]
     }
+}
+
+/// Prepares `wanted` requests, or fewer if they take `most_bytes`.
+fn prepare_all(
+    protocol: &dyn Protocol,
+    layout: &Layout,
+    kinds: &[Kind],
+    shape: &Shape,
+    wanted: usize,
+    most_bytes: usize,
+) -> Result<Vec<Prepared>, WorkloadError> {
+    let requests = protocol.requests();
+    let (mut parts, mut weights) = (Vec::new(), 0);
+    for kind in kinds {
+        let Some(info) = requests.iter().find(|r| r.name == kind.request) else {
+            let all = requests.iter().map(|r| r.name).collect();
+            return Err(WorkloadError::NoSuchRequest(kind.request.clone(), all));
+        };
+        weights += u64::from(kind.weight);
+        parts.push((weights, info, sources(info, kind, shape, protocol, layout)?));
+    }
+    if weights == 0 {
+        return Err(WorkloadError::NoWeight);
+    }
+    let (mut random, mut pool, mut bytes) = (Random(shape.seed), Vec::new(), 0);
+    while pool.len() < wanted && bytes < most_bytes {
+        let at = random.next() % weights;
+        let (_, info, sources) = &parts[parts.partition_point(|(upto, ..)| *upto <= at)];
+        let prepared = prepare(info, sources, layout, &mut random);
+        let has_key = |route: RequestRoute| {
+            route(Req { session: 0, number: 0 }, &mut Reader::new(&prepared.args)).is_some()
+        };
+        if protocol.is_sharded() && !info.route.is_none_or(has_key) {
+            return Err(WorkloadError::Malformed(format!(
+                "a `{}` has a command without a key, which a sharded protocol does not accept\n  \
+                     help: choose commands with `variant` in a workload file",
+                info.name
+            )));
+        }
+        bytes += prepared.args.len() + size_of::<Prepared>();
+        pool.push(prepared);
+    }
+    Ok(pool)
 }
 
 /// A request of a mix, with the arguments that do not follow the [`Shape`].
@@ -197,9 +251,16 @@ pub(crate) enum Numbers {
     Uniform(u64),
     /// The cumulative weights of 0, 1, 2 and so on.
     Weighted(Arc<[f64]>),
+    /// Each number below the bound in turn, and the next one.
+    InOrder(u64, Cell<u64>),
 }
 
 impl Numbers {
+    /// The numbers below `n`, all equally often.
+    pub fn below(n: u64, shape: &Shape) -> Numbers {
+        if shape.in_order { Numbers::InOrder(n, Cell::new(0)) } else { Numbers::Uniform(n) }
+    }
+
     /// The k-th most frequent of `n` values has the weight `1 / k^exponent`.
     pub fn zipf(n: u64, exponent: f64) -> Numbers {
         let add = |sum: &mut f64, k: u64| {
@@ -212,6 +273,7 @@ impl Numbers {
     fn next(&self, random: &mut Random) -> u64 {
         match self {
             Numbers::Uniform(n) => random.next() % n.max(&1),
+            Numbers::InOrder(n, next) => next.replace((next.get() + 1) % n.max(&1)),
             Numbers::Weighted(sums) => {
                 let at = (random.next() >> 11) as f64 / (1u64 << 53) as f64 * sums[sums.len() - 1];
                 sums.partition_point(|sum| *sum <= at).min(sums.len() - 1) as u64
@@ -223,7 +285,7 @@ impl Numbers {
 impl Distribution {
     fn of(shape: &Shape) -> Distribution {
         Distribution {
-            numbers: Numbers::Uniform(shape.keys),
+            numbers: Numbers::below(shape.keys, shape),
             text: None,
             bytes: Some(shape.payload),
             keyed: false,
@@ -323,7 +385,7 @@ fn sources(
         return Err(WorkloadError::NoSuchArgument(info.name.to_owned(), name.clone()));
     }
     let any_shard = Argument::Random(Distribution {
-        numbers: Numbers::Uniform(shards(protocol, layout).into()),
+        numbers: Numbers::below(shards(protocol, layout).into(), shape),
         ..Distribution::of(shape)
     });
     let source = |(i, (name, schema)): (usize, &(&str, Schema))| {
@@ -407,6 +469,14 @@ mod tests {
     }
 
     #[test]
+    fn setup_requests_take_each_key_in_turn() {
+        let shape = Shape { keys: 3, in_order: true, ..Shape::default() };
+        let source = Source::of(None, &Schema::Str, &shape, &[]).unwrap();
+        let keys = [(); 4].map(|()| source.next(&Layout::of(&[1]), &mut Random(1)));
+        assert_eq!(keys, ["k0", "k1", "k2", "k0"].map(Value::str));
+    }
+
+    #[test]
     fn generated_values_encode_and_are_within_bounds() {
         let int = |signed, bits| Schema::Int { signed, bits };
         let fields = vec![("a".to_owned(), int(false, 8)), ("b".to_owned(), Schema::Addr(1))];
@@ -427,7 +497,7 @@ mod tests {
         let layout = Layout::of(&[1, 3]);
         let mut random = Random(7);
         for keys in [1, 10, 1 << 40] {
-            let shape = Shape { payload: 16, keys, seed: 1 };
+            let shape = Shape { keys, ..Shape::default() };
             for _ in 0..200 {
                 let value = random_value(&schema, &layout, &shape, &mut random);
                 let mut bytes = Vec::new();

@@ -4,6 +4,10 @@
 //! durability = "off"
 //! instances.store = 3
 //!
+//! [[setup]]
+//! name = "create"
+//! args.key = { uniform = 100000 }
+//!
 //! [[request]]
 //! name = "put"
 //! weight = 9
@@ -15,18 +19,21 @@
 //! args.command = { variant = "Put", fields = [{ zipf = 100000 }, { payload = 100 }] }
 //! ```
 
-use crate::workload::{Argument, Distribution, Kind, Numbers};
+use crate::workload::{Argument, Distribution, Kind, Numbers, Setup};
 use crate::{Shape, Workload, WorkloadError};
 use anabranch_core::data::Schema;
 use anabranch_core::node::{Layout, Protocol, RequestInfo};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 use toml::Spanned;
 
 const MOST_PAYLOAD: usize = 1 << 20;
 const MOST_ZIPF: u64 = 10_000_000;
 const MOST_INSTANCES: u32 = 1000;
+/// The limit on the time for loading keys, if the file says how many there are.
+const LONG_LOADING: Duration = Duration::from_secs(30);
 /// The values of `durability`, the weakest first.
 pub const DURABILITIES: [&str; 3] = ["off", "speculative", "group-commit"];
 
@@ -45,6 +52,8 @@ struct Raw {
     #[serde(default)]
     instances: BTreeMap<Spanned<String>, u32>,
     #[serde(default)]
+    setup: Vec<RawRequest>,
+    #[serde(default)]
     request: Vec<RawRequest>,
 }
 
@@ -53,6 +62,7 @@ struct Raw {
 struct RawRequest {
     name: Spanned<String>,
     weight: Option<u32>,
+    count: Option<u64>,
     #[serde(default)]
     args: BTreeMap<Spanned<String>, RawArgument>,
 }
@@ -77,7 +87,7 @@ impl WorkloadFile {
     pub fn parse(text: &str) -> Result<WorkloadFile, String> {
         let mut file = WorkloadFile { text: text.to_owned(), raw: Raw::default() };
         file.raw = toml::from_str(text).map_err(|e| file.at(e.span().unwrap_or(0..0), e.message()))?;
-        let Raw { durability, payload, instances, request } = &file.raw;
+        let Raw { durability, payload, instances, setup, request } = &file.raw;
         if let Some(durability) = durability.as_ref().filter(|d| !DURABILITIES.contains(&&**d.get_ref())) {
             return Err(file.at(durability.span(), &format!("`durability` is one of {DURABILITIES:?}")));
         }
@@ -87,7 +97,21 @@ impl WorkloadFile {
         if let Some((role, _)) = instances.iter().find(|(_, n)| !(1..=MOST_INSTANCES).contains(*n)) {
             return Err(file.at(role.span(), &format!("a role has 1 to {MOST_INSTANCES} instances")));
         }
-        for (name, argument) in request.iter().flat_map(|request| &request.args) {
+        if let Some(request) = request.iter().find(|request| request.count.is_some()) {
+            return Err(file.at(
+                request.name.span(),
+                "`count` belongs in a `[[setup]]`; a `[[request]]` has a `weight`",
+            ));
+        }
+        if let Some(setup) =
+            setup.iter().find(|setup| setup.weight.is_some() || !(1..=MOST_ZIPF).contains(&setup.count()))
+        {
+            let message = format!(
+                "a `[[setup]]` has a `count` from 1 to {MOST_ZIPF}, by default its number of keys, and no `weight`"
+            );
+            return Err(file.at(setup.name.span(), &message));
+        }
+        for (name, argument) in setup.iter().chain(request).flat_map(|request| &request.args) {
             argument.check().map_err(|problem| file.at(name.span(), &problem))?;
         }
         match request.first().filter(|_| request.iter().all(|request| request.weight == Some(0))) {
@@ -111,7 +135,7 @@ impl WorkloadFile {
         };
         self.raw.instances.keys().try_for_each(|role| known(role, "role", roles).map(drop))?;
         let names: Vec<&str> = requests.iter().map(|(name, _)| *name).collect();
-        for request in &self.raw.request {
+        for request in self.raw.setup.iter().chain(&self.raw.request) {
             let (_, arguments) = &requests[known(&request.name, "request", &names)?];
             request.args.keys().try_for_each(|name| known(name, "argument", arguments).map(drop))?;
         }
@@ -166,25 +190,49 @@ impl WorkloadFile {
         let shape =
             Shape { payload: self.raw.payload.as_ref().map_or(default.payload, |n| *n.get_ref()), ..default };
         let kind = |(i, (request, weight)): (usize, (String, u32))| {
-            let given = self.raw.request.get(i).into_iter().flat_map(|request| &request.args);
-            let arguments =
-                given.map(|(name, argument)| (name.get_ref().clone(), argument.generator(&shape)));
-            Kind { request, weight, arguments: arguments.collect() }
+            let arguments = self.raw.request.get(i).map(|request| request.arguments(&shape));
+            Kind { request, weight, arguments: arguments.unwrap_or_default() }
         };
         let kinds: Vec<Kind> = self.mix(protocol).into_iter().enumerate().map(kind).collect();
         if kinds.is_empty() {
             return Err(WorkloadError::NoRequests);
         }
         // Enough requests to show most of the keys.
-        let arguments = self.raw.request.iter().flat_map(|request| request.args.values());
-        let keys = arguments.map(RawArgument::keys).fold(shape.keys, u64::max);
-        Workload::mixed(protocol, layout, &kinds, &shape, keys.saturating_mul(4).min(1 << 20) as usize)
+        let keys = self.raw.request.iter().map(RawRequest::keys).max().unwrap_or(0);
+        let wanted = keys.max(shape.keys).saturating_mul(4).min(1 << 20) as usize;
+        let mut workload = Workload::mixed(protocol, layout, &kinds, &shape, wanted)?;
+        if keys > shape.keys {
+            workload.loading_limit = LONG_LOADING;
+        }
+        let shape = Shape { in_order: true, ..shape };
+        let setup = |setup: &RawRequest| {
+            let kind =
+                Kind { request: setup.name.get_ref().clone(), weight: 1, arguments: setup.arguments(&shape) };
+            Setup::new(protocol, layout, kind, &shape, setup.count() as usize)
+        };
+        workload.setup = self.raw.setup.iter().map(setup).collect::<Result<_, _>>()?;
+        Ok(workload)
     }
 
     fn at(&self, place: Range<usize>, message: &str) -> String {
         let before = self.text.get(..place.start).unwrap_or_default();
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
         format!("{}:{column}: {message}", before.matches('\n').count() + 1)
+    }
+}
+
+impl RawRequest {
+    fn keys(&self) -> u64 {
+        self.args.values().map(RawArgument::keys).max().unwrap_or(0)
+    }
+
+    /// The number of setup requests: by default, one for each key.
+    fn count(&self) -> u64 {
+        self.count.unwrap_or(self.keys().max(1))
+    }
+
+    fn arguments(&self, shape: &Shape) -> Vec<(String, Argument)> {
+        self.args.iter().map(|(name, argument)| (name.get_ref().clone(), argument.generator(shape))).collect()
     }
 }
 
@@ -233,8 +281,8 @@ impl RawArgument {
         let numbers = match (&self.constant, self.zipf) {
             (Some(toml::Value::String(text)), _) => return Argument::Constant(text.clone()),
             (Some(value), _) => return Argument::Constant(value.to_string()),
-            (None, Some(n)) => Numbers::zipf(n, self.exponent.unwrap_or(0.99)),
-            (None, None) => Numbers::Uniform(self.uniform.unwrap_or(shape.keys)),
+            (None, Some(n)) if !shape.in_order => Numbers::zipf(n, self.exponent.unwrap_or(0.99)),
+            (None, zipf) => Numbers::below(self.uniform.or(zipf).unwrap_or(shape.keys), shape),
         };
         let keyed = self.uniform.or(self.zipf).is_some();
         Argument::Random(Distribution { numbers, text: self.payload, bytes: self.payload, keyed })
@@ -255,6 +303,9 @@ mod tests {
         assert!(error("durability = 'some'").starts_with("1:14: `durability` is one of"));
         assert!(error("instances.shop = 2").starts_with("1:11: there is no role `shop`"));
         assert!(error("[[request]]\nname = 'get'").starts_with("2:8: there is no request `get`"));
+        assert!(error("[[setup]]\nname = 'get'").starts_with("2:8: there is no request `get`"));
+        assert!(error("[[setup]]\nname = 'put'\ncount = 0").starts_with("2:8: a `[[setup]]` has a `count`"));
+        assert!(error(&format!("{put}count = 9")).contains("belongs in a `[[setup]]`"));
         assert!(error(&format!("{put}weight = 0")).contains("every request has weight 0"));
         assert!(error(&format!("{put}args.k = {{ zipf = 9 }}")).starts_with("3:6: there is no argument `k`"));
         assert!(error(&format!("{put}args.key = {{ zipf = 0 }}")).starts_with("3:6: `zipf` is the number"));

@@ -4,8 +4,7 @@ use crate::Profiled;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
-use anabranch_measure::observed::observed_gains;
-use anabranch_measure::{Deployed, Gain, WorkloadFile};
+use anabranch_measure::{Deployed, Gains, Sweep, WorkloadFile, gains};
 use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
@@ -13,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ROUNDS: usize = 11;
+const ROUNDS: usize = 6;
 const RUN: Duration = Duration::from_millis(200);
 
 /// A job.
@@ -21,8 +20,8 @@ const RUN: Duration = Duration::from_millis(200);
 pub enum Job {
     /// Profile the first deployment, whose protocol was compiled with probes.
     Profile(Measuring),
-    /// Measure all deployments against the first. A line with an `Observed` precedes the result.
-    Measure(Measuring),
+    /// Measure all deployments against the first, also with this number of clients.
+    Measure(Measuring, Option<usize>),
     /// Compare the compiled protocols of the first two deployments.
     Compare {
         /// Only their protocols and params are used.
@@ -55,7 +54,7 @@ pub enum Said {
     /// The result of [`Job::Profile`].
     Profiled(Profiled),
     /// The result of [`Job::Measure`].
-    Measured(Vec<Gain>),
+    Measured(Gains),
     /// The result of [`Job::Compare`].
     Compared(Compared),
 }
@@ -86,7 +85,7 @@ impl Job {
     pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<Said, String> {
         match self {
             Job::Profile(measuring) => crate::profile::profile(measuring, protocols).map(Said::Profiled),
-            Job::Measure(measuring) => measure(measuring, protocols).map(Said::Measured),
+            Job::Measure(measuring, clients) => measure(measuring, protocols, *clients).map(Said::Measured),
             Job::Compare { deployments, budget, crashes } => {
                 let ((original, deployment), (scaled, _)) =
                     (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
@@ -152,14 +151,17 @@ impl Measuring {
     }
 }
 
-fn measure(measuring: &Measuring, protocols: &[&'static dyn Protocol]) -> Result<Vec<Gain>, String> {
+fn measure(
+    measuring: &Measuring,
+    protocols: &[&'static dyn Protocol],
+    clients: Option<usize>,
+) -> Result<Gains, String> {
+    let progress = |text: &str| crate::say(&Said::Progress(text.into()));
     let launch = |number| measuring.launch(number, protocols, &[]).map(|(_, deployed)| deployed);
     let mut running: Vec<Deployed> =
         (0..measuring.deployments.len()).map(launch).collect::<Result<_, _>>()?;
-    let progress = |round| crate::say(&Said::Progress(format!("round {round} of {ROUNDS}")));
-    let measured = observed_gains(&mut running, ROUNDS, RUN, progress);
-    running.iter_mut().for_each(Deployed::stop);
-    let (gains, observed) = measured.map_err(|error| error.to_string())?;
-    crate::say(&observed);
-    Ok(gains)
+    progress("loading keys");
+    let sweep = Sweep { clients: Vec::from_iter(clients), rounds: ROUNDS, duration: RUN };
+    let prepared = running.iter_mut().try_for_each(|deployed| deployed.prepare().map(drop));
+    prepared.and_then(|()| gains(&mut running, &sweep, progress)).map_err(|error| error.to_string())
 }

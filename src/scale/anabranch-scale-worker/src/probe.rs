@@ -1,8 +1,10 @@
 //! The probes that rules call if they were compiled with `@profile`. A node writes its counts to a file when it exits.
 //!
-//! Sampling rows is slow, so a node either samples or times its rules.
+//! Sampling rows is slow, so a node either samples or times its rules. It does so only while it is slowed, which
+//! leaves out the setup.
 
 use anabranch::core::value::Value;
+use anabranch::slow::is_slowed;
 use nix::time::ClockId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -63,7 +65,7 @@ pub(crate) fn begin(mode: Option<&str>) {
 /// Counts a firing. One thread runs all ticks, so the increment need not be atomic.
 #[inline]
 pub fn fired(rule: usize) {
-    if let Some(firings) = FIRINGS.get(rule) {
+    if let Some(firings) = FIRINGS.get(rule).filter(|_| is_slowed()) {
         firings.store(firings.load(Relaxed) + 1, Relaxed);
     }
 }
@@ -75,7 +77,7 @@ pub struct Timed(&'static [usize], Option<Duration>);
 impl Timed {
     /// Starts the interval.
     pub fn start(rules: &'static [usize]) -> Timed {
-        Timed(rules, IS_TIMING.load(Relaxed).then(now))
+        Timed(rules, (IS_TIMING.load(Relaxed) && is_slowed()).then(now))
     }
 }
 
@@ -90,7 +92,7 @@ impl Drop for Timed {
 
 /// Records the events of a tick.
 pub fn sample(events: impl FnOnce() -> BTreeMap<&'static str, Vec<Value>>) {
-    if IS_SAMPLING.load(Relaxed) {
+    if IS_SAMPLING.load(Relaxed) && is_slowed() {
         record(events());
     }
 }

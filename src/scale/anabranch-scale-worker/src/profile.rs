@@ -6,8 +6,7 @@ use anabranch::Req;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
-use anabranch_measure::Target;
-use anabranch_measure::gain::Loaded;
+use anabranch_measure::{Target, slowed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +15,9 @@ use std::time::Duration;
 const COMMAND_KEYS: &str = "Machine::key";
 /// The number of requests whose keys are sampled.
 const KEYS_SAMPLED: u64 = 20_000;
+/// A profile has as many clients as the original serves in this time, so that its nodes are saturated.
+const SATURATING: Duration = Duration::from_millis(5);
+const SAMPLED_RUN: Duration = Duration::from_millis(300);
 const TIMED_RUN: Duration = Duration::from_millis(1500);
 
 /// A protocol's profile, per operation.
@@ -70,7 +72,7 @@ pub struct Column {
 /// One run with probes.
 struct Probed {
     answered: f64,
-    /// By node: its role, its instance, its CPU time per operation, and its counts since it started.
+    /// By node: its role, its instance, its CPU time per operation, and its counts.
     nodes: Vec<(String, usize, f64, Counts)>,
     mix: Vec<(String, u32)>,
 }
@@ -80,7 +82,7 @@ pub(crate) fn profile(
     protocols: &[&'static dyn Protocol],
 ) -> Result<Profiled, String> {
     let timed = run(measuring, protocols, probe::TIME, TIMED_RUN)?;
-    let sampled = run(measuring, protocols, probe::SAMPLE, Duration::ZERO)?;
+    let sampled = run(measuring, protocols, probe::SAMPLE, SAMPLED_RUN)?;
     let mut samples: BTreeMap<String, Sample> = BTreeMap::new();
     let mut nodes = Vec::new();
     for ((role, instance, cpu_ns, counts), (.., rows)) in timed.nodes.into_iter().zip(&sampled.nodes) {
@@ -140,11 +142,13 @@ fn run(
 ) -> Result<Probed, String> {
     let (protocol, mut deployed) =
         measuring.launch(0, protocols, &[mode, &measuring.directory.to_string_lossy()])?;
-    let costs =
-        Loaded::warm(&deployed).and_then(|mut loaded| Ok((loaded.cpu_ns(duration)?, loaded.answered())));
     let (processes, layout) = (deployed.nodes(), deployed.deployment().layout());
+    let run = deployed.prepare().and_then(|throughput| {
+        let clients = ((throughput * SATURATING.as_secs_f64()) as usize).clamp(16, 8192);
+        slowed::run(&mut deployed, slowed::slowdown(processes.len()), clients, duration)
+    });
     deployed.stop();
-    let (cpu_ns, answered) = costs.map_err(|error| error.to_string())?;
+    let slowed::Run { cpu_ns, operations, .. } = run.map_err(|error| error.to_string())?;
     let mut nodes = Vec::new();
     for ((index, process), cpu_ns) in (0..).map(NodeIndex).zip(processes).zip(cpu_ns) {
         let seat = layout.seat(index).expect("each process is a node of the layout");
@@ -158,7 +162,7 @@ fn run(
             counts,
         ));
     }
-    Ok(Probed { answered: answered as f64, nodes, mix: measuring.workload()?.mix(protocol) })
+    Ok(Probed { answered: operations as f64, nodes, mix: measuring.workload()?.mix(protocol) })
 }
 
 fn add(sum: &mut Sample, sample: &Sample) {
