@@ -25,7 +25,7 @@ fn derived_matches(derived: &str, base: &str, args: &[&str]) {
 const SOME: [&str; 2] = ["--max-states", "40000"];
 
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn scaled_protocols_match_their_originals() {
     let micro =
         ["independent", "functional", "monotone", "state_machine", "cohash", "dependencies", "partial"];
@@ -58,7 +58,7 @@ fn two_phase_commit_matches_in_all_orders() {
 
 /// Ballots, heartbeats and the sequencer's steps are unbounded, so the scope limits how often their timers fire.
 #[test]
-#[ignore = "slow; CI runs it"]
+#[ignore = "slow; `.ci/campaigns` runs it"]
 fn multi_paxos_scaled_matches_with_two_leaders() {
     let two = ["--nodes", "proposer=2,acceptor=1,replica=1", "--partitions", "proxy=1", "--seeds", "2"];
     let elections = ["--firings", "election=2,pulse=0,gossip=1,stuck=0,push=0,press=0,overdue=0,audit=0"];
