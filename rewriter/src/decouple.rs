@@ -83,7 +83,10 @@ impl Decoupling {
         assumptions.sort();
         assumptions.dedup();
         let title = format!("{}: split {} off {}", self.name, cut.part, cut.role);
-        Ok(Rewritten { protocol, justification: Justification { title, established, assumptions } })
+        Ok(Rewritten {
+            protocol,
+            justification: Justification { title, established, assumptions, tables: Vec::new() },
+        })
     }
 
     fn evidence(&self, name: &'static str, because: String, rules: Vec<RuleId>) -> Evidence {

@@ -86,6 +86,7 @@ fn hoisted(p: &Protocol, cut: &Cut) -> Result<Rewritten, Violation> {
         rules: Vec::new(),
     };
     let justification = Justification {
+        tables: Vec::new(),
         title: format!("hoist: {} calculates before the block of {}", cut.role, heads.join(", ")),
         established: vec![evidence],
         assumptions: Vec::new(),

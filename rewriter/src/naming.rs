@@ -163,6 +163,7 @@ fn named(p: &Protocol, wanted: &Naming) -> Result<Rewritten, Violation> {
         rules: rules.clone(),
     });
     let justification = Justification {
+        tables: Vec::new(),
         title: format!("naming: `{}` of {} is sent from event `{}`", wanted.head, wanted.role, wanted.event),
         established: established.into(),
         assumptions: Vec::new(),

@@ -121,7 +121,10 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
     }
     let title = format!("{NAME}: independent copies of `{}`, by {key}", p.name);
     let assumptions = vec![Assumption::commute(&key.to_string())];
-    Ok(Rewritten { protocol, justification: Justification { title, established, assumptions } })
+    Ok(Rewritten {
+        protocol,
+        justification: Justification { title, established, assumptions, tables: Vec::new() },
+    })
 }
 
 /// What changes for the clients and operators of a sharded protocol, one sentence each. Empty if it is not sharded.

@@ -90,7 +90,7 @@ pub fn split_message(p: &Protocol, wanted: &SplitMessage) -> Outcome {
         format!("{NAME}: `{}` to {} is sent as `{}` if `{guard}`", wanted.message, wanted.role, wanted.into);
     Ok(Rewritten {
         protocol,
-        justification: Justification { title, established: vec![evidence], assumptions: Vec::new() },
+        justification: Justification { title, established: vec![evidence], ..Justification::default() },
     })
 }
 

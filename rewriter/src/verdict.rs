@@ -1,7 +1,7 @@
 //! The result of a rewrite: the new protocol with its justification, or a refusal.
 
 use anabranch_lang::diag::Diagnostic;
-use anabranch_lang::ir::{Protocol, RuleId};
+use anabranch_lang::ir::{Protocol, Reconstruction, RuleId};
 use std::fmt;
 
 /// The result of a rewrite.
@@ -40,6 +40,8 @@ pub struct Justification {
     pub established: Vec<Evidence>,
     /// The assumptions that could not be checked.
     pub assumptions: Vec<Assumption>,
+    /// The tables of a partitioned role that are not the union of its partitions' rows.
+    pub tables: Vec<(String, Reconstruction)>,
 }
 
 /// The evidence for one item of a precondition.
@@ -179,4 +181,11 @@ pub struct Refusal {
     /// The report. It points at the rule that prevents the rewrite, labels the other rules involved, and suggests a
     /// fix.
     pub diagnostic: Diagnostic,
+}
+
+impl Refusal {
+    /// Whether the cause is a bug in the rewriter, and not a precondition.
+    pub fn is_bug(&self) -> bool {
+        self.diagnostic.message.contains("is not a valid protocol")
+    }
 }

@@ -161,7 +161,8 @@ impl Comparison {
         let params = original.deployment.as_ref().and_then(|file| file.params());
         let defaults = params.into_iter().flatten().filter_map(deployed).collect();
         let crashes = assumes_crashes(derivation).then_some(0);
-        Some(Options { defaults, budget, seed: self.seed, crashes, ..Options::default() })
+        let tables = Some(derivation.tables(base));
+        Some(Options { defaults, budget, seed: self.seed, crashes, tables, ..Options::default() })
     }
 }
 

@@ -74,7 +74,7 @@ impl Key<'_> {
         }
         let (row, values) = (row.join(", "), values.join(", "));
         let keeps = format!("table {table}({first} => {values}); {table}({row}) <=");
-        let wanted = Options { budget: wanted.budget / 3, ..wanted.clone() };
+        let wanted = Options { budget: wanted.budget / 3, tables: None, ..wanted.clone() };
         let mut had_rows = false;
         let with = |more: &str| parse(&format!("{text} {more}"));
         let mut search = |p: Protocol, wanted: Options, hint: &str| {

@@ -755,6 +755,7 @@ fn head(
 }
 
 fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justification {
+    let tables = crate::plan::tables::of_partitions(uses, routings, &grounds.everywhere);
     let p = uses.p;
     let mut rules =
         |name| grounds.rules.remove(name).unwrap_or_default().into_iter().collect::<Vec<RuleId>>();
@@ -825,6 +826,7 @@ fn justify(uses: &Uses<'_>, routings: &Routings, mut grounds: Grounds) -> Justif
         )));
     }
     Justification {
+        tables,
         title: format!("{name}: partition {role}, {}", inputs.join(", ").replace('`', "")),
         established,
         assumptions: assumptions.into_iter().collect(),

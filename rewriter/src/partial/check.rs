@@ -12,8 +12,8 @@ use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::ir::{
-    Aggregate, AggregateFn, Atom, Head, Hole, Literal, Pattern, Place, Protocol, RelId, RelationKind, RoleId,
-    Routing, Rule, RuleId, Schedule, Version,
+    Aggregate, AggregateFn, Atom, Combination, Head, Hole, Literal, Pattern, Place, Protocol, Reconstruction,
+    RelId, RelationKind, RoleId, Routing, Rule, RuleId, Schedule, Version,
 };
 use std::collections::BTreeSet;
 
@@ -970,7 +970,16 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     let inputs: Vec<String> =
         Routings(d.routings.0.clone()).inputs(p).into_iter().map(|(n, t)| format!("{n} {t}")).collect();
     let sealing = if d.parts.is_empty() { "" } else { " with sealing" };
+    let shares = d.totals.partial.iter().filter_map(|total| {
+        let combination = match super::accumulated(p, *total)? {
+            AggregateFn::Max => Combination::Max,
+            AggregateFn::Min => Combination::Min,
+            _ => Combination::Sum,
+        };
+        Some((p.relation(*total).name.clone(), Reconstruction::Shares(combination)))
+    });
     Justification {
+        tables: shares.chain(inner.tables.drain(..)).collect(),
         title: format!("partial{sealing}: partition {}, {}", p.role(role).name, inputs.join(", ")),
         established,
         assumptions,

@@ -18,6 +18,7 @@ mod moves;
 mod origin;
 pub mod profile;
 pub mod search;
+pub(crate) mod tables;
 pub(crate) mod traffic;
 
 pub use apply::{Applied, Derivation, RefusedStep, apply, apply_rewrite};

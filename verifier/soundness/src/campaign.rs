@@ -1,356 +1,212 @@
-//! Runs random programs seed by seed: compares each accepted rewrite with the original, and shrinks any difference.
+//! Gives [random programs](crate::program) to [every step](crate::steps), and checks each accepted plan as `anabranch rewrite` does.
 
-use crate::pairs::{Rewriting, rewritings};
 use crate::pinned::parse;
-use crate::program::{RELAXED, Source, program};
-use crate::{system, with_sizes};
-use anabranch_core::value::Value;
+use crate::{items, program, steps};
 use anabranch_lang::ir::Protocol;
+use anabranch_lang::print::print;
 use anabranch_rewriter::Assumption;
-use anabranch_verifier::equivalence::{Budget, Compared, Permitted, Verdict};
+use anabranch_rewriter::plan::{self, Derivation, Plan, Rewrite, Step};
+use anabranch_verifier::engine::caught;
+use anabranch_verifier::equivalence::check::{Evidence, Judgement, Options, of_sources};
+use anabranch_verifier::eval::Items;
 use anabranch_verifier::random::Rng;
-use anabranch_verifier::world::{Call, Scope};
-use std::collections::{BTreeMap, HashMap};
+use anabranch_verifier::validation::{Validation, validate};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The budget of each comparison.
-const BUDGET: Budget = Budget { derived: 20_000, base: 60_000 };
-/// The maximum number of comparisons for shrinking one difference.
-const SHRINK: usize = 400;
-/// The number of differences to shrink per rewrite. For the others, only the seed is reported.
-const SHOWN: usize = 3;
+/// The budget of each comparison: a hundred settled sequences.
+const BUDGET: usize = 20_000;
+/// The percentage of accepted plans that are also compared with concurrent clients and crashes.
+const WITH_FAULTS: usize = 3;
+/// The most steps of a plan.
+const DEPTH: usize = 3;
 
-/// The outcome of comparing a rewritten protocol with its original.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PairOutcome {
-    /// No difference is observable.
+/// The outcome for a program and a plan.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Outcome {
+    /// The checks of the language reject the program.
+    Invalid,
+    /// The rewriter refuses the plan.
+    Refused,
+    /// No difference was found.
     Matched,
-    /// The budget ran out first.
-    Budget,
-    /// It differs, but an assumption of the rewrite covers that, or the original itself halts on an error.
-    Apart,
-    /// It differs.
-    Different,
-    /// It could not be run.
-    Failed,
+    /// Too little could be compared.
+    Inconclusive,
+    /// The result differs, but the program halts or violates what the plan assumes.
+    Excused,
+    /// The rewriter or the verifier has a bug.
+    Wrong,
 }
 
-/// The counts for one rewrite.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Row {
-    /// How often it was attempted.
-    pub asked: usize,
-    /// How often it was accepted.
-    pub accepted: usize,
-    /// By [`PairOutcome`].
-    pub came: [usize; 5],
+/// Applies a plan and checks the result. The text is the refusing precondition, or says why the result is wrong.
+pub fn check(program: &Protocol, plan: &Plan, options: &Options) -> (Outcome, String) {
+    let work =
+        || apply(program, plan).map_or_else(|refused| refused, |done| compare(program, &done, options));
+    caught(work).unwrap_or_else(|panic| (Outcome::Wrong, panic))
 }
 
-/// Counts by rewrite. Prints and parses as a table, so that the parts of a campaign can be added up.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Table(pub BTreeMap<String, Row>);
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "| rewrite | accepted | of asked | matched | budget reached | set apart | different | not run |"
-        )?;
-        writeln!(f, "|---|---|---|---|---|---|---|---|")?;
-        let mut all = Row::default();
-        for (name, row) in &self.0 {
-            all.add(row);
-            writeln!(f, "| {name} | {row} |")?;
-        }
-        write!(f, "| all | {all} |")
-    }
-}
-
-impl fmt::Display for Row {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [matched, budget, apart, different, failed] = self.came;
-        write!(f, "{} | {} | ", self.accepted, self.asked)?;
-        write!(f, "{matched} | {budget} | {apart} | {different} | {failed}")
-    }
-}
-
-impl Row {
-    fn add(&mut self, other: &Row) {
-        self.asked += other.asked;
-        self.accepted += other.accepted;
-        self.came.iter_mut().zip(other.came).for_each(|(a, b)| *a += b);
-    }
-}
-
-impl Table {
-    /// Adds the tables in a text.
-    pub fn read(&mut self, text: &str) {
-        for line in text.lines() {
-            let cells: Vec<&str> = line.trim_matches(['|', ' ']).split(" | ").collect();
-            let numbers: Vec<usize> = cells.iter().skip(1).filter_map(|c| c.parse().ok()).collect();
-            if let [accepted, asked, ref came @ ..] = numbers[..]
-                && let Ok(came) = came.try_into()
-                && cells[0] != "all"
-            {
-                self.0.entry(cells[0].into()).or_default().add(&Row { asked, accepted, came });
-            }
-        }
-    }
-}
-
-/// The results of a campaign.
-#[derive(Default, Debug)]
-pub struct Report {
-    /// The counts by rewrite.
-    pub table: Table,
-    /// The pairs that need each of the [`RELAXATIONS`](crate::pairs::RELAXATIONS), by [`PairOutcome`].
-    pub relaxations: BTreeMap<&'static str, [usize; 5]>,
-    /// Programs that the checks accept.
-    pub programs: usize,
-    /// The number of comparisons. Rewrites with identical results are compared once.
-    pub compared: usize,
-    /// The states explored in the original and in the rewritten protocols.
-    pub states: (usize, usize),
-    /// Shrunk pairs that differ: a few for each rewrite, each from a different program.
-    pub failures: Vec<Failure>,
-    /// Seeds of programs with a difference, by rewrite.
-    pub seeds: BTreeMap<String, Vec<u64>>,
-    /// Why pairs could not be run.
-    pub problems: Vec<String>,
-}
-
-/// A pair that differs, in the format of `programs.md`.
-#[derive(Debug)]
-pub struct Failure {
-    /// The seed of the program that it was found in.
-    pub seed: u64,
-    /// The rewrite.
-    pub rewrite: String,
-    /// The report.
-    pub text: String,
-}
-
-/// The requests and faults for all pairs of a seed.
-fn scope(seed: u64, source: &Source) -> Scope {
-    let mut dice = Rng::part(seed, 22);
-    let call = |dice: &mut Rng| {
-        let (request, args) = dice.pick(&source.calls).clone();
-        let args = (0..args).map(|_| Value::Int(i128::from(*dice.pick(&source.values)))).collect();
-        Call { request, at: 0, args }
-    };
-    let d = &mut dice;
-    let mut clients = match d.below(4) {
-        0 => vec![vec![call(d), call(d), call(d)]],
-        1 => vec![vec![call(d), call(d)], vec![call(d)]],
-        _ => vec![vec![call(d)], vec![call(d)]],
-    };
-    // Read the peer's state at the end.
-    if source.calls.iter().any(|(name, _)| name == "get") && d.percent(70) {
-        clients[0].push(Call { request: "get".into(), at: 0, args: Vec::new() });
-    }
-    let is_about = |word: &str| seed >= RELAXED && source.to_string().contains(word);
-    let crashes = u32::from(d.percent(if is_about("start(") { 80 } else { 30 }));
-    let (timers, together) =
-        (u32::from(d.percent(if is_about("timer late") { 80 } else { 20 })), 1 + usize::from(d.percent(20)));
-    Scope { clients, crashes, timers, together, hasty: u32::from(d.percent(50)), ..Scope::default() }
-}
-
-/// Whether a rewrite's assumptions cover a difference. `contradicts`: the original gives two responses to one request.
-pub(crate) fn covered(assumptions: &[Assumption], contradicts: bool) -> bool {
-    assumptions.iter().any(|a| match a {
-        // In this model, timers may fire at any time anyway.
-        Assumption::Pure { .. } | Assumption::Timer { .. } | Assumption::Unchecked { .. } => false,
-        Assumption::Key { .. } => true,
-        // It would cover any difference of a program with such a rule.
-        Assumption::Late { .. } => false,
-        // This covers only the order of two responses.
-        Assumption::Answers { .. } => contradicts,
-        Assumption::Clocks { .. } | Assumption::Crashes { .. } => true,
-        // The numbers here are small.
-        Assumption::Other(text) => !text.contains("`general`") && !text.contains("does not overflow"),
+fn apply(program: &Protocol, plan: &Plan) -> Result<Derivation, (Outcome, String)> {
+    plan::apply(program, plan).map_err(|stuck| match stuck.refusal.is_bug() {
+        true => (Outcome::Wrong, stuck.refusal.diagnostic.to_string()),
+        false => (Outcome::Refused, stuck.refusal.item.to_string()),
     })
 }
 
-fn judge(found: &Rewriting, base: &Permitted, compared: &Result<Compared, String>) -> PairOutcome {
-    match compared {
-        Err(_) => PairOutcome::Failed,
-        Ok(compared) => match compared.verdict {
-            Verdict::Matched => PairOutcome::Matched,
-            Verdict::NotMatched { .. } => PairOutcome::Budget,
-            Verdict::Counterexample(_)
-                if base.breaks() || covered(&found.assumptions, compared.contradicts.is_some()) =>
-            {
-                PairOutcome::Apart
-            }
-            Verdict::Counterexample(_) => PairOutcome::Different,
-        },
+fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (Outcome, String) {
+    let items = Items::default();
+    for local in derivation.local_steps() {
+        if let Ok(Validation::Different(how)) = validate(&local.before, &local.after, &local.role, &items, 0)
+        {
+            return (Outcome::Wrong, format!("{} changes a tick:\n{how}", local.name));
+        }
     }
+    let assumptions = || derivation.steps.iter().flat_map(|step| &step.justification.assumptions);
+    let options = Options {
+        crashes: assumptions().any(|assumed| matches!(assumed, Assumption::Crashes { .. })).then_some(0),
+        tables: Some(derivation.tables(program)),
+        ..options.clone()
+    };
+    let Ok(checked) = of_sources(program, &derivation.protocol, &items, &options) else {
+        return (Outcome::Inconclusive, String::new());
+    };
+    let excuses = |assumed: &Assumption| match assumed {
+        Assumption::Key { .. } => true,
+        Assumption::Answers { .. } => checked.contradicts.is_some(),
+        other => other.is_commute(),
+    };
+    let is_excused =
+        !checked.breaks.is_empty() && checked.evidence != Evidence::Settled || assumptions().any(excuses);
+    let outcome = match checked.judgement() {
+        Judgement::Different if is_excused => Outcome::Excused,
+        Judgement::Different => Outcome::Wrong,
+        _ if checked.settled.as_ref().is_some_and(|settled| settled.sequences > 1) => Outcome::Matched,
+        _ => Outcome::Inconclusive,
+    };
+    (outcome, checked.to_string())
 }
 
-fn permitted(source: &Source, base: &Protocol, scope: &Scope) -> Result<Permitted, String> {
-    Permitted::of(&system((base, &with_sizes(base, &source.sizes)))?, scope, BUDGET.base)
-}
-
-fn compare(source: &Source, permitted: &mut Permitted, derived: &Protocol) -> Result<Compared, String> {
-    permitted.compare(&system((derived, &with_sizes(derived, &source.sizes)))?, BUDGET.derived)
+/// The counts of a campaign.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The valid programs.
+    pub programs: usize,
+    /// The outcomes of the plans, by their last rewrite.
+    pub outcomes: BTreeMap<&'static str, BTreeMap<Outcome, usize>>,
+    /// How often each precondition refused a step.
+    pub refusals: BTreeMap<String, usize>,
+    /// Each wrong result, with its program reduced to the rules that it needs.
+    pub wrong: Vec<String>,
 }
 
 impl Report {
-    /// Runs the programs of these seeds. With `comparing`, accepted rewrites are compared; otherwise they are only
-    /// counted.
-    pub fn run(
-        &mut self,
-        seeds: impl IntoIterator<Item = u64>,
-        comparing: bool,
-        tell: &mut dyn FnMut(&Failure),
-    ) {
-        for seed in seeds {
-            self.seed(seed, comparing, tell);
-            // Spans keep every parsed text alive, so a few thousand programs would exhaust memory.
-            proc_macro2::extra::invalidate_current_thread_spans();
-        }
+    /// Tries the program of a seed.
+    pub fn run(&mut self, seed: u64) {
+        self.run_text(&program::program(seed), seed);
     }
 
-    fn seed(&mut self, seed: u64, comparing: bool, tell: &mut dyn FnMut(&Failure)) {
-        let source = program(seed);
-        let rows = &mut self.table.0;
-        let asked = &mut |step: &anabranch_rewriter::plan::Rewrite, accepted: bool| {
-            let row = rows.entry(step.name().into()).or_default();
-            row.asked += 1;
-            row.accepted += usize::from(accepted);
-        };
-        let Ok(base) = parse(&source.to_string()) else { return };
-        let found = rewritings(&base, &mut Rng::part(seed, 21), asked);
+    /// Tries every step on a program, and then every step on one of the results.
+    pub fn run_text(&mut self, text: &str, seed: u64) {
+        let Ok(base) = parse(text) else { return };
         self.programs += 1;
-        for rewriting in found.iter().filter(|r| r.steps.len() > 1) {
-            let row = self.table.0.entry(rewriting.name()).or_default();
-            row.asked += 1;
-            row.accepted += 1;
-        }
-        if !comparing || found.is_empty() {
-            return;
-        }
-        let scope = scope(seed, &source);
-        let mut permitted = match permitted(&source, &base, &scope) {
-            Ok(permitted) => permitted,
-            Err(problem) => {
-                self.problems.push(format!("seed {seed}: {problem}\n{source}"));
-                return;
+        let (mut rng, mut known) = (Rng::new(seed), BTreeSet::new());
+        let (mut taken, mut current) = (Vec::new(), base.clone());
+        for depth in 0..DEPTH {
+            let mut accepted = Vec::new();
+            for step in caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic)) {
+                // Longer plans are sampled, since they repeat most of the steps that were tried alone.
+                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) {
+                    continue;
+                }
+                let (name, plan) = (step.name(), plan_of([taken.clone(), vec![step]].concat()));
+                let options = Options {
+                    budget: BUDGET,
+                    seed,
+                    only_settled: !rng.percent(WITH_FAULTS),
+                    ..Options::default()
+                };
+                let (outcome, why) = match caught(|| apply(&base, &plan))
+                    .unwrap_or_else(|panic| Err((Outcome::Wrong, panic)))
+                {
+                    Err(refused) => refused,
+                    Ok(done) if !known.insert(print(&done.protocol)) => continue,
+                    Ok(done) => {
+                        let compared = caught(|| compare(&base, &done, &options));
+                        accepted.push(done);
+                        compared.unwrap_or_else(|panic| (Outcome::Wrong, panic))
+                    }
+                };
+                *self.outcomes.entry(name).or_default().entry(outcome).or_default() += 1;
+                match outcome {
+                    Outcome::Refused => *self.refusals.entry(why).or_default() += 1,
+                    Outcome::Wrong => return self.wrong.push(reduced(text, &plan, &options)),
+                    _ => {}
+                }
             }
+            if accepted.is_empty() || rng.percent(50) {
+                break;
+            }
+            let done = accepted.swap_remove(rng.below(accepted.len()));
+            (taken, current) = (done.steps.into_iter().map(|step| step.rewrite).collect(), done.protocol);
+        }
+    }
+
+    fn panicked(&mut self, text: &str, panic: &str) -> Vec<Rewrite> {
+        self.wrong.push(format!("{text}\nlisting its steps panics: {panic}"));
+        Vec::new()
+    }
+
+    /// For each precondition, how often it accepted and how often it refused. It accepts whenever its rewrite does.
+    pub fn preconditions(&self) -> BTreeMap<String, [usize; 2]> {
+        let items =
+            items::all().into_iter().map(|entry| entry.item.to_owned()).chain(self.refusals.keys().cloned());
+        let counts = |item: &String| {
+            let rewrite = item.split('.').next().map(|name| if name == "sealing" { "partial" } else { name });
+            let outcomes = rewrite.and_then(|name| self.outcomes.get(name)).into_iter().flatten();
+            let accepted =
+                outcomes.filter(|(outcome, _)| **outcome != Outcome::Refused).map(|(_, count)| count);
+            [accepted.sum(), self.refusals.get(item).copied().unwrap_or(0)]
         };
-        let mut known: HashMap<&str, Result<Compared, String>> = HashMap::new();
-        for rewriting in &found {
-            let compared = known.entry(&rewriting.text).or_insert_with(|| {
-                self.compared += 1;
-                let compared = compare(&source, &mut permitted, &rewriting.protocol);
-                if let Ok(compared) = &compared {
-                    self.states.0 += compared.states.0;
-                    self.states.1 += compared.states.1;
-                }
-                compared
-            });
-            let came = judge(rewriting, &permitted, compared);
-            self.table.0.entry(rewriting.name()).or_default().came[came as usize] += 1;
-            for relaxation in &rewriting.relaxations {
-                self.relaxations.entry(relaxation).or_default()[came as usize] += 1;
-            }
-            match (came, compared) {
-                (PairOutcome::Failed, Err(problem)) => {
-                    self.problems.push(format!("seed {seed}, {}: {problem}", rewriting.plan()));
-                }
-                (PairOutcome::Different, _) => {
-                    let seeds = self.seeds.entry(rewriting.name()).or_default();
-                    if seeds.last() == Some(&seed) {
-                        continue;
-                    }
-                    seeds.push(seed);
-                    if seeds.len() > SHOWN {
-                        continue;
-                    }
-                    let text = shrink(source.clone(), rewriting.clone(), scope.clone());
-                    let failure = Failure { seed, rewrite: rewriting.name(), text };
-                    tell(&failure);
-                    self.failures.push(failure);
-                }
-                _ => {}
-            }
-        }
+        items.map(|item| (item.clone(), counts(&item))).collect()
     }
 }
 
-/// The difference, if the pair still has one.
-fn differs(source: &Source, steps: &Rewriting, scope: &Scope) -> Option<(Rewriting, Compared)> {
-    let base = parse(&source.to_string()).ok()?;
-    let again = steps.replay(&base)?;
-    let mut permitted = permitted(source, &base, scope).ok()?;
-    let compared = compare(source, &mut permitted, &again.protocol);
-    (judge(&again, &permitted, &compared) == PairOutcome::Different)
-        .then(|| (again, compared.expect("it differs")))
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:<30} {:>9} {:>9}", "precondition", "accepted", "refused")?;
+        for (item, [accepted, refused]) in self.preconditions() {
+            writeln!(
+                f,
+                "{item:<30} {accepted:>9} {refused:>9}{}",
+                if accepted * refused == 0 { "  untested" } else { "" }
+            )?;
+        }
+        self.outcomes.iter().try_for_each(|(rewrite, outcomes)| writeln!(f, "{rewrite}: {outcomes:?}"))?;
+        writeln!(f, "{} programs, {} with a wrong result", self.programs, self.wrong.len())
+    }
 }
 
-/// Shrinks a differing pair by removing one element at a time, and describes the result.
-fn shrink(mut source: Source, mut steps: Rewriting, mut scope: Scope) -> String {
-    let mut left = SHRINK;
-    let mut best = None;
-    'again: loop {
-        for (source_, steps_, scope_) in smaller(&source, &steps, &scope) {
-            if left == 0 {
-                break 'again;
-            }
-            // Invalid programs do not count against the limit.
-            if parse(&source_.to_string()).is_err() {
-                continue;
-            }
-            left -= 1;
-            if let Some((found, compared)) = differs(&source_, &steps_, &scope_) {
-                (source, steps, scope) = (source_, found, scope_);
-                best = Some(compared);
-                continue 'again;
-            }
+fn plan_of(steps: Vec<Rewrite>) -> Plan {
+    let steps = steps.into_iter().map(|rewrite| Step { rewrite, place: 0..0 });
+    Plan { name: "scaled".into(), steps: steps.collect(), ..Plan::default() }
+}
+
+/// Describes a wrong result, without the lines of its program that it does not need.
+fn reduced(text: &str, plan: &Plan, options: &Options) -> String {
+    let outcome =
+        |lines: &[&str]| parse(&lines.join("\n")).ok().map(|program| check(&program, plan, options));
+    let mut lines = Vec::from_iter(text.lines());
+    for index in (0..lines.len()).rev().cycle().take(2 * lines.len()) {
+        let fewer =
+            Vec::from_iter(lines.iter().enumerate().filter(|(at, _)| *at != index).map(|(_, line)| *line));
+        if fewer.len() < lines.len() && outcome(&fewer).is_some_and(|(outcome, _)| outcome == Outcome::Wrong)
+        {
+            lines = fewer;
         }
-        break;
     }
-    let compared = best.or_else(|| Some(differs(&source, &steps, &scope)?.1));
-    let told = compared.map_or_else(String::new, |c| c.to_string());
-    let trust: Vec<String> = steps.assumptions.iter().map(ToString::to_string).collect();
-    let Scope { crashes, timers, together, hasty, .. } = scope;
     format!(
-        "```rust\n{source}```\n```toml\n{}```\n```rust\n{}```\ntrusts {trust:?}; crashes {crashes}, timers {timers}, \
-         together {together}, hasty {hasty}\n{told}\n",
-        steps.plan(),
-        steps.text
+        "{}\n\n{}\n{}",
+        lines.join("\n"),
+        plan::file::write(plan),
+        outcome(&lines).map(|(_, why)| why).unwrap_or_default()
     )
-}
-
-fn smaller(source: &Source, steps: &Rewriting, scope: &Scope) -> Vec<(Source, Rewriting, Scope)> {
-    let mut all = Vec::new();
-    let mut with = |scope: Scope| all.push((source.clone(), steps.clone(), scope));
-    for client in 0..scope.clients.len() {
-        for call in 0..scope.clients[client].len() {
-            let mut less = scope.clone();
-            less.clients[client].remove(call);
-            less.clients.retain(|c| !c.is_empty());
-            with(less);
-        }
-    }
-    for less in [
-        Scope { crashes: 0, ..scope.clone() },
-        Scope { timers: 0, ..scope.clone() },
-        Scope { together: 1, ..scope.clone() },
-        Scope { hasty: 0, ..scope.clone() },
-    ] {
-        let key = |s: &Scope| (s.crashes, s.timers, s.together, s.hasty);
-        if key(&less) != key(scope) {
-            with(less);
-        }
-    }
-    if steps.steps.len() > 1 {
-        for i in 0..steps.steps.len() {
-            let mut less = steps.clone();
-            less.steps.remove(i);
-            all.push((source.clone(), less, scope.clone()));
-        }
-    }
-    all.extend(source.smaller().into_iter().map(|source| (source, steps.clone(), scope.clone())));
-    all
 }

@@ -1,12 +1,10 @@
 //! Randomized soundness tests for the rewriter. They apply every accepted rewrite to small random programs, and compare
 //! each result with its original ([`anabranch_verifier::equivalence`]).
 //!
-//! - [`program`] generates programs near the rewrites' preconditions, since refused rewrites test nothing.
-//! - [`pairs`] tries all cuts and keys of a program, alone and in compositions.
-//! - [`campaign`] compares the results, and counts how many were accepted.
+//! - [`campaign`] gives each random [`program`] to all [`steps`], and counts what each precondition did.
 //! - [`items`] has a program for each item of each precondition.
 //! - [`pinned`] runs the regression programs, for which a rewrite was found to be wrong.
-//! - [`given`] tries programs from a file, and [`mutants`] perturbs the programs of the rewriter's tests.
+//! - [`mutants`] perturbs the programs of the rewriter's tests.
 //!
 //! This is a separate crate because the verifier does not depend on the rewriter, and the rewriter runs nothing.
 
@@ -17,12 +15,11 @@ use anabranch_verifier::world::System;
 use std::sync::Arc;
 
 pub mod campaign;
-pub mod given;
 pub mod items;
 pub mod mutants;
-pub mod pairs;
 pub mod pinned;
 pub mod program;
+pub mod steps;
 
 /// One instance of every role.
 fn ones(p: &Protocol) -> Vec<u32> {

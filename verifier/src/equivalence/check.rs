@@ -5,7 +5,8 @@
 //! their neighbours, few enough that keys collide, and parts of earlier responses. Each script uses one
 //! [interpretation](crate::eval::symbol), called a *reading*, of the uninterpreted functions.
 //!
-//! A sharded protocol has stages of its own: `shards` if it is compiled, and only sequential requests from source.
+//! A rewrite is first compared on its state, in `sequences`. From source, that is the only stage for a sharded protocol. A compiled
+//! one runs in the simulator (`shards`).
 //!
 //! The budget counts moves and ticks, not time, so a verdict is the same on every machine.
 //!
@@ -19,10 +20,12 @@ mod lockstep;
 mod order;
 mod report;
 mod result;
+mod sequences;
 mod shards;
 mod stages;
 
 pub use result::{Checked, Evidence, Judgement};
+pub use sequences::Settled;
 
 use super::late::late;
 use super::scopes::layout;
@@ -36,7 +39,7 @@ use crate::world::{Call, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, Tokens};
+use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, TableSource, Tokens};
 use anabranch_lang::print::print;
 use engine::Comparison;
 use std::cell::OnceCell;
@@ -87,6 +90,13 @@ pub struct Options {
     pub defaults: BTreeMap<String, Constant>,
     /// The parameters that are not reduced to small values, when running from source.
     pub fixed: BTreeSet<String>,
+    /// If the new protocol is a rewrite of the original: where it keeps the original's tables. The comparison then begins with
+    /// [settled sequences](Settled), and requires equal state.
+    pub tables: Option<Vec<TableSource>>,
+    /// Whether those sequences draw the extremes of integer types. Compiled functions never get them, since they might not return.
+    pub extremes: bool,
+    /// Whether the comparison ends after those sequences.
+    pub only_settled: bool,
 }
 
 /// The budget after each rewrite: about five seconds.
@@ -114,6 +124,9 @@ impl Default for Options {
             defaults: BTreeMap::new(),
             fixed: BTreeSet::new(),
             asks: Vec::new(),
+            tables: None,
+            extremes: true,
+            only_settled: false,
         }
     }
 }
@@ -260,7 +273,10 @@ pub fn of_compiled(
     let readings =
         1 + u64::from(other.base.params != two.base.params || other.derived.params != two.derived.params);
     let two = |reading| if reading == 0 { two.clone() } else { other.clone() };
-    Ok(Checked { compiled, ..check(&two, readings, &requests, options)? })
+    Ok(Checked {
+        compiled,
+        ..check(&two, readings, &requests, &Options { extremes: false, ..options.clone() })?
+    })
 }
 
 /// The nodes over which keys must spread: those of the original, then those of the new protocol.

@@ -16,6 +16,7 @@
 //! | `exhaustive` | all, or random ones if there are too many | all | proved for the scope |
 //! | [`sample`] | random | a [guided search](matching) for each | proved for the scope |
 //! | `effects` | random, with their calls and durable events | all | proved for the scope |
+//! | `settle` | one for each sequence of steps, with its state | all in which each step settles | proved for those runs |
 //! | `statistical` | random, on a `timed` schedule | a sample | likely |
 //!
 //! [`check`] applies these methods to many scopes within a budget, following a table of stages.
@@ -31,6 +32,7 @@ pub mod progress;
 pub mod sample;
 pub mod scopes;
 pub mod script;
+mod settle;
 pub mod shrink;
 pub mod speculative;
 mod statistical;

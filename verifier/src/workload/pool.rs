@@ -26,6 +26,8 @@ pub struct Pool {
     bytes: Vec<Bytes>,
     /// Whether most byte strings are taken from `strs`, so that they collide as keys.
     shares_bytes: bool,
+    /// Whether some integers are the least, the greatest or the middle value of their type.
+    pub(super) has_extremes: bool,
     durations: Vec<Duration>,
     layout: Arc<Layout>,
 }
@@ -48,7 +50,15 @@ impl Pool {
         durations.extend(
             constants.durations.iter().flat_map(|d| [*d, d.saturating_add(Duration::from_millis(1))]),
         );
-        Pool { ints: once(ints), strs: once(strs), bytes, shares_bytes: false, durations, layout }
+        Pool {
+            ints: once(ints),
+            strs: once(strs),
+            bytes,
+            shares_bytes: false,
+            has_extremes: false,
+            durations,
+            layout,
+        }
     }
 
     /// A random subset of the pool. The requests of one run share it, so that their arguments collide.
@@ -59,6 +69,7 @@ impl Pool {
             strs: few(&self.strs, strs, dice),
             bytes: self.bytes.clone(),
             shares_bytes: ints % 2 == 0,
+            has_extremes: self.has_extremes,
             durations: self.durations.clone(),
             layout: self.layout.clone(),
         }
@@ -80,6 +91,10 @@ impl Pool {
                 Value::tuple(fields.iter().map(|(_, s)| self.generate(s, dice, number)))
             }
             Schema::Bool => Value::Bool(dice.percent(50)),
+            Schema::Int { signed, bits: bits @ ..=64 } if self.has_extremes && dice.percent(40) => {
+                let width = crate::eval::ty::Width { signed: *signed, bits: *bits };
+                Value::Int(*dice.pick(&[width.min(), width.max(), width.max(), width.max() / 2 + 1]))
+            }
             Schema::Int { signed, bits } => {
                 let fit: Vec<i128> = self.ints.iter().copied().filter(|n| fits(*n, *signed, *bits)).collect();
                 let n = if fit.is_empty() { 1 } else { *dice.pick(&fit) };

@@ -394,6 +394,12 @@ impl Requests {
         Requests { pool: self.pool.narrow(dice), constants: Arc::default(), ..self.clone() }
     }
 
+    /// If `wanted`, also draws the extremes of integer types, unless such a value could become the length of a `for`.
+    pub(crate) fn with_extremes(mut self, wanted: bool) -> Requests {
+        self.pool.has_extremes = wanted && self.constants.lengths.is_empty();
+        self
+    }
+
     /// A random number or string of the given schema that the program mentions.
     pub fn constant(&self, schema: &Schema, dice: &mut Rng) -> Option<Value> {
         let all = self.constants_of(schema);

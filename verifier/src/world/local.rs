@@ -82,6 +82,8 @@ pub(crate) struct Given2 {
     /// Selects the seed, and the order in which a tick's different responses to one request arrive.
     pub choice: u32,
     pub now_ms: u64,
+    /// If not 0, changes the seed further, and with it all ids and choices.
+    pub salt: u64,
 }
 
 /// The result of a macro-step.
@@ -289,6 +291,11 @@ impl World {
         self.locals.seeded.contains(&true)
     }
 
+    /// Whether some node generates ids.
+    pub(crate) fn generates_ids(&self) -> bool {
+        self.locals.minting.iter().any(|inputs| !inputs.is_empty())
+    }
+
     /// How many choices there are for the seed of a node's tick.
     pub(crate) fn choices(&self, node: usize) -> u32 {
         let role = usize::from(self.seats[node].role);
@@ -364,6 +371,7 @@ impl World {
                 }
                 false => mix(mix(seed, u64::from(choice)), tick as u64),
             };
+            let seed = if given.salt == 0 { seed } else { mix(seed, given.salt) };
             let end = u64::from(choice % drawn);
             TickArgs {
                 now_ms: given.now_ms,

@@ -371,7 +371,7 @@ impl World {
         facts.sort_unstable();
         facts.dedup();
         let now_ms = BEGIN_MS + self.scope.pause * u64::from(state.pauses);
-        Given2 { local: state.locals[node as usize], facts, choice, now_ms }
+        Given2 { local: state.locals[node as usize], facts, choice, now_ms, salt: 0 }
     }
 
     /// Whether a tick receives a request, and whether it responds to one.

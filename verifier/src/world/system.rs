@@ -556,7 +556,7 @@ impl System {
     }
 
     /// Resolves a call to its receiving node and its interned fact.
-    pub(super) fn call(
+    pub(crate) fn call(
         &self,
         client: usize,
         op: usize,

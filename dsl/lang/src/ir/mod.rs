@@ -9,6 +9,7 @@ mod instances;
 mod number;
 mod origin;
 pub mod query;
+mod reconstruction;
 mod sharded;
 pub mod summary;
 pub mod visit;
@@ -16,6 +17,7 @@ pub mod visit;
 pub(crate) use indexed::Indexed;
 pub use number::number_leaves;
 pub use origin::Origins;
+pub use reconstruction::{Combination, Reconstruction, TableSource};
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::ToTokens;

@@ -1,18 +1,16 @@
 //! Soundness campaigns.
 //!
 //! ```sh
-//! soundness 50000 2000          # generate, rewrite and compare the programs of 2,000 seeds from 50,000
-//! soundness 50000 2000 count    # only count the accepted rewrites
-//! soundness add a.txt b.txt     # add up the tables of several partial runs
-//! soundness pinned programs.md [words]   # run the plans of a page whose titles contain these words
+//! soundness 50000 600           # try the random programs from seed 50,000, for 600 seconds
 //! soundness show 50007          # print the program of a seed
-//! soundness try programs.txt [300000]    # compare every rewrite of each program, within this number of moves
-//! soundness mutants target/tmp/accepted  # all mutants of the programs that the rewriter's tests have recorded
+//! soundness try programs.txt    # try your own programs, each of which begins with `protocol name;`
+//! soundness pinned programs.md [words]   # run the plans of a page whose titles contain these words
+//! soundness accepted target/tmp/accepted # the programs and plans that the rewriter's tests have recorded
+//! soundness mutants target/tmp/accepted  # all mutants of those programs
 //! soundness mutants DIR 3/50 [20000]     # the fourth of 50 parts of them, each compared within a number of moves
 //! ```
 
-use anabranch_soundness::campaign::{Failure, Report, Table};
-use anabranch_soundness::given;
+use anabranch_soundness::campaign::{self, Report};
 use anabranch_soundness::mutants::{self, Campaign};
 use anabranch_soundness::pinned::{self, Outcome};
 use anabranch_soundness::program::program;
@@ -26,11 +24,8 @@ fn main() -> ExitCode {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let number = |text: &str| text.parse::<u64>().ok();
     match words[..] {
-        ["add", ref files @ ..] => add(files),
-        ["try", file] => attempt(file, QUICK),
-        ["try", file, budget] if number(budget).is_some() => {
-            attempt(file, number(budget).unwrap_or_default() as usize)
-        }
+        ["try", file] => attempt(file),
+        ["accepted", path] => accepted(path),
         ["mutants", path, ref rest @ ..] if rest.len() <= 2 => {
             let part = rest.first().unwrap_or(&"0/1").split_once('/');
             let part = part.and_then(|(part, parts)| number(part).zip(number(parts)));
@@ -47,8 +42,8 @@ fn main() -> ExitCode {
             print!("{}", program(number(seed).unwrap_or_default()));
             ExitCode::SUCCESS
         }
-        [first, programs, ref rest @ ..] => match (number(first), number(programs)) {
-            (Some(first), Some(programs)) => run(first, programs, rest != ["count"]),
+        [first, seconds] => match number(first).zip(number(seconds)) {
+            Some((first, seconds)) => run(first, seconds),
             _ => usage(),
         },
         _ => usage(),
@@ -57,40 +52,45 @@ fn main() -> ExitCode {
 
 fn usage() -> ExitCode {
     eprintln!(
-        "soundness FIRST PROGRAMS [count] | add FILES | pinned PAGE [TITLE] | show SEED | try FILE [MOVES] | mutants DIR [PART/PARTS [MOVES]]"
+        "soundness FIRST SECONDS | show SEED | try FILE | pinned PAGE [TITLE] | accepted DIR | mutants DIR [PART/PARTS [MOVES]]"
     );
     ExitCode::from(2)
 }
 
-fn run(first: u64, programs: u64, comparing: bool) -> ExitCode {
-    let began = Instant::now();
-    let mut report = Report::default();
-    let mut told = |f: &Failure| println!("## seed {}, {}\n\n{}", f.seed, f.rewrite, f.text);
-    report.run(first..first + programs, comparing, &mut told);
-    for problem in report.problems.iter().take(3) {
-        println!("could not be run: {problem}");
+fn run(first: u64, seconds: u64) -> ExitCode {
+    let (began, mut report) = (Instant::now(), Report::default());
+    for seed in (first..).take_while(|_| began.elapsed().as_secs() < seconds) {
+        let known = report.wrong.len();
+        report.run(seed);
+        report.wrong[known..].iter().for_each(|wrong| println!("## seed {seed}\n\n{wrong}"));
+        // Spans keep every parsed text alive.
+        proc_macro2::extra::invalidate_current_thread_spans();
     }
-    for (rewrite, seeds) in &report.seeds {
-        println!("{rewrite} differs for {} seeds: {:?}", seeds.len(), &seeds[..seeds.len().min(20)]);
-    }
-    println!("{}", report.table);
-    for (relaxation, [matched, budget, apart, different, _]) in &report.relaxations {
-        println!(
-            "{relaxation}: {matched} matched, {budget} at the budget, {apart} set apart, {different} different"
-        );
-    }
-    println!(
-        "{} programs, {} comparisons, {:?} states, {:.1} s",
-        report.programs,
-        report.compared,
-        report.states,
-        began.elapsed().as_secs_f64()
-    );
-    if report.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    print!("{report}");
+    ExitCode::from(u8::from(!report.wrong.is_empty()))
+}
+
+/// Compares the settled sequences of each recorded plan.
+fn accepted(path: &str) -> ExitCode {
+    let mut total = BTreeMap::<campaign::Outcome, usize>::new();
+    let ran = mutants::programs(path.as_ref()).and_then(|files| {
+        files.iter().try_for_each(|file| {
+            let (program, plan) = mutants::read(file)?;
+            let options = Options { budget: QUICK / 5, only_settled: true, ..Options::default() };
+            let (outcome, why) = campaign::check(&pinned::parse(&program)?, &plan, &options);
+            if outcome >= campaign::Outcome::Excused {
+                println!("## {}: {outcome:?}\n\n{why}", file.display());
+            }
+            *total.entry(outcome).or_default() += 1;
+            Ok(())
+        })
+    });
+    println!("{}", ran.as_ref().map_or_else(String::clone, |()| format!("{total:?}")));
+    ExitCode::from(u8::from(ran.is_err() || total.contains_key(&campaign::Outcome::Wrong)))
 }
 
 fn mutate(path: &str, campaign: Campaign) -> ExitCode {
-    let mut total = BTreeMap::<mutants::Outcome, usize>::new();
+    let mut total = BTreeMap::<campaign::Outcome, usize>::new();
     let ran = mutants::programs(path.as_ref()).and_then(|files| {
         files.iter().try_for_each(|file| {
             let began = Instant::now();
@@ -107,7 +107,7 @@ fn mutate(path: &str, campaign: Campaign) -> ExitCode {
         return ExitCode::from(2);
     }
     println!("{} mutants: {total:?}", total.values().sum::<usize>());
-    match (total.contains_key(&mutants::Outcome::Wrong), total.contains_key(&mutants::Outcome::Matched)) {
+    match (total.contains_key(&campaign::Outcome::Wrong), total.contains_key(&campaign::Outcome::Matched)) {
         (true, _) => ExitCode::FAILURE,
         (false, true) => ExitCode::SUCCESS,
         (false, false) => {
@@ -117,50 +117,18 @@ fn mutate(path: &str, campaign: Campaign) -> ExitCode {
     }
 }
 
-fn add(files: &[&str]) -> ExitCode {
-    let mut table = Table::default();
-    for file in files {
-        match std::fs::read_to_string(file) {
-            Ok(text) => table.read(&text),
-            Err(problem) => {
-                eprintln!("{file}: {problem}");
-                return ExitCode::from(2);
-            }
-        }
-    }
-    println!("{table}");
-    ExitCode::SUCCESS
-}
-
-fn attempt(file: &str, budget: usize) -> ExitCode {
-    let text = match std::fs::read_to_string(file) {
-        Ok(text) => text,
-        Err(problem) => {
-            eprintln!("{file}: {problem}");
-            return ExitCode::from(2);
-        }
+fn attempt(file: &str) -> ExitCode {
+    let Ok(text) = std::fs::read_to_string(file).inspect_err(|problem| eprintln!("{file}: {problem}")) else {
+        return ExitCode::from(2);
     };
-    let mut different = 0;
-    for program in given::programs(&text) {
-        let began = Instant::now();
-        let tried = given::attempt(&program, &Options { budget, ..Options::default() });
-        if let Some(mistake) = &tried.mistake {
-            println!("{}: no program: {mistake}", tried.name);
-            continue;
-        }
-        let (asked, accepted) = tried.asked;
-        println!(
-            "{}: {accepted} of {asked} rewrites accepted, {} results compared, {} vacuous, {} different, {:.1} s",
-            tried.name,
-            tried.compared,
-            tried.vacuous,
-            tried.different.len(),
-            began.elapsed().as_secs_f64()
-        );
-        tried.different.iter().take(2).for_each(|told| println!("{told}"));
-        different += tried.different.len();
+    let mut report = Report::default();
+    for rest in format!("\n{text}").split("\nprotocol ").skip(1) {
+        let program = format!("protocol {rest}");
+        pinned::parse(&program)
+            .map_or_else(|error| println!("no program: {error}"), |_| report.run_text(&program, 0));
     }
-    ExitCode::from(u8::from(different > 0))
+    print!("{}\n{report}", report.wrong.join("\n"));
+    ExitCode::from(u8::from(!report.wrong.is_empty()))
 }
 
 fn tell(page: &str, title: &str) -> ExitCode {

@@ -1,41 +1,19 @@
 //! Mutants of the programs that the rewriter's tests get accepted.
 //!
-//! Random programs have the shapes that their generator's author thought of. Here each accepted program is
+//! Random programs rarely have the shapes that `echo`, `in_order` and the relaxations need. Here each accepted program is
 //! [changed in one place](mutations). If its plan is still accepted, the result is checked as `anabranch rewrite` checks it: local
 //! steps are validated, and the whole is compared with the mutant.
 
 pub mod mutations;
 
-use crate::campaign::covered;
+use crate::campaign::{Outcome, check};
 use crate::pinned::parse;
 use anabranch_core::value::Value;
-use anabranch_lang::ir::Protocol;
-use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Plan};
 use anabranch_verifier::draw::hash;
-use anabranch_verifier::engine::caught;
-use anabranch_verifier::equivalence::check::{Judgement, Options, of_sources};
-use anabranch_verifier::eval::Items;
-use anabranch_verifier::validation::{Validation, validate};
+use anabranch_verifier::equivalence::check::Options;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-
-/// The outcome for a mutant.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Outcome {
-    /// The checks of the language reject it.
-    Invalid,
-    /// The rewriter refuses the plan.
-    Refused,
-    /// No difference was found.
-    Matched,
-    /// Too little could be compared.
-    Inconclusive,
-    /// It differs, but the mutant halts or violates what the plan assumes.
-    Excused,
-    /// The rewriter or the verifier has a bug.
-    Wrong,
-}
 
 /// Which mutants are run, and how.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +22,7 @@ pub struct Campaign {
     pub parts: u64,
     /// The part that is run, from 0.
     pub part: u64,
-    /// The budget of each comparison. With 0, the plans are applied and validated only.
+    /// The budget of each comparison.
     pub budget: usize,
 }
 
@@ -78,10 +56,8 @@ impl Campaign {
         file: &Path,
         report: &mut dyn FnMut(String),
     ) -> Result<BTreeMap<Outcome, usize>, String> {
-        let read =
-            |path: &Path| std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()));
-        let (program, plan_text) = (read(file)?, read(&file.with_extension("toml"))?);
-        let plan = plan::parse(&plan_text).map_err(|e| e.to_string())?;
+        let (program, plan) = read(file)?;
+        let plan_text = plan::file::write(&plan);
         let seed = hash(&[Value::str(&program), Value::str(&plan_text)], 0);
         let mut mutants = Vec::new();
         mutations::each(&parse(&program)?, &mut |mutant| {
@@ -93,9 +69,7 @@ impl Campaign {
         for (text, change) in mutants {
             let (outcome, why) = match parse(&text) {
                 Err(_) => (Outcome::Invalid, String::new()),
-                Ok(mutant) => {
-                    caught(|| self.check(&mutant, &plan)).unwrap_or_else(|panic| (Outcome::Wrong, panic))
-                }
+                Ok(mutant) => check(&mutant, &plan, &Options { budget: self.budget, ..Options::default() }),
             };
             if outcome == Outcome::Wrong {
                 report(format!("## {}: {change}\n\n{text}\n{plan_text}\n{why}\n", file.display()));
@@ -106,38 +80,13 @@ impl Campaign {
         }
         Ok(counts)
     }
+}
 
-    /// Applies a plan and checks the result. The text says why it is wrong.
-    pub fn check(&self, program: &Protocol, plan: &Plan) -> (Outcome, String) {
-        let derivation = match plan::apply(program, plan) {
-            Ok(derivation) => derivation,
-            Err(stuck) if stuck.refusal.diagnostic.message.contains("is not a valid protocol") => {
-                return (Outcome::Wrong, stuck.refusal.diagnostic.to_string());
-            }
-            Err(_) => return (Outcome::Refused, String::new()),
-        };
-        let items = Items::default();
-        for local in derivation.local_steps() {
-            if let Ok(Validation::Different(how)) =
-                validate(&local.before, &local.after, &local.role, &items, 0)
-            {
-                return (Outcome::Wrong, format!("{} changes a tick:\n{how}", local.name));
-            }
-        }
-        let assumptions =
-            Vec::from_iter(derivation.steps.iter().flat_map(|s| s.justification.assumptions.clone()));
-        let crashes = assumptions.iter().any(|a| matches!(a, Assumption::Crashes { .. })).then_some(0);
-        let options = Options { budget: self.budget, crashes, ..Options::default() };
-        let compared = (self.budget > 0).then(|| of_sources(program, &derivation.protocol, &items, &options));
-        let Some(Ok(checked)) = compared else { return (Outcome::Inconclusive, String::new()) };
-        let is_excused = !checked.breaks.is_empty() || covered(&assumptions, checked.contradicts.is_some());
-        let outcome = match checked.judgement() {
-            Judgement::Different if is_excused => Outcome::Excused,
-            Judgement::Different => Outcome::Wrong,
-            Judgement::Matched => Outcome::Matched,
-            Judgement::Incomplete if checked.lacks_only_concurrency() => Outcome::Matched,
-            Judgement::Incomplete | Judgement::Vacuous => Outcome::Inconclusive,
-        };
-        (outcome, checked.to_string())
-    }
+/// Reads a recorded program and its plan.
+///
+/// # Errors
+/// If either cannot be read.
+pub fn read(file: &Path) -> Result<(String, Plan), String> {
+    let text = |path: &Path| std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()));
+    Ok((text(file)?, plan::parse(&text(&file.with_extension("toml"))?).map_err(|e| e.to_string())?))
 }

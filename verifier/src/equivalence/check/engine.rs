@@ -148,6 +148,7 @@ impl<'a> Comparison<'a> {
             false => stages::GENERATED,
         };
         self.checked.left_out = stages::left_out(&self);
+        let table = if self.options.only_settled { &table[..1] } else { table };
         for (index, stage) in table.iter().enumerate() {
             if self.checked.different.is_some() || !(stage.applies)(&self) {
                 continue;
@@ -437,7 +438,16 @@ impl<'a> Comparison<'a> {
         self.checked.looked += FIXED;
         self.checked.lockstep += 1;
         self.checked.add_worlds(&self.worlds);
-        let Some(clients) = diverging.map(|calls| [calls]) else { return Ok(true) };
+        diverging.map_or(Ok(()), |calls| self.confirm(calls, conditions)).map(|()| true)
+    }
+
+    /// Compares requests whose responses diverged in one run, by the strongest method that fits.
+    pub fn confirm(&mut self, calls: Vec<Call>, conditions: &Conditions) -> Result<(), String> {
+        let clients = [calls];
+        // A sharded protocol is never searched.
+        if self.derived.is_sharded() {
+            (self.scratch.too_large, self.scratch.too_large_quiescent) = (true, true);
+        }
         let scope = Scope {
             still: true,
             ..self.plain_scope(&clients, conditions.restart.is_some().into(), conditions.pause)
@@ -453,25 +463,6 @@ impl<'a> Comparison<'a> {
                 (conditions.prepare(&mut self.worlds.base, &clients[0])?, Rng::new(self.dice.word()));
             self.sample(&clients, profile, &mut dice)?;
         }
-        Ok(true)
-    }
-
-    /// Runs a sequence in a sharded protocol and its original. The client waits for all messages before each request.
-    pub fn across_shards(&mut self, calls: Vec<Call>) -> Result<(), String> {
-        let conditions = Conditions::default();
-        let diverging = lockstep::diverging(
-            &mut self.worlds,
-            calls.clone(),
-            &conditions,
-            &mut self.dice,
-            &mut self.checked.looked,
-        )?;
-        let clients = [diverging.unwrap_or(calls)];
-        conditions.prepare(&mut self.worlds.derived, &clients[0])?;
-        let profile = conditions.prepare(&mut self.worlds.base, &clients[0])?;
-        let outcome = statistical::single(&mut self.worlds, profile, &mut self.dice)?;
-        self.checked.add_sequence(&clients, outcome);
-        self.checked.add_worlds(&self.worlds);
         Ok(())
     }
 

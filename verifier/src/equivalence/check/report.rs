@@ -1,7 +1,7 @@
 //! The result of a comparison, as text and as JSON.
 
 use super::result::ShardCoverage;
-use super::{Checked, Evidence, Judgement};
+use super::{Checked, Evidence, Judgement, Settled};
 use crate::equivalence::timed::ROWS;
 use crate::world::local::endless;
 use anabranch_core::value::Value;
@@ -52,6 +52,13 @@ impl Checked {
             all + some,
             self.longest
         )];
+        if let Some(Settled { sequences, tables, .. }) = &self.settled {
+            let tables = anabranch_core::count(tables.len(), "table");
+            out.insert(
+                0,
+                format!("{sequences} settled sequences with equal outputs, and equal rows in {tables}"),
+            );
+        }
         let orders = match (all, some) {
             (_, 0) => "all interleavings".to_string(),
             (0, _) => "some interleavings".to_string(),
@@ -180,7 +187,7 @@ impl Checked {
                     "any of {runs} runs with the same client pauses (in which timers fire) and the same faults"
                 )
             }
-            Evidence::AtRest => {
+            Evidence::AtRest | Evidence::Settled => {
                 "any run in which all messages arrive before the client's next request".into()
             }
             Evidence::AllOrders if self.sharded.is_some() => "its state machine".into(),
@@ -188,8 +195,16 @@ impl Checked {
         };
         let what =
             if self.in_effects { "calls or durable events distinguish" } else { "clients can distinguish" };
-        writeln!(f, "DIFFERENT: {what} this protocol from the original")?;
-        write!(f, "  the original did not produce the following history in {runs}\n{}", found.talk)?;
+        if self.evidence == Evidence::Settled {
+            write!(
+                f,
+                "DIFFERENT: the protocols disagree after these steps, although all messages arrive between them\n{}",
+                found.talk
+            )?;
+        } else {
+            writeln!(f, "DIFFERENT: {what} this protocol from the original")?;
+            write!(f, "  the original did not produce the following history in {runs}\n{}", found.talk)?;
+        }
         if !self.params.is_empty() {
             let flags = String::from_iter(
                 self.params.iter().map(|(name, value)| format!(" --param {name}={value:?}")),
@@ -202,7 +217,7 @@ impl Checked {
                 "  help: a response depends on other keys. It must not expose a slot, a count or another key's state; a coarser key keeps related keys together"
             );
         }
-        writeln!(f, "steps that lead to it:\n{}", found.story)
+        if found.story.is_empty() { Ok(()) } else { writeln!(f, "steps that lead to it:\n{}", found.story) }
     }
 
     /// The first line of a report without a difference, with its remedy.
@@ -273,6 +288,13 @@ impl Checked {
             .iter()
             .filter(|(_, text)| !text.is_empty())
             .try_for_each(|(label, text)| writeln!(f, "  {label} {text}"))?;
+        let mut omitted: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (what, why) in self.settled.iter().flat_map(|settled| &settled.omitted) {
+            omitted.entry(why).or_default().push(what);
+        }
+        for (why, what) in omitted {
+            writeln!(f, "  not compared in settled sequences: {} ({why})", abridged(what.iter()))?;
+        }
         if !self.silent.is_empty() {
             let which = if self.compiled { " (`<=` rules are not tracked)" } else { "" };
             writeln!(f, "  rules that never fired{which}: {}", self.silent.len())?;

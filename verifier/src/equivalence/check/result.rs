@@ -111,6 +111,8 @@ pub struct Checked {
     pub breaks: BTreeSet<String>,
     /// Every error that halts a node of the new protocol in some run.
     pub derived_breaks: BTreeSet<String>,
+    /// What the settled sequences covered, if there were any.
+    pub settled: Option<super::Settled>,
     /// Set if the new protocol is sharded.
     pub(super) sharded: Option<ShardCoverage>,
 }
@@ -151,6 +153,8 @@ pub enum Evidence {
     AllOrders,
     /// All runs in which the client waits for all messages before each request.
     AtRest,
+    /// All runs in which each step settles. The difference may be in state that no client has read.
+    Settled,
     /// This number of timed runs.
     Sample(usize),
 }
@@ -326,14 +330,17 @@ impl Checked {
         }
     }
 
-    /// Records a sequence that a sharded protocol has run from source.
-    pub(super) fn add_sequence(&mut self, script: &[Vec<Call>], outcome: Outcome) {
-        if let Some(sharded) = self.sharded.as_mut().filter(|_| outcome.compared > 0) {
+    /// Records a response that both protocols gave in a settled sequence of this length. Only a sharded protocol's verdict
+    /// depends on these: any other must also be compared with concurrency and faults.
+    pub(super) fn add_response(&mut self, request: &str, is_reply: bool, length: usize) {
+        if let Some(sharded) = &mut self.sharded {
             sharded.sequences += 1;
             self.histories = (self.histories.0 + 1, self.histories.1 + 1);
-            (self.longest, self.taken) = (self.longest.max(script[0].len()), self.taken.max(script[0].len()));
+            (self.longest, self.taken) = (self.longest.max(length), self.taken.max(length));
+            let (sent, answered) = self.requests.entry(request.into()).or_default();
+            (*sent, *answered) = (*sent + 1, *answered + 1);
+            self.served.extend(is_reply.then(|| request.into()));
         }
-        self.add_sample(script, outcome);
     }
 
     /// Records a statistical comparison of a script.

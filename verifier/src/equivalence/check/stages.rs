@@ -7,6 +7,7 @@ use super::growth;
 use super::lockstep::{Conditions, LENGTH};
 use super::order::Turn;
 use super::result::FIXED;
+use super::sequences;
 use crate::equivalence::scopes::timers;
 use crate::equivalence::script::{
     Between, Template, across, ending_with, long_script, repeated_script, respelled_script, script, templates,
@@ -55,6 +56,7 @@ macro_rules! stages {
 
 /// The stages for requests that the comparison generates.
 pub(super) const GENERATED: &[Stage] = stages! { c:
+    "settled sequences"            if c.options.tables.is_some(), 500, min 1 => Each(sequences::episode);
     "long runs with faults"        if is_free(c) && needs_three(c), if c.is_finite { 33 } else { 67 } => Each(long_runs);
     "short sequences"              if c.options.scripts != Some(0), if is_free(c) && !c.is_finite { 33 } else { 100 } => Each(short);
     "growing sequences"            if is_full(c), 20 => Each(growing);
@@ -82,7 +84,7 @@ pub(super) const NAMED: &[Stage] = stages! { c:
 
 /// The stages for a sharded protocol that is not compiled.
 pub(super) const SHARDED: &[Stage] = stages! { c:
-    "sequences across shards"      if c.options.scripts != Some(0), 50, min 1 => Each(across_shards);
+    "sequences across shards"      if c.options.scripts != Some(0), 500, min 1 => Each(sequences::episode);
 };
 
 /// Scripts of concurrent clients that are tried beyond the budget, while no concurrent history has been compared.
@@ -351,17 +353,6 @@ fn long_sequences(c: &mut Comparison<'_>, number: usize) -> Result<bool, String>
     c.lockstep(calls, &conditions)?;
     c.request_cost = (c.checked.looked - c.began) / ((number + 1) * LENGTH);
     Ok(true)
-}
-
-/// The named requests, or else random sequences in each size.
-fn across_shards(c: &mut Comparison<'_>, number: usize) -> Result<bool, String> {
-    c.select(&c.sizes[number % c.sizes.len()].clone(), number / c.sizes.len() % c.readings, false)?;
-    let calls = match c.checked.named {
-        true => c.options.asks.clone(),
-        false => long_script(c.requests, LENGTH / 2, &c.worlds.base.system.layout, &c.roles, &mut c.dice),
-    };
-    c.across_shards(calls)?;
-    Ok(!c.checked.named && c.options.scripts != Some(number + 1))
 }
 
 /// Lets a timer fire in the tick of a request, if a scope's ticks take only one input.

@@ -1,0 +1,317 @@
+//! Generates ordinary programs from the whole language, without regard to any precondition.
+//!
+//! Each program has a random handful of relations, so that its few rules combine them in many ways. Columns are keys or
+//! values, and only columns of one sort are joined. Some programs are invalid, which the campaign counts.
+
+use anabranch_verifier::random::Rng;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Request,
+    Message,
+    Timer,
+    Event,
+    Table,
+    Var,
+    Lattice,
+    View,
+}
+
+#[derive(Clone)]
+struct Relation {
+    name: &'static str,
+    kind: Kind,
+    /// One letter for each column: `r` for a `Req`, `k` for a key, `v` for a value.
+    sorts: &'static str,
+    /// The declaration after the name.
+    columns: &'static str,
+}
+
+/// The relations to choose from, each with the percentage of programs that have it.
+const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
+    (95, "put", Kind::Request, "rkv", "(k: u64, v: u64)"),
+    (45, "get", Kind::Request, "rk", "(k: u64)"),
+    (30, "swap", Kind::Request, "rkk", "(k: u64, j: u64)"),
+    (50, "all", Kind::Request, "r", "()"),
+    (20, "set", Kind::Request, "rv", "(v: u64)"),
+    (30, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
+    (10, "hint", Kind::Message, "v", "(v: u64) to node"),
+    (10, "tick", Kind::Timer, "", " every 1s"),
+    (10, "due", Kind::Timer, "k", "(k: u64)"),
+    (25, "touched", Kind::Event, "kv", "(k: u64, v: u64)"),
+    (20, "happened", Kind::Event, "", "()"),
+    (12, "amount", Kind::Event, "v", "(v: u64)"),
+    (75, "data", Kind::Table, "kv", "(k: u64 => v: u64)"),
+    (35, "member", Kind::Table, "k", "(k: u64)"),
+    (20, "pairs", Kind::Table, "kv", "(k: u64, v: u64)"),
+    (8, "values", Kind::Table, "v", "(v: u64)"),
+    (10, "open", Kind::Table, "rk", "(req: Req, k: u64)"),
+    (15, "peak", Kind::Lattice, "kv", "(k: u64 => v: Max<u64>)"),
+    (20, "top", Kind::Lattice, "v", "(v: Max<u64>)"),
+    (30, "total", Kind::Var, "v", "(v: u64)"),
+    (25, "level", Kind::View, "kv", "(k: u64 => v: u64)"),
+    (12, "marked", Kind::View, "k", "(k: u64)"),
+    (20, "summary", Kind::View, "v", "(=> v: u64)"),
+    (10, "busy", Kind::View, "", "()"),
+];
+
+/// The program of a seed.
+pub fn program(seed: u64) -> String {
+    let mut rng = Rng::part(seed, 0);
+    let chosen = RELATIONS.iter().filter(|(percent, ..)| rng.percent(*percent));
+    let relations =
+        chosen.map(|&(_, name, kind, sorts, columns)| Relation { name, kind, sorts, columns }).collect();
+    Generator { rng, relations, bound: Vec::new() }.program(seed)
+}
+
+struct Generator {
+    rng: Rng,
+    relations: Vec<Relation>,
+    /// The variables of the current rule. Each begins with the letter of its sort.
+    bound: Vec<String>,
+}
+
+const INPUTS: &[Kind] = &[Kind::Request, Kind::Message, Kind::Timer];
+const STORED: &[Kind] = &[Kind::Table, Kind::Var, Kind::Lattice];
+const STATE: &[Kind] = &[Kind::Table, Kind::Var, Kind::Lattice, Kind::View];
+
+impl Generator {
+    fn program(mut self, seed: u64) -> String {
+        let mut globals = vec![format!("protocol random_{seed};"), "role node;".into()];
+        let (mut locals, durable) = (Vec::new(), if self.rng.percent(25) { "durable " } else { "" });
+        for Relation { name, kind, sorts, columns } in self.relations.clone() {
+            match kind {
+                Kind::Request => globals.push(format!("request {name}{columns} -> (v: u64) at node;")),
+                Kind::Message => {
+                    globals.push(format!("message {name}{columns}{};", self.of(&["", "", ", once"])))
+                }
+                Kind::Timer if sorts.is_empty() => locals.push(format!("timer {name}{columns};")),
+                Kind::Timer => {
+                    let rows = self.of(&["data(k, _)", "member(k)"]);
+                    locals.push(format!(
+                        "timer {name}{columns} {} 1s while {rows};",
+                        self.of(&["every", "after"])
+                    ));
+                }
+                Kind::Event => locals.push(format!(
+                    "{}event {name}{columns};",
+                    if self.rng.percent(10) { "durable " } else { "" }
+                )),
+                Kind::Var => {
+                    locals.push(format!("{durable}var {name}{columns} = {};", self.of(&["0", "0", "3"])))
+                }
+                Kind::Lattice if sorts == "v" => locals.push(format!("{durable}var {name}{columns};")),
+                Kind::Table | Kind::Lattice => locals.push(format!("{durable}table {name}{columns};")),
+                Kind::View => locals.push(format!("view {name}{columns};")),
+            }
+        }
+        for relation in self.relations.clone() {
+            for _ in 0..1 + usize::from(relation.kind != Kind::Request && self.rng.percent(40)) {
+                locals.extend(self.rule(&relation));
+            }
+        }
+        if self.rng.percent(20) {
+            let (name, body) = (self.of(&["alarm", "warning"]), self.body(false));
+            locals.push(format!("view {name}(why: String);\n{name}(String::from(\"look\")) <= {body};"));
+        }
+        if self.rng.percent(25) {
+            globals.push(
+                "role peer;\nrequest heard() -> (v: u64) at peer;\nmessage tell(k: u64, v: u64) to peer;"
+                    .into(),
+            );
+            let body = self.body(true);
+            locals.push(format!("tell({}, {}) @ peer.at(0) <~ {body};", self.key(), self.value()));
+            let echo =
+                match self.relations.iter().any(|relation| relation.name == "pass") && self.rng.percent(50) {
+                    true => "pass(k, v) @ node.at(0) <~ tell(k, v);\n",
+                    false => "",
+                };
+            globals.push(format!(
+                "at peer {{\nvar told(n: u64) = 0;\ntold(n + count()) <+ tell(..), told(n);\n{echo}reply heard(r, n) <~ heard(r), told(n);\n}}"
+            ));
+        }
+        format!("{}\nat node {{\n{}\n}}\n", globals.join("\n"), locals.join("\n"))
+    }
+
+    fn of(&mut self, choices: &[&'static str]) -> &'static str {
+        self.rng.pick::<&str>(choices)
+    }
+
+    fn any(&mut self, kinds: &[Kind]) -> Option<Relation> {
+        let all = Vec::from_iter(self.relations.iter().filter(|relation| kinds.contains(&relation.kind)));
+        (!all.is_empty()).then(|| Relation::clone(self.rng.pick::<&Relation>(&all)))
+    }
+
+    /// A rule or block that writes a relation, or responds to it.
+    fn rule(&mut self, head: &Relation) -> Option<String> {
+        let is_standing = head.kind == Kind::View
+            || matches!(head.kind, Kind::Table | Kind::Lattice) && self.rng.percent(15);
+        let body = match head.kind {
+            Kind::Timer => return None,
+            Kind::Request => self.body_of(Some(head.clone()), 1),
+            _ => self.body(!is_standing),
+        };
+        let prefix = self.bound.clone();
+        let (effect, own) = self.effect(head, is_standing)?;
+        if is_standing || self.rng.percent(75) {
+            return Some(format!("{effect} {body}{}{own};", if own.is_empty() { "" } else { ", " }));
+        }
+        self.bound = prefix;
+        let other = self.any(&[Kind::Table, Kind::Var, Kind::Lattice, Kind::Message])?;
+        let (second, its_own) = self.effect(&other, false)?;
+        Some(format!("on {body} {{\n{effect} {own};\n{second} {its_own};\n}}"))
+    }
+
+    /// A head with its operator, and a literal that it needs.
+    fn effect(&mut self, head: &Relation, is_standing: bool) -> Option<(String, String)> {
+        let Relation { name, kind, sorts, .. } = *head;
+        if kind == Kind::Request {
+            return Some((
+                format!("reply {name}({}, {}) <~", self.variable('r')?, self.value()),
+                String::new(),
+            ));
+        }
+        if kind == Kind::Var && self.rng.percent(85) {
+            let update = self.of(&[
+                "n + #",
+                "n + #",
+                "n + 1",
+                "n.max(#)",
+                "n.saturating_add(#)",
+                "n.wrapping_add(#)",
+                "n / 2 + #",
+            ]);
+            return Some((
+                format!("{name}({}) <+", update.replace('#', &self.aggregate(80))),
+                format!("{name}(n)"),
+            ));
+        }
+        let deletes = kind == Kind::Table && !is_standing && self.rng.percent(20);
+        let mut args = Vec::new();
+        for sort in sorts.chars() {
+            args.push(match sort {
+                _ if deletes && (sort != 'k' || self.rng.percent(20)) => "_".into(),
+                'r' => self.variable('r')?,
+                'k' => self.key(),
+                _ => self.aggregate(if kind == Kind::Message { 10 } else { 50 }),
+            });
+        }
+        let operator = match kind {
+            Kind::Message => self.of(&["@ me <~", "@ me <~", "@ node.after(me) <~"]),
+            _ if deletes => "<-",
+            _ if is_standing || kind == Kind::Event && self.rng.percent(90) => "<=",
+            _ if kind == Kind::Var || name == "data" => "<+",
+            _ => self.of(&["<=", "<=", "<+"]),
+        };
+        Some((format!("{name}({}) {operator}", args.join(", ")), String::new()))
+    }
+
+    fn body(&mut self, has_event: bool) -> String {
+        let first = match self.rng.below(100) {
+            _ if !has_event => None,
+            ..65 => self.any(INPUTS),
+            65..93 => self.any(&[Kind::Event, Kind::Message]).or_else(|| self.any(INPUTS)),
+            _ => self.any(STATE),
+        };
+        self.body_of(first, 2)
+    }
+
+    /// A body that begins with an event, or else with state, and has up to `more` further literals.
+    fn body_of(&mut self, event: Option<Relation>, more: usize) -> String {
+        self.bound.clear();
+        let mut literals = Vec::from_iter(match event {
+            Some(state) if STATE.contains(&state.kind) => Some(format!("new {}", self.atom(&state, false))),
+            Some(event) => Some(self.atom(&event, false)),
+            None => self.any(STORED).map(|table| self.atom(&table, false)),
+        });
+        if literals.first().is_some_and(|first| first.starts_with("pass")) && self.rng.percent(70) {
+            literals.extend(self.variable('v').map(|v| format!("if {v} {} 1", self.of(&[">", "<="]))));
+        }
+        for _ in 0..self.rng.within(0, more) {
+            let (state, choice) = (self.any(STATE), self.rng.below(100));
+            literals.extend(match choice {
+                ..50 => state.map(|state| self.atom(&state, false)),
+                50..70 => {
+                    state.map(|state| format!("!{}{}", self.of(&["", "", "old "]), self.atom(&state, true)))
+                }
+                70..74 => state.map(|state| format!("old {}", self.atom(&state, false))),
+                74..78 => self
+                    .any(&[Kind::Event])
+                    .map(|event| format!("{}{}", self.of(&["", "!"]), self.atom(&event, true))),
+                _ => self
+                    .variable('v')
+                    .map(|v| format!("if {v} {} {}", self.of(&[">", "<=", "==", "!="]), self.value())),
+            });
+        }
+        literals.join(", ")
+    }
+
+    fn atom(&mut self, relation: &Relation, binds_nothing: bool) -> String {
+        let known = self.bound.clone();
+        let mut args = Vec::new();
+        for sort in relation.sorts.chars() {
+            let earlier = Vec::from_iter(known.iter().filter(|name| name.starts_with(sort)));
+            args.push(match sort {
+                _ if !earlier.is_empty() && self.rng.percent(if sort == 'v' { 5 } else { 93 }) => {
+                    self.rng.pick(&earlier).to_string()
+                }
+                _ if binds_nothing || relation.kind != Kind::Request && self.rng.percent(10) => "_".into(),
+                _ => {
+                    self.bound.push(format!("{sort}{}", self.bound.len()));
+                    self.bound[self.bound.len() - 1].clone()
+                }
+            });
+        }
+        format!("{}({})", relation.name, args.join(", "))
+    }
+
+    fn variable(&mut self, sort: char) -> Option<String> {
+        let all = Vec::from_iter(self.bound.iter().filter(|name| name.starts_with(sort)));
+        (!all.is_empty()).then(|| self.rng.pick(&all).to_string())
+    }
+
+    fn key(&mut self) -> String {
+        self.variable('k').unwrap_or_else(|| "1".into())
+    }
+
+    fn value(&mut self) -> String {
+        let [a, b] =
+            [(); 2].map(|()| self.variable('v').unwrap_or_else(|| self.of(&["1u64", "2u64"]).into()));
+        let keyed = self.any(STATE).filter(|relation| relation.columns.contains("=>"));
+        match (self.rng.below(100), keyed) {
+            (..10, Some(table)) => {
+                format!(
+                    "{}[{}].unwrap_or(0)",
+                    table.name,
+                    if table.sorts == "v" { String::new() } else { self.key() }
+                )
+            }
+            (..70, _) => a,
+            _ => self
+                .of(&["@ / 2", "@ % 3", "@.min(#)", "@.saturating_add(#)", "@ + 1", "@ - #"])
+                .replace('@', &a)
+                .replace('#', &b),
+        }
+    }
+
+    /// With this probability an aggregate, and otherwise a plain value.
+    fn aggregate(&mut self, percent: usize) -> String {
+        let (value, key) = (self.value(), self.variable('k').unwrap_or_else(|| "1u64".into()));
+        let forms = [
+            "sum(#)",
+            "sum(#)",
+            "max(#)",
+            "max(#)",
+            "min(#)",
+            "count()",
+            "count(@)",
+            "count(#)",
+            "max(@ => #)",
+        ];
+        if self.rng.percent(percent) {
+            self.of(&forms).replace('#', &value).replace('@', &key)
+        } else {
+            value
+        }
+    }
+}
