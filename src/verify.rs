@@ -352,6 +352,7 @@ fn against(
             .map_err(CommandError::usage)?,
         defaults: BTreeMap::new(),
         fixed: args.param.iter().filter_map(|given| Some(given.split_once('=')?.0.trim().into())).collect(),
+        ..check::Options::default()
     };
     let checked = with_progress("a smaller `--max-states` finishes sooner", || compare(&wanted));
     let checked = checked.map_err(CommandError::usage)?;

@@ -112,9 +112,12 @@ impl Report {
         let (mut taken, mut current) = (Vec::new(), base.clone());
         for depth in 0..DEPTH {
             let mut accepted = Vec::new();
-            for step in caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic)) {
+            let mut all = caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic));
+            all.sort_by_cached_key(|_| rng.word());
+            for step in all {
                 // Longer plans are sampled, since they repeat most of the steps that were tried alone.
-                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) {
+                let is_common = accepted.iter().any(|done: &Derivation| done.steps.last().is_some_and(|last| last.rewrite.name() == step.name()));
+                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) || is_common && step.name() != "partial" {
                     continue;
                 }
                 let (name, plan) = (step.name(), plan_of([taken.clone(), vec![step]].concat()));

@@ -27,29 +27,29 @@ struct Relation {
     columns: &'static str,
 }
 
-/// The relations to choose from, each with the percentage of programs that have it.
+/// The relations to choose from, each with the percentage of large programs that have it.
 const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
     (95, "put", Kind::Request, "rkv", "(k: u64, v: u64)"),
     (45, "get", Kind::Request, "rk", "(k: u64)"),
-    (30, "swap", Kind::Request, "rkk", "(k: u64, j: u64)"),
+    (50, "swap", Kind::Request, "rkk", "(k: u64, j: u64)"),
     (50, "all", Kind::Request, "r", "()"),
     (20, "set", Kind::Request, "rv", "(v: u64)"),
-    (30, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
+    (40, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
     (10, "hint", Kind::Message, "v", "(v: u64) to node"),
     (10, "tick", Kind::Timer, "", " every 1s"),
     (10, "due", Kind::Timer, "k", "(k: u64)"),
     (25, "touched", Kind::Event, "kv", "(k: u64, v: u64)"),
-    (20, "happened", Kind::Event, "", "()"),
+    (30, "happened", Kind::Event, "", "()"),
     (12, "amount", Kind::Event, "v", "(v: u64)"),
     (75, "data", Kind::Table, "kv", "(k: u64 => v: u64)"),
-    (35, "member", Kind::Table, "k", "(k: u64)"),
+    (45, "member", Kind::Table, "k", "(k: u64)"),
     (20, "pairs", Kind::Table, "kv", "(k: u64, v: u64)"),
     (8, "values", Kind::Table, "v", "(v: u64)"),
     (10, "open", Kind::Table, "rk", "(req: Req, k: u64)"),
     (15, "peak", Kind::Lattice, "kv", "(k: u64 => v: Max<u64>)"),
-    (20, "top", Kind::Lattice, "v", "(v: Max<u64>)"),
-    (30, "total", Kind::Var, "v", "(v: u64)"),
-    (25, "level", Kind::View, "kv", "(k: u64 => v: u64)"),
+    (30, "top", Kind::Lattice, "v", "(v: Max<u64>)"),
+    (45, "total", Kind::Var, "v", "(v: u64)"),
+    (35, "level", Kind::View, "kv", "(k: u64 => v: u64)"),
     (12, "marked", Kind::View, "k", "(k: u64)"),
     (20, "summary", Kind::View, "v", "(=> v: u64)"),
     (10, "busy", Kind::View, "", "()"),
@@ -58,7 +58,9 @@ const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
 /// The program of a seed.
 pub fn program(seed: u64) -> String {
     let mut rng = Rng::part(seed, 0);
-    let chosen = RELATIONS.iter().filter(|(percent, ..)| rng.percent(*percent));
+    // The more rules a program has, the more likely one of them prevents a rewrite.
+    let density = *rng.pick(&[35, 50, 70, 100]);
+    let chosen = RELATIONS.iter().filter(|(percent, ..)| rng.percent(*percent) && (*percent > 50 || rng.percent(density)));
     let relations =
         chosen.map(|&(_, name, kind, sorts, columns)| Relation { name, kind, sorts, columns }).collect();
     Generator { rng, relations, bound: Vec::new() }.program(seed)
@@ -145,10 +147,10 @@ impl Generator {
     /// A rule or block that writes a relation, or responds to it.
     fn rule(&mut self, head: &Relation) -> Option<String> {
         let is_standing = head.kind == Kind::View
-            || matches!(head.kind, Kind::Table | Kind::Lattice) && self.rng.percent(15);
+            || head.kind == Kind::Table && self.rng.percent(10) || head.kind == Kind::Lattice && self.rng.percent(35);
         let body = match head.kind {
             Kind::Timer => return None,
-            Kind::Request => self.body_of(Some(head.clone()), 1),
+            Kind::Request => self.body_of(Some(head.clone()), head.sorts.len().min(2)),
             _ => self.body(!is_standing),
         };
         let prefix = self.bound.clone();
