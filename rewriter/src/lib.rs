@@ -61,7 +61,7 @@ pub mod shard;
 pub mod split;
 pub mod split_message;
 pub mod state_machine;
-mod substitute;
+mod typed_literals;
 mod verdict;
 
 pub use asymmetric::asymmetric;

@@ -114,7 +114,7 @@ pub fn over_columns(relation: &Relation, text: &str) -> Option<Expr> {
     rust::parts(&parsed, &mut |part| {
         if let syn::Expr::Macro(m) = part {
             let most = if m.mac.path.is_ident("matches") { 1 } else { usize::MAX };
-            let names = rust::arguments(&m.mac).into_iter().take(most).flat_map(|e| expr::free(&e));
+            let names = expr::arguments(&m.mac).into_iter().take(most).flat_map(|e| expr::free(&e));
             values.extend(names.filter(|name| !name.lenient).map(|name| name.ident));
         }
     });
@@ -159,7 +159,7 @@ pub(crate) fn typed(routing: &Routing) -> Routing {
 
 fn made(tokens: TokenStream, vars: Vec<String>, var: Option<String>) -> Expr {
     let place = Place(Span::call_site());
-    Expr { leaf: LeafId(0), tokens: Tokens(tokens), holes: Vec::new(), vars, var, place }
+    Expr { leaf: LeafId(0), tokens: Tokens(tokens), holes: Vec::new(), vars, var, on_error: None, place }
 }
 
 /// A key as a plan writes it: `txn`, `prepare.txn`, `prepare by hash(&value)`.

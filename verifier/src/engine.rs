@@ -12,7 +12,9 @@
 use anabranch_core::id::Req;
 use anabranch_core::node::{Broken, TickArgs};
 use anabranch_core::value::Value;
+use anabranch_lang::ir::{LeafId, query::nested_exprs};
 use anabranch_lang::ir::{Protocol, RelId, RelationKind, Schedule};
+use anabranch_lang::print::rule_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -131,8 +133,8 @@ pub trait Engine {
         false
     }
 
-    /// Makes a tick fail on an arithmetic error ([`arithmetic_error`]). The interpreter does not detect these errors, and the
-    /// executor does not detect them in views and sums.
+    /// Makes a tick fail on an arithmetic error ([`arithmetic_error`]). The interpreter detects only those that
+    /// stop the node anyway, and the executor none in views.
     fn insist(&mut self) {}
 }
 
@@ -152,6 +154,26 @@ pub fn endless(relation: &str, rows: usize) -> Broken {
 /// The message for a rule that dropped a match because of an arithmetic error. `rule` is the rule's location.
 pub fn arithmetic_error(rule: &str) -> String {
     format!("{rule}: arithmetic error (overflow or division by zero), so the rule does not fire")
+}
+
+/// An arithmetic error in a rule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Failure {
+    /// Whether the language makes it stop the node.
+    pub stops: bool,
+    pub leaf: LeafId,
+}
+
+impl Failure {
+    pub fn broken(self, p: &Protocol) -> Broken {
+        let rule = p.rules.iter().find(|rule| nested_exprs(rule).iter().any(|e| e.leaf == self.leaf));
+        let rule = rule.map_or("a rule".into(), |rule| format!("`{}`", rule_text(p, rule).trim()));
+        if self.stops {
+            anabranch_core::arith::stopped(&rule)
+        } else {
+            Broken { message: arithmetic_error(&rule) }
+        }
+    }
 }
 
 /// Whether a tick failed with [`endless`].

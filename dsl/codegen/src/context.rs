@@ -163,11 +163,12 @@ impl<'a> Cx<'a> {
         self.weighted.set(before);
         quote!(let __w = #weight; #code)
     }
-    /// Generates code that abandons the current match, and records the error if `counted`. Empty outside a match.
-    pub fn abandon_match(&self, counted: bool) -> TokenStream {
+    /// Generates code that abandons the current match, and records the error if `counted`. If it `stops`, the tick fails. Empty outside a match.
+    pub fn abandon_match(&self, counted: bool, stops: bool) -> TokenStream {
         let place = self.rule_text(self.blamed.get());
         let count = counted.then(|| match self.weighted.get() {
             true => quote!(self.__lost.weigh(#place, __w);),
+            false if stops => quote!(self.__lost.stop(#place);),
             false => quote!(self.__lost.add(#place);),
         });
         match self.exits.borrow_mut().last_mut() {

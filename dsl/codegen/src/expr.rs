@@ -106,7 +106,7 @@ impl Cx<'_> {
     }
 
     fn rust(&self, vars: &[Variable], rust: &RustExpr, collect: bool) -> TokenStream {
-        let RustExpr { expr, vars: slots, holes, early } = rust;
+        let RustExpr { expr, vars: slots, holes, early, stops } = rust;
         let mut tokens = whole(&expr.tokens.0);
         let params = copies(self.protocol, &tokens);
         if slots.is_empty() && holes.is_empty() && params.is_empty() && !may_fail(&tokens) {
@@ -135,7 +135,7 @@ impl Cx<'_> {
         let holes: Vec<_> = holes.collect();
         let place = begin(&expr.tokens.0);
         // Initial values of variables are constants, and belong to no match.
-        let lost = if may_fail(&tokens) { self.abandon_match(!early) } else { quote!() };
+        let lost = if may_fail(&tokens) { self.abandon_match(!early, *stops) } else { quote!() };
         let guarded = if lost.is_empty() { None } else { arith::guarded(&tokens, &lost) };
         // Evaluate holes first, because their lookups may use names that the bindings shadow.
         let value = |tokens: TokenStream| {

@@ -167,6 +167,7 @@ impl Cx<'_> {
                     self.__input = 0;
                     __core::code::begin(__out);
                     #(#calls)*
+                    self.__lost.check()?;
                     __core::code::finish(__out);
                     #keys
                     #(#scheduled)*

@@ -343,6 +343,18 @@ pub fn is_call_free(tokens: &TokenStream) -> bool {
     })
 }
 
+/// Those arguments of a macro that are expressions.
+pub fn arguments(of: &syn::Macro) -> Vec<syn::Expr> {
+    let tokens: Vec<TokenTree> = of.tokens.clone().into_iter().collect();
+    let parts = tokens.split(|t| is_punct(Some(t), ',') || is_punct(Some(t), ';'));
+    // A closure or a turbofish may have commas of its own.
+    let list = of.parse_body_with(syn::punctuated::Punctuated::<_, syn::Token![,]>::parse_terminated);
+    list.map_or_else(
+        |_| parts.flat_map(|part| syn::parse2(part.iter().cloned().collect())).collect(),
+        Vec::from_iter,
+    )
+}
+
 /// Collects all identifiers in tokens, and those that a format string may capture.
 pub fn idents(tokens: &TokenStream, out: &mut BTreeSet<String>) {
     for token in tokens.clone() {

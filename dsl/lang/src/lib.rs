@@ -22,6 +22,8 @@ pub mod token;
 pub mod expr;
 #[doc(hidden)]
 pub mod layout;
+#[doc(hidden)]
+pub mod substitute;
 
 pub mod ir;
 
@@ -35,6 +37,8 @@ pub mod resolve;
 #[doc(hidden)]
 pub mod strata;
 
+#[doc(hidden)]
+pub mod effects;
 #[doc(hidden)]
 pub mod keys;
 

@@ -166,18 +166,22 @@ fn with_rules<'p, 'r>(
 /// The expressions that a rule of an `on` block computes from the prefix alone, and that may cause an arithmetic error.
 pub fn fallible_prefix_exprs(rule: &Rule) -> Vec<&Expr> {
     let Some((_, n)) = rule.on else { return Vec::new() };
-    // Once a rule reads another relation, later errors cancel only that rule.
     let (bound, own) = (body_vars(&rule.body[..n]), &rule.body[n..]);
-    let first = own.iter().take_while(|l| matches!(l, Literal::If(_) | Literal::Let(Pattern::Var(_), _)));
-    let mut all: Vec<&Expr> =
-        first.clone().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None }).collect();
+    let is_bound = |name: &String| bound.iter().any(|b| b.name == *name);
+    let is_of_prefix =
+        |e: &Expr| e.holes.is_empty() && e.vars.iter().all(is_bound) && is_call_free(&e.tokens.0);
+    // After any other literal, an error cancels only this rule.
+    let first = own.iter().take_while(|literal| match literal {
+        Literal::If(e) => is_of_prefix(e),
+        Literal::Let(Pattern::Var(variable), _) => !is_bound(&variable.name),
+        _ => false,
+    });
+    let mut all =
+        Vec::from_iter(first.clone().filter_map(|l| if let Literal::If(e) = l { Some(e) } else { None }));
     if first.count() == own.len() {
         all.extend(head_exprs(&rule.head));
     }
-    all.retain(|e| {
-        let told = e.holes.is_empty() && e.vars.iter().all(|v| bound.iter().any(|b| b.name == *v));
-        told && may_fail(&e.tokens.0) && is_call_free(&e.tokens.0)
-    });
+    all.retain(|e| may_fail(&e.tokens.0) && is_of_prefix(e));
     all
 }
 

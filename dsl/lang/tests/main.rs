@@ -4,6 +4,7 @@ mod calls;
 mod codegen;
 mod cost;
 mod diagnostics;
+mod effects;
 mod modules;
 mod print;
 mod programs;

@@ -50,7 +50,7 @@ fn assert_layered(source: &str, layers: &str) {
 fn the_language_is_layered() {
     assert_layered(
         "dsl/lang/src",
-        "diag components names token expr layout ir print syntax resolve strata keys check driver fresh expand \
+        "diag components names token expr layout substitute ir print syntax resolve strata effects keys check driver fresh expand \
          file fmt plan",
     );
 }

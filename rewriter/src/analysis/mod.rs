@@ -18,7 +18,6 @@ pub mod cone;
 pub mod echo;
 pub mod fate;
 pub mod forget;
-pub(crate) mod guards;
 pub mod maps;
 pub(crate) mod rust;
 pub mod sides;

@@ -4,6 +4,7 @@
 //! The analysis sees only names. A method is known to be harmless, known to fail for some arguments, or unknown.
 
 use crate::routing::spaced;
+use anabranch_lang::expr::arguments;
 use anabranch_lang::ir::{Expr, Hole};
 use anabranch_lang::resolve::types::INTEGERS;
 use anabranch_lang::token::cursor::{is_member, is_punct};
@@ -87,18 +88,6 @@ pub(crate) fn each<'e>(e: &'e Expr, see: &mut dyn FnMut(&'e Expr)) {
             Hole::Unique | Hole::NowMs | Hole::Random => {}
         }
     }
-}
-
-/// Those arguments of a macro that are expressions.
-pub(crate) fn arguments(of: &syn::Macro) -> Vec<syn::Expr> {
-    let tokens: Vec<TokenTree> = of.tokens.clone().into_iter().collect();
-    let parts = tokens.split(|t| is_punct(Some(t), ',') || is_punct(Some(t), ';'));
-    // A closure or a turbofish may have commas of its own.
-    let list = of.parse_body_with(syn::punctuated::Punctuated::<_, syn::Token![,]>::parse_terminated);
-    list.map_or_else(
-        |_| parts.flat_map(|part| syn::parse2(part.iter().cloned().collect())).collect(),
-        Vec::from_iter,
-    )
 }
 
 /// Visits an expression and all its subexpressions, outermost first, including those in macros.

@@ -6,8 +6,9 @@
 
 use crate::keys::{Closure, Term, needs_request};
 use crate::routing::closed;
-use crate::substitute::{Values, needs_no_types, substitute_all, with_type};
+use crate::typed_literals::{needs_no_types, with_type};
 use anabranch_lang::ir::{Expr, Protocol, Relation, Tokens};
+use anabranch_lang::substitute::{Values, substitute_all};
 use quote::{ToTokens, quote};
 
 /// The routed relation of a rule from which the routings of the rule's other relations follow.

@@ -4,11 +4,11 @@
 //! the param: its default replaces it in the role's arithmetic and in the key, and a `require` refuses deployments with
 //! another value. In every deployment that remains, the rules compute what they computed before.
 
-use crate::substitute::{Values, substitute};
 use crate::verdict::{Evidence, Item, Outcome};
 use anabranch_lang::ir::visit::VisitMut;
 use anabranch_lang::ir::{Constant, Expr, Param, Protocol, RoleId};
 use anabranch_lang::resolve::types::INTEGERS;
+use anabranch_lang::substitute::{Values, substitute};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The item that a step establishes if it fixes params.

@@ -15,6 +15,7 @@
 //! ([`Checks`]) take precedence over the by-reference ones ([`Passes`]), which exist for every type and do nothing.
 
 use crate::data::Bytes;
+use crate::node::Broken;
 use std::cell::{Cell, RefCell};
 use std::slice::SliceIndex;
 use std::time::Duration;
@@ -53,7 +54,7 @@ impl Fault {
 
 /// Counts the rule matches that were discarded because of an arithmetic error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lost(Cell<(u64, &'static str)>, RefCell<Vec<(&'static str, i64)>>);
+pub struct Lost(Cell<(u64, &'static str)>, RefCell<Vec<(&'static str, i64)>>, Cell<Option<&'static str>>);
 
 impl Lost {
     /// Adds or retracts a failed match of the view rule at `place`. Views are updated row by row, so a match may come
@@ -79,6 +80,16 @@ impl Lost {
         let (count, _) = self.0.get();
         self.0.set((count.saturating_add(1), place));
     }
+    /// Records an error of the rule at `place` that would cancel only some effects of an input.
+    #[cold]
+    pub fn stop(&self, place: &'static str) {
+        self.2.set(self.2.get().or(Some(place)));
+    }
+    /// Fails the tick if [`Lost::stop`] was called.
+    #[inline]
+    pub fn check(&self) -> Result<(), Broken> {
+        self.2.get().map_or(Ok(()), |place| Err(stopped(place)))
+    }
     /// Returns and resets the count, with the source location of the last match's rule.
     #[inline]
     pub fn take(&self) -> Option<(u64, &'static str)> {
@@ -91,6 +102,16 @@ impl Lost {
             self.0.set((self.0.get().0.saturating_add(more), place));
         }
     }
+}
+
+/// The failure of a tick in which an error of `rule` would cancel only some effects of an input.
+#[cold]
+pub fn stopped(rule: &str) -> Broken {
+    let message = format!(
+        "{rule}: arithmetic error (overflow or division by zero) that would cancel only some effects of an input; \
+         nothing of this tick was stored or sent"
+    );
+    Broken { message }
 }
 
 /// An integer type.

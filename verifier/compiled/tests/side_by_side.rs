@@ -27,7 +27,7 @@ mod template;
 
 mod arithmetic {
     anabranch::protocol! {
-        /// Arithmetic that often has no value, wherever a rule may calculate.
+        /// Arithmetic that often cancels a match, wherever a rule may calculate.
         protocol calculations;
         use std::convert::identity;
         role node;
@@ -40,23 +40,23 @@ mod arithmetic {
             event picked(at: u8, most: Option<u8>);
             // An arithmetic error in one rule cancels both.
             on ask(req, x, y) {
-                less(x - y) <=;
-                reply ask(req, x % y) <~;
+                less(or_cancel!(x - y)) <=;
+                reply ask(req, or_cancel!(x % y)) <~;
             }
             list(vec![a, b], a) @ me <~ ask(_, x, y), let Some(a) = u8::try_from(x).ok(), let Some(b) = u8::try_from(y).ok();
-            parts(x, n) <= list(xs, n), for x in xs, if x << n > 1;
-            picked(xs[usize::from(n)], xs.iter().map(|x| x - n).max()) <= list(xs, n);
-            note(u64::from(at), 7 / u64::from(at)) @ me <~ picked(at, _);
+            parts(x, n) <= list(xs, n), for x in xs, if or_cancel!(x << n > 1);
+            picked(or_cancel!(xs[usize::from(n)]), or_cancel!(xs.iter().map(|x| x - n).max())) <= list(xs, n);
+            note(u64::from(at), or_cancel!(7 / u64::from(at))) @ me <~ picked(at, _);
             view ratio(n, 6 / (n - 1)) <= less(n);
             view sums(n => sum(x * 50)) <= parts(x, n);
             note(a, b) @ me <~ new ratio(a, b);
             note(u64::from(n), u64::from(s)) @ me <~ new sums(n, s);
             on note(..) {}
             table other(n: u8);
-            other(vec![xs][0][usize::from(n)]) <= list(xs, n);
-            other([1, 2][usize::from(n)] + "a".as_bytes()[usize::from(n)]) <= list(_, n);
-            other(vec![n - 1; 2][1]) <= list(_, n);
-            other({ let mut p = 1u8; while p < n.max(200) { p *= 2; } p }) <= list(_, n);
+            other(or_cancel!(vec![xs][0][usize::from(n)])) <= list(xs, n);
+            other(or_cancel!([1, 2][usize::from(n)] + "a".as_bytes()[usize::from(n)])) <= list(_, n);
+            other(or_cancel!(vec![n - 1; 2][1])) <= list(_, n);
+            other(or_cancel!({ let mut p = 1u8; while p < n.max(200) { p *= 2; } p })) <= list(_, n);
             view gap(first_gap(x)) <= less(1), for x in 0..=255u8;
             // An atom guards the literals after it, and a pattern's names are scoped to its rule.
             event may(o: Option<u8>);
@@ -67,11 +67,32 @@ mod arithmetic {
             event inner(identity) <= may(Some(identity));
             other(identity(x)) <= inner(x);
             table corners(at: (u8, u8));
-            corners((n % 2, 0)) <= list(_, n);
+            corners(or_cancel!((n % 2, 0))) <= list(_, n);
             view free(x) <= other(x), !corners((x, 0) | (0, x));
-            other(match n { v if 9 / v > 4 => 1, _ => 0 }) <= list(_, n);
-            other(std::num::NonZeroU8::new((n - 1) | n).unwrap().get()) <= list(_, n);
-            on list(..), for z in 199..200 { parts(z + z, 0) <=; other(z) <=; }
+            other(or_cancel!(match n { v if 9 / v > 4 => 1, _ => 0 })) <= list(_, n);
+            other(or_cancel!(std::num::NonZeroU8::new((n - 1) | n).unwrap().get())) <= list(_, n);
+            on list(..), for z in 199..200 { parts(or_cancel!(z + z), 0) <=; other(z) <=; }
+        }
+    }
+}
+
+mod stops {
+    anabranch::protocol! {
+        /// Errors that would cancel only a part of a request, in each position of a rule.
+        protocol halves;
+        role node;
+        request pay(case: bool, k: u8, n: u8) -> () at node;
+        request add(n: u8) -> () at node;
+        at node {
+            durable table purse(k: u8 => n: u8);
+            table marks(n: u8);
+            purse(k, purse[k].unwrap_or(100) - max(n)) <+ pay(_, true, k, n);
+            marks(rest) <= pay(_, false, k, n), purse(_, have), if have > k, let rest = n - 1, !purse(rest, _);
+            marks(n) <= purse(k, _), if k + 250 > 251, pay(_, false, 7, n);
+            on pay(_, false, k, n), if k == 3 { marks(n * 90) <= if n > 1; marks(k) <=; }
+            reply pay(req) <~ pay(req, ..);
+            marks(sum(n)) <= add(_, n), for _ in 0..90;
+            reply add(req) <~ add(req, _);
         }
     }
 }
@@ -105,7 +126,7 @@ mod mixes {
 
 /// Totals over all runs of a protocol.
 #[derive(Default, Debug)]
-struct Seen {
+pub struct Seen {
     ticks: usize,
     crashes: usize,
     broken: usize,
@@ -116,7 +137,13 @@ struct Seen {
 
 /// Runs each role on all three engines, `runs` times for `steps` macro-steps, and panics at a difference. A relation
 /// that never had a row shows a gap in the inputs, and is allowed only if it is listed in `idle`.
-pub fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, steps: usize, idle: &[&str]) {
+pub fn compare(
+    descriptor: &'static dyn Protocol,
+    instances: &[u32],
+    runs: u64,
+    steps: usize,
+    idle: &[&str],
+) -> Seen {
     let mut seen = Seen::default();
     let mut alive = BTreeSet::new();
     let mut all = BTreeSet::new();
@@ -163,6 +190,7 @@ pub fn compare(descriptor: &'static dyn Protocol, instances: &[u32], runs: u64, 
     println!("{}: {seen:?}, idle: {quiet:?}", descriptor.name());
     assert!(quiet.iter().all(|name| idle.contains(name)), "never had a row: {quiet:?}");
     assert!(seen.crashes > 0 && seen.sent + seen.answered > 0);
+    seen
 }
 
 #[test]
@@ -297,6 +325,11 @@ fn microbenchmarks() {
 #[test]
 fn arithmetic_errors() {
     compare(arithmetic::calculations::protocol(), &[2], 60, 50, &["gap"]);
+}
+
+#[test]
+fn all_engines_stop_in_the_same_ticks() {
+    assert!(compare(stops::halves::protocol(), &[1], 60, 50, &[]).broken > 50);
 }
 
 /// The violation names the rule.

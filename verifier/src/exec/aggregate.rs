@@ -1,13 +1,14 @@
 //! The state of aggregates: multisets of contributions, from which results are recomputed.
 
+use super::Exec;
 use super::pipe::Contribution;
 use crate::draw;
-use crate::engine::Row;
+use crate::engine::{Failure, Row};
 use crate::eval::symbol;
 use crate::eval::ty::Ty;
 use anabranch_core::value::Value;
 use anabranch_lang::ir::{AggregateFn as F, Protocol};
-use anabranch_lang::plan::{AggregateColumn, AggregateSpec, PExpr, Slot};
+use anabranch_lang::plan::{AggregateColumn, AggregateSpec, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The contributions to one group, with how often each was made.
@@ -45,9 +46,6 @@ pub fn number<'a>(all: impl Iterator<Item = &'a Contribution>, functions: usize,
     }
 }
 
-/// Evaluates an expression over slots. Returns `None` on an arithmetic error.
-pub type Evaluate<'e> = dyn Fn(&PExpr, &dyn Fn(Slot) -> Value) -> Option<Value> + 'e;
-
 /// Whether the result of a sum or of `first_gap` fits its integer type.
 fn holds(protocol: &Protocol, function: &AggregateColumn, result: &Value) -> bool {
     let ty = function.args.first().and_then(|ty| ty.as_ref()).map(|ty| Ty::parse(ty, protocol));
@@ -57,14 +55,13 @@ fn holds(protocol: &Protocol, function: &AggregateColumn, result: &Value) -> boo
     }
 }
 
-/// The rows of a group. `evaluate` computes a head's expression over the slots.
-pub fn rows(
-    protocol: &Protocol,
+/// The rows of a group.
+pub(super) fn rows(
+    exec: &Exec,
     spec: &AggregateSpec,
     group: &Group,
     numbering: &Numbering,
     seed: u64,
-    evaluate: &Evaluate<'_>,
 ) -> BTreeSet<Row> {
     let mut rows = BTreeSet::new();
     for (member, times) in &group.members {
@@ -78,7 +75,10 @@ pub fn rows(
             }
         };
         let results: Vec<Value> = (0..spec.functions.len()).map(result).collect();
-        if !spec.functions.iter().zip(&results).all(|(f, result)| holds(protocol, f, result)) {
+        let overflowing =
+            spec.functions.iter().zip(&results).filter(|(f, result)| !holds(&exec.protocol, f, result));
+        if let Some(stops) = overflowing.map(|(f, _)| f.stops).max() {
+            stops.into_iter().for_each(|leaf| exec.note_error(Failure { stops: true, leaf }));
             break;
         }
         let slot = |s: Slot| -> Value {
@@ -87,7 +87,7 @@ pub fn rows(
                 Some(i) => results[i].clone(),
             }
         };
-        rows.extend(spec.head.iter().map(|e| evaluate(e, &slot)).collect::<Option<Row>>());
+        rows.extend(spec.head.iter().map(|e| exec.evaluate(e, &slot)).collect::<Option<Row>>());
         if !spec.enumerates {
             break;
         }

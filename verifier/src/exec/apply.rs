@@ -128,9 +128,7 @@ impl Exec {
                 let numbers = Numbering::default();
                 let now = match group.members.is_empty() {
                     true => BTreeSet::new(),
-                    false => {
-                        rows(&self.protocol, spec, group, &numbers, 0, &|e, slot| self.evaluate(e, slot))
-                    }
+                    false => rows(self, spec, group, &numbers, 0),
                 };
                 for (rows, weight) in [(&group.shown, -1), (&now, 1)] {
                     for row in rows {

@@ -17,11 +17,11 @@ pub mod tick;
 pub mod timers;
 
 pub use crate::engine::Fired;
-use crate::engine::{Engine, Facts, Input, Outcome, Row};
+use crate::engine::{Engine, Facts, Failure, Input, Outcome, Row};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup, TickArgs};
 use anabranch_core::value::Value;
-use anabranch_lang::ir::{LeafId, MachineId, Protocol, RelId, RoleId};
+use anabranch_lang::ir::{MachineId, Protocol, RelId, RoleId};
 use anabranch_lang::plan::*;
 use apply::ViewState;
 use std::cell::Cell;
@@ -70,9 +70,9 @@ pub struct Exec {
     pub(crate) draws_alike: bool,
     /// Whether outcomes omit their facts.
     lean: bool,
-    /// See [`Engine::insist`]. `no_value` is the last expression that had an arithmetic error.
+    /// See [`Engine::insist`]. `no_value` is the gravest arithmetic error.
     insists: bool,
-    no_value: Cell<Option<LeafId>>,
+    no_value: Cell<Option<Failure>>,
     /// The durable tables and state machines after the last successful tick.
     durable: (BTreeMap<RelIx, Arc<Store>>, BTreeMap<MachineId, MachineState>),
 }

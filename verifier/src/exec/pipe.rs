@@ -4,15 +4,13 @@ use super::Exec;
 use super::store::project;
 use crate::draw::drawn;
 use crate::draw::{self, Minter};
-use crate::engine::{Row, arithmetic_error};
+use crate::engine::{Failure, Row};
 use crate::eval::symbol::plain;
 use crate::eval::ty::Ty;
 use anabranch_core::node::Broken;
 use anabranch_core::value::Value;
 use anabranch_lang::ir;
-use anabranch_lang::ir::query::{exprs, lookups};
 use anabranch_lang::plan::*;
-use anabranch_lang::print::rule_text;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -197,23 +195,22 @@ impl Exec {
         }
         let value = self.leaves.eval(e.expr.leaf.0, &values, &self.env);
         if value.is_none() && !e.early {
-            self.no_value.set(Some(e.expr.leaf));
+            self.note_error(Failure { stops: e.stops, leaf: e.expr.leaf });
         }
         value
     }
 
-    /// Runs `work` for rules with a driving event. If `insists` is set, an arithmetic error in it fails the tick. Views
-    /// are exempt, because their maintenance also sees combinations of rows that exist in no tick.
+    pub(super) fn note_error(&self, failure: Failure) {
+        self.no_value.set(self.no_value.get().max(Some(failure)));
+    }
+
+    /// Runs `work` for rules with a driving event. An arithmetic error in it fails the tick if it stops the node, or
+    /// `insists` is set. Views are exempt, because their maintenance also sees combinations of rows that exist in no tick.
     pub(super) fn insisting<T>(&self, work: impl FnOnce() -> T) -> Result<T, Broken> {
         self.no_value.take();
         let done = work();
-        let Some(leaf) = self.no_value.take().filter(|_| self.insists) else { return Ok(done) };
-        let has =
-            |e: &ir::Expr| lookups(e).iter().flat_map(|(_, key, _)| *key).chain([e]).any(|e| e.leaf == leaf);
-        let rule = self.protocol.rules.iter().find(|rule| exprs(rule).into_iter().any(has));
-        let rule =
-            rule.map_or("a rule".into(), |rule| format!("`{}`", rule_text(&self.protocol, rule).trim()));
-        Err(Broken { message: arithmetic_error(&rule) })
+        let failure = self.no_value.take().filter(|failure| failure.stops || self.insists);
+        failure.map_or(Ok(done), |failure| Err(failure.broken(&self.protocol)))
     }
 }
 

@@ -269,9 +269,7 @@ impl Exec {
             *groups.entry(c.group.clone()).or_default().members.entry(c.clone()).or_default() += 1;
         }
         for group in groups.values() {
-            for row in self.insisting(|| {
-                rows(&self.protocol, spec, group, &numbers, self.args.seed, &|e, slot| self.evaluate(e, slot))
-            })? {
+            for row in self.insisting(|| rows(self, spec, group, &numbers, self.args.seed))? {
                 self.append(rel, row, "an aggregate")?;
             }
         }

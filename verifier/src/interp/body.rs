@@ -28,7 +28,10 @@ pub struct Versions<'a> {
     pub last: &'a Facts,
     /// That state after the last tick's deletions.
     pub kept: &'a Facts,
+    pub errors: &'a Errors,
 }
+
+pub type Errors = std::cell::RefCell<BTreeSet<LeafId>>;
 
 /// All versions of state at some point of a tick.
 #[derive(Clone, Copy)]
@@ -40,6 +43,8 @@ pub struct World<'a> {
     pub kept: &'a Facts,
     /// The derivation counts of events, where needed.
     pub ways: &'a Ways,
+    /// The expressions that have had an arithmetic error in this tick.
+    pub errors: &'a Errors,
 }
 
 /// A tick's arguments.
@@ -130,7 +135,7 @@ impl Program {
     /// If the prefix of an `on` block generates a value, the prefix acts as one event that all rules of the block see.
     /// Its bindings are then a set, and its expressions generate the same values as in the block's first rule.
     pub fn solve_rule<'p>(&'p self, rule: &'p Rule, world: &World<'_>, moment: Moment) -> Vec<Binding<'p>> {
-        if is_idle(rule, world.now) {
+        if is_idle(rule, world.now) || self.lacks_event(rule, world, moment) {
             return Vec::new();
         }
         let start = vec![Binding::empty()];
@@ -158,6 +163,18 @@ impl Program {
         let rules = || self.protocol.rules.iter().filter(|r| r.on.is_some_and(|(other, _)| other == group));
         found.retain(|b| rules().all(|r| self.has_values(r, n, b, world, moment)));
         self.solve_from(found, &rule.body[n..], world, moment)
+    }
+
+    /// Whether a rule's first event has no row. The expressions to its left then have no errors that count.
+    fn lacks_event(&self, rule: &Rule, world: &World<'_>, moment: Moment) -> bool {
+        let is_event = |literal: &&Literal| match literal {
+            Literal::Atom(atom) => {
+                !atom.negated && (atom.version == Version::New || self.protocol.relation(atom.rel).is_event())
+            }
+            other => matches!(other, Literal::NewJoin(..)),
+        };
+        let first = rule.body.iter().find(is_event).filter(|event| !std::ptr::eq(*event, &rule.body[0]));
+        first.is_some_and(|event| self.solve(std::slice::from_ref(event), world, moment).is_empty())
     }
 
     /// Whether a rule of an `on` block has no arithmetic error in the expressions that depend only on the block's
@@ -429,7 +446,9 @@ impl Program {
                 Hole::NowMs => Value::Int(i128::from(moment.args.now_ms)),
             });
         }
-        self.leaves.eval(e.leaf.0, &values, &self.env)
+        let value = self.leaves.eval(e.leaf.0, &values, &self.env);
+        world.errors.borrow_mut().extend(value.is_none().then_some(e.leaf));
+        value
     }
 
     /// The leaf id from which an expression's generated values are derived.

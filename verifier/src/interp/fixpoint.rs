@@ -71,11 +71,11 @@ impl Program {
                 self.put(&mut now, *rel, row.clone(), None, &mut origins)?;
             }
         }
-        let (Versions { before, last, kept }, ways) = (*versions, &Ways::new());
+        let (Versions { before, last, kept, errors }, ways) = (*versions, &Ways::new());
         for stratum in &self.strata {
             self.give_outputs(&stratum.outputs, machines, &mut now)?;
             self.until_nothing_changes(stratum, |rule, rel, exprs| {
-                let world = World { now: &now, before, last, kept, ways };
+                let world = World { now: &now, before, last, kept, ways, errors };
                 let mut changed = false;
                 for row in self.derived(rule, exprs, &world, moment) {
                     changed |= self.put(&mut now, rel, row, Some(rule.place), &mut origins)?;
@@ -142,7 +142,14 @@ impl Program {
                 if self.protocol.relation(rel).kind != RelationKind::View {
                     return Ok(false);
                 }
-                let world = World { now: &state, before: none, last: none, kept: none, ways };
+                let world = World {
+                    now: &state,
+                    before: none,
+                    last: none,
+                    kept: none,
+                    ways,
+                    errors: &Default::default(),
+                };
                 let mut changed = false;
                 for row in self.derived(rule, exprs, &world, moment) {
                     changed |= state.entry(rel).or_default().insert(row);

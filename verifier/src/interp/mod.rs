@@ -41,13 +41,13 @@ mod ways;
 #[cfg(test)]
 mod tests;
 
-use crate::engine::{Engine, Facts, Input, Outcome, Row, tidy};
+use crate::engine::{Engine, Facts, Failure, Input, Outcome, Row, tidy};
 use crate::machines::MachineState;
 use anabranch_core::node::{Broken, Env, Ids, Leaves, Setup};
 use anabranch_core::value::Value;
 use anabranch_lang::ir::*;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use timers::Waits;
 use ways::Ways;
 
@@ -109,6 +109,8 @@ pub(crate) struct Program {
     pub lazy: bool,
     /// See [`Interp::generate_from`].
     pub generating: Option<BTreeSet<String>>,
+    /// The expressions whose arithmetic errors stop the node. The language defines them by an analysis, which plans share.
+    pub stopping: OnceLock<BTreeSet<LeafId>>,
 }
 
 impl Interp {
@@ -144,6 +146,7 @@ impl Interp {
             bound: usize::MAX,
             lazy: false,
             generating: None,
+            stopping: OnceLock::new(),
         });
         let machines = program.fresh_machines();
         let mut interp = Interp {
@@ -275,14 +278,23 @@ impl Engine for Interp {
 
         // Compute *now*.
         let (before, last, kept) = (&self.before, &self.last, &self.kept);
-        let versions = body::Versions { before, last, kept };
+        let errors = &body::Errors::default();
+        let versions = body::Versions { before, last, kept, errors };
         let now = program.fixpoint(&events, &versions, &self.machines, moment)?;
-        let world = body::World { now: &now, before, last, kept, ways: &Ways::new() };
+        let world = body::World { now: &now, before, last, kept, ways: &Ways::new(), errors };
         let ways = program.ways(&self.scheduled_ways, &world, moment);
         let world = body::World { ways: &ways, ..world };
 
         // Evaluate the `<+`, `<-` and `<~` rules in *now*. Their effects are applied below.
         let wish = program.wishes(&world, moment, |_| true)?;
+        let stopping = || {
+            program
+                .stopping
+                .get_or_init(|| anabranch_lang::effects::stopping(&program.protocol, program.role))
+        };
+        if let Some(leaf) = errors.take().into_iter().find(|leaf| stopping().contains(leaf)) {
+            return Err(Failure { stops: true, leaf }.broken(&program.protocol));
+        }
 
         // Deletions produce `kept`, and insertions then produce `after`. Views are evaluated again for both.
         let machines = program.advance_machines(&self.machines, &now);

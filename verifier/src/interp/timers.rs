@@ -100,7 +100,14 @@ impl Program {
     /// `while`.
     fn timer_rows(&self, relation: &Relation, timer: &Timer, state: &Facts) -> BTreeSet<Row> {
         let none = Facts::new();
-        let world = World { now: state, before: &none, last: &none, kept: &none, ways: &Ways::new() };
+        let world = World {
+            now: state,
+            before: &none,
+            last: &none,
+            kept: &none,
+            ways: &Ways::new(),
+            errors: &Default::default(),
+        };
         let moment = Moment { args: TickArgs { now_ms: 0, seed: 0 }, incarnation: 0, tick: 0 };
         let found = self.solve(&timer.rows, &world, moment);
         let value = |b: &super::body::Binding<'_>, c: &Column| {

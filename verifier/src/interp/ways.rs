@@ -159,7 +159,14 @@ impl DerivationCounter {
         let (now, before) = (with_instances(facts), with_instances(before));
         let last = self.last.take().unwrap_or_else(|| before.clone());
         let moment = Moment { args, incarnation, tick };
-        let world = World { now: &now, before: &before, last: &last, kept: &before, ways: &Ways::new() };
+        let world = World {
+            now: &now,
+            before: &before,
+            last: &last,
+            kept: &before,
+            ways: &Ways::new(),
+            errors: &Default::default(),
+        };
         let ways = program.ways(&std::mem::take(&mut self.scheduled), &world, moment);
         let world = World { ways: &ways, ..world };
         let Ok(wish) = program.wishes(&world, moment, |rule| program.matters(rule)) else {

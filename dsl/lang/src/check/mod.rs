@@ -3,7 +3,8 @@
 //! Errors: events and state ([`events`]), aggregates and lookups ([`aggregates`]), stratification ([`cycles`]), keys
 //! ([`keys`]), ghost state ([`ghosts`]), parts and partitions ([`scale`]). Warnings: [`lints`] for suspicious rules,
 //! [`unused`] for items that are never read or written, [`requests`] for requests that may be lost, [`repeats`] for
-//! duplicate messages that have an effect, and [`endless`] for macro-steps that never end.
+//! duplicate messages that have an effect, [`races`] for inputs that collide or overflow, and [`endless`] for
+//! macro-steps that never end.
 //!
 //! Errors of names and types (unknown relations, arity, unbound variables, wrong operators) are found earlier, in
 //! [`crate::resolve`].
@@ -15,6 +16,7 @@ pub mod events;
 pub mod ghosts;
 pub mod keys;
 pub mod lints;
+pub mod races;
 pub mod repeats;
 pub mod requests;
 pub mod scale;
@@ -47,5 +49,6 @@ pub fn warnings(protocol: &Protocol, whole: bool, found: &mut Vec<Diagnostic>) {
         requests::lost(protocol, found);
         repeats::check(protocol, found);
         endless::check(protocol, found);
+        races::check(protocol, found);
     }
 }

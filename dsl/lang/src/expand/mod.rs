@@ -15,6 +15,7 @@ pub mod ordered;
 pub mod totals;
 
 use crate::diag::Diagnostic;
+use crate::effects::{pinned, unpinned};
 use crate::expr::may_fail;
 use crate::fresh::Names;
 use crate::ir::Origins;
@@ -44,11 +45,17 @@ pub fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Diagnostic
         return Err(unknown);
     }
     let logged = p.relations.iter().any(|r| r.delivery.logged);
-    let (p, origins) = if logged { logged::expand_traced(p)? } else { (p.clone(), Origins::identity(p)) };
-    if !p.relations.iter().any(|r| r.delivery.ordered) && !p.roles.iter().any(|r| r.held) {
-        return Ok((p, origins));
+    let is_streamed = p.relations.iter().any(|r| r.delivery.ordered) || p.roles.iter().any(|r| r.held);
+    if !logged && !is_streamed {
+        return Ok((p.clone(), Origins::identity(p)));
     }
-    ordered::expand_traced(&p).map(|(plain, next)| (plain, origins.then(&next)))
+    // The added rules take several messages as one input.
+    let p = pinned(p);
+    let (p, origins) = if logged { logged::expand_traced(&p)? } else { (p.clone(), Origins::identity(&p)) };
+    if !is_streamed {
+        return Ok((unpinned(&p), origins));
+    }
+    ordered::expand_traced(&p).map(|(plain, next)| (unpinned(&plain), origins.then(&next)))
 }
 
 /// A helper module for both `logged` and `ordered` messages, which computes a fallible routing.
@@ -56,7 +63,7 @@ const ROUTED: &str = "
     module routed(source: role, sent: relation, row: columns, there: value, known: relation) {
         at source {
             event known(row => to: u64);
-            known(row, there) <= sent(_, row);
+            known(row, or_cancel!(there)) <= sent(_, row);
         }
     }";
 

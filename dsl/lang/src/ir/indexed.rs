@@ -34,6 +34,10 @@ impl<'p> Indexed<'p> {
         Indexed { protocol, heads, readers, blocks }
     }
 
+    pub(crate) fn rule(&self, id: RuleId) -> &'p Rule {
+        &self.protocol.rules[id.index()]
+    }
+
     /// The rules whose head names a relation, with any operator.
     pub(crate) fn with_head(&self, rel: RelId) -> impl Iterator<Item = &'p Rule> + Clone {
         self.lookup(self.ids_with_head(rel))

@@ -699,26 +699,52 @@ pub struct Expr {
     pub vars: Vec<String>,
     /// `Some(v)` if the whole expression is the variable v.
     pub var: Option<String>,
+    /// What an arithmetic error in it does, if that is written and not [inferred](crate::effects).
+    pub on_error: Option<OnError>,
     /// The expression.
     pub place: Place,
+}
+
+/// What an arithmetic error does.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum OnError {
+    /// The match derives nothing.
+    Cancel,
+    /// The node stops.
+    Stop,
+}
+
+impl OnError {
+    /// The macro that marks an expression.
+    pub fn name(self) -> &'static str {
+        match self {
+            OnError::Cancel => "or_cancel",
+            OnError::Stop => "or_stop",
+        }
+    }
 }
 
 impl Expr {
     /// A variable.
     pub fn variable(name: &str, place: Place) -> Expr {
-        let tokens = Tokens::name(name);
         Expr {
-            leaf: LeafId(0),
-            tokens,
-            holes: vec![],
+            tokens: Tokens::name(name),
             vars: vec![name.into()],
             var: Some(name.into()),
-            place,
+            ..Expr::me(place)
         }
     }
     /// The word `me`.
     pub fn me(place: Place) -> Expr {
-        Expr { leaf: LeafId(0), tokens: Tokens::name("me"), holes: vec![], vars: vec![], var: None, place }
+        Expr {
+            leaf: LeafId(0),
+            tokens: Tokens::name("me"),
+            holes: vec![],
+            vars: vec![],
+            var: None,
+            on_error: None,
+            place,
+        }
     }
 }
 

@@ -26,6 +26,29 @@ pub enum Reconstruction {
     Impossible(String),
 }
 
+impl TableSource {
+    /// As text, for another process.
+    pub fn words(&self) -> Vec<String> {
+        let how = match &self.how {
+            Reconstruction::Impossible(why) => why.clone(),
+            how => format!("{how:?}"),
+        };
+        [vec![self.role.clone(), self.table.clone(), how], self.holders.clone()].concat()
+    }
+
+    /// The inverse of [`TableSource::words`].
+    pub fn from_words(words: &[String]) -> Option<TableSource> {
+        use Combination::{Max, Min, SaturatingSum, Sum, WrappingSum};
+        let [role, table, how, holders @ ..] = words else { return None };
+        let shares = [Sum, WrappingSum, SaturatingSum, Max, Min].map(Reconstruction::Shares);
+        let mut known = shares.into_iter().chain([Reconstruction::Union, Reconstruction::Copy]);
+        let how = known
+            .find(|known| format!("{known:?}") == *how)
+            .unwrap_or(Reconstruction::Impossible(how.clone()));
+        Some(TableSource { role: role.clone(), table: table.clone(), holders: holders.to_vec(), how })
+    }
+}
+
 /// The operation that combines the shares of a total.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Combination {

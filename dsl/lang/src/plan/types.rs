@@ -249,6 +249,8 @@ pub struct AggregateColumn {
     /// Whether a match may be retracted (in views over removable relations). `min` must then keep all values, not only
     /// the least.
     pub retracts: bool,
+    /// The expression of the head that it is part of, if an arithmetic error in that stops the node.
+    pub stops: Option<ir::LeafId>,
 }
 
 /// A set of columns that are probed together. Columns are sorted.

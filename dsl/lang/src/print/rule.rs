@@ -190,7 +190,10 @@ impl super::Printer<'_> {
                 None => out.push(tok),
             }
         }
-        out
+        match expr.on_error {
+            Some(mark) => call(&format!("{}!", mark.name()), out),
+            None => out,
+        }
     }
 
     fn hole(&self, hole: &Hole) -> Vec<Tok> {

@@ -6,8 +6,8 @@ use super::names;
 use super::types::{self, Ty};
 use crate::diag::Diagnostic;
 use crate::ir::{
-    Call, Column, Constant, Lattice, Machine, MachineId, Place, RelId, Relation, RelationKind, Request,
-    RoleId, Timer, Tokens,
+    Call, Column, Constant, Lattice, Machine, MachineId, OnError, Place, RelId, Relation, RelationKind,
+    Request, RoleId, Timer, Tokens,
 };
 use crate::syntax::ast::{self, Item, Kind};
 use crate::token::cursor::{Raw, split_commas};
@@ -548,11 +548,23 @@ fn derived_columns(head: &ast::Head) -> Vec<(Column, Option<Ty>)> {
     let values = head.values.as_ref().map_or(&[][..], |v| &v.tokens);
     let parts = split_commas(&head.args.tokens, false).into_iter().chain(split_commas(values, false));
     let named = parts.enumerate().map(|(i, part)| {
-        let name = match part {
-            [TokenTree::Ident(name)] if name != "me" && name != "partition" && name != "_" => {
+        let unmarked = match part {
+            [TokenTree::Ident(mark), _, TokenTree::Group(inner)]
+                if [OnError::Cancel, OnError::Stop].iter().any(|known| mark == known.name()) =>
+            {
+                Vec::from_iter(inner.stream())
+            }
+            _ => part.to_vec(),
+        };
+        let name = match &unmarked[..] {
+            [TokenTree::Ident(name)]
+                if !["me", "partition", "_", "true", "false"].iter().any(|word| name == word) =>
+            {
                 name.to_string()
             }
-            [TokenTree::Ident(f), TokenTree::Group(_)] => f.to_string(),
+            [TokenTree::Ident(f), TokenTree::Group(_)] if crate::names::is_name(&f.to_string()) => {
+                f.to_string()
+            }
             _ => format!("c{i}"),
         };
         let span = part.first().map_or(head.span, |t| t.span());

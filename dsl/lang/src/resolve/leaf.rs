@@ -5,7 +5,7 @@ use super::cut::renumber_holes;
 use super::names::Names;
 use crate::diag::Diagnostic;
 use crate::expr;
-use crate::ir::{Expr, Hole, LeafId, Place, Relation, RoleId, Tokens};
+use crate::ir::{Expr, Hole, LeafId, OnError, Place, Relation, RoleId, Tokens};
 use crate::token::cursor::{Raw, span_of};
 use proc_macro2::{Ident, Span, TokenTree};
 use quote::ToTokens;
@@ -122,6 +122,13 @@ impl Leaves<'_> {
 
     /// Checks the names of a parsed expression and makes the leaf.
     pub(super) fn finish(&mut self, parsed: syn::Expr, holes: Vec<Hole>, span: Span) -> Option<Expr> {
+        if let syn::Expr::Macro(call) = &parsed
+            && let Some(mark) =
+                [OnError::Cancel, OnError::Stop].into_iter().find(|mark| call.mac.path.is_ident(mark.name()))
+        {
+            let inner = self.syntax(call.mac.parse_body(), span)?;
+            return Some(Expr { on_error: Some(mark), ..self.finish(inner, holes, span)? });
+        }
         let mut used = Vec::new();
         let mut fine = true;
         if let Some((span, what)) = expr::escape(&parsed) {
@@ -169,7 +176,15 @@ impl Leaves<'_> {
             _ => None,
         };
         let leaf = self.number(Parsed::Expr(Box::new(parsed)));
-        Some(Expr { leaf, tokens: Tokens(tokens), holes, vars: used, var, place: Place(span) })
+        Some(Expr {
+            leaf,
+            tokens: Tokens(tokens),
+            holes,
+            vars: used,
+            var,
+            on_error: None,
+            place: Place(span),
+        })
     }
 
     /// Checks that a lookup uses no name in `around`, which the enclosing expression rebinds. Lookups run first, with

@@ -111,6 +111,7 @@ impl Resolver {
         let found = self.rules(errors).routing(&declared, routing);
         // An invalid routing is already reported. A placeholder avoids a second error about a missing routing.
         let nothing = || Expr {
+            on_error: None,
             leaf: LeafId(0),
             tokens: Tokens(Default::default()),
             holes: Vec::new(),

@@ -37,6 +37,8 @@ pub struct Builder<'a> {
     pub typed: Typed,
     /// The functional dependencies that hold for any inputs.
     pub keys: Keys<'a>,
+    /// The expressions whose arithmetic errors stop the node.
+    pub stopping: BTreeSet<ir::LeafId>,
     /// The messages that never arrive twice.
     single: BTreeSet<ir::RelId>,
 }
@@ -57,6 +59,7 @@ impl<'a> Builder<'a> {
             prefixes: BTreeMap::new(),
             typed: typed(protocol),
             keys: Keys::of_nodes(protocol),
+            stopping: crate::effects::stopping(protocol, role),
             single: Keys::of(protocol).sent_once(),
         };
         for (i, relation) in protocol.relations.iter().enumerate() {
@@ -194,7 +197,7 @@ pub fn is_event(class: &Class) -> bool {
 /// An expression without variables.
 pub fn constant(e: &ir::Expr) -> PExpr {
     use super::super::pipeline::RustExpr;
-    PExpr::Rust(RustExpr { expr: e.clone(), vars: vec![], holes: vec![], early: false })
+    PExpr::Rust(RustExpr { expr: e.clone(), vars: vec![], holes: vec![], early: false, stops: false })
 }
 
 /// Whether a keyed view has one row per key by construction: an aggregate whose group is the key.

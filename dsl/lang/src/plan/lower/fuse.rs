@@ -159,6 +159,7 @@ fn same_expr(a: &PExpr, b: &PExpr) -> bool {
             let holes = x.holes.len() == y.holes.len();
             x.expr.tokens == y.expr.tokens
                 && x.vars == y.vars
+                && x.stops == y.stops
                 && holes
                 && x.holes.iter().zip(&y.holes).all(|(x, y)| match (x, y) {
                     (Hole::Lookup { rel: r, key: k, .. }, Hole::Lookup { rel: s, key: l, .. }) => {

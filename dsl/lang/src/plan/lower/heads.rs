@@ -151,6 +151,7 @@ impl Builder<'_> {
                         args: types,
                         each_once: false,
                         retracts: false,
+                        stops: self.stopping.get(&e.leaf).copied(),
                     });
                     args.push(own);
                 }
@@ -346,7 +347,13 @@ impl Builder<'_> {
             return PExpr::Var(*slot);
         }
         let vars = e.vars.iter().map(|v| names[v]).collect();
-        PExpr::Rust(RustExpr { expr: e.clone(), vars, holes, early: false })
+        PExpr::Rust(RustExpr {
+            expr: e.clone(),
+            vars,
+            holes,
+            early: false,
+            stops: self.stopping.contains(&e.leaf),
+        })
     }
 
     /// A head, its expressions translated in the order of [`head_exprs`].

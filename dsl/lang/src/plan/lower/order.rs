@@ -81,10 +81,18 @@ pub fn pipeline(
             Start::Rows { rel: atom.rel, source, cols }
         }
     };
-    let (mut now, mut later): (Vec<usize>, Vec<usize>) = left.into_iter().partition(|i| *i < first);
-    p.schedule(body, &mut now);
-    now.append(&mut later);
-    p.schedule(body, &mut now);
+    // An error that stops the node counts exactly if the rule's first event and the literals to its left match.
+    let event = body.iter().position(
+        |lit| matches!(lit, Lit::Atom(a) if !a.negated && (a.version == Version::New || p.b.is_event(a.rel))),
+    );
+    let stages =
+        (0..body.len()).filter(|at| stops(&body[*at])).flat_map(|at| [at, at + 1]).chain([first, body.len()]);
+    let (is_staged, mut now) = (body.iter().any(stops), Vec::new());
+    for end in BTreeSet::from_iter(stages) {
+        now.extend(left.extract_if(.., |at| *at < end || is_staged && Some(*at) == event));
+        now.sort_unstable();
+        p.schedule(body, &mut now);
+    }
     if !now.is_empty() {
         let names: Vec<&str> = rule.vars.iter().map(|v| v.name.as_str()).collect();
         panic!("range restriction: a rule over {names:?} uses a variable that nothing binds");
@@ -166,7 +174,7 @@ impl Planner<'_, '_> {
             Lit::Atom(_) => unreachable!("not an expression"),
         };
         if let Op::If(PExpr::Rust(e)) | Op::Let(_, PExpr::Rust(e)) | Op::For(_, PExpr::Rust(e)) = &mut op {
-            e.early = early;
+            e.early = early && !e.stops;
         }
         self.ops.push(op);
     }
@@ -255,6 +263,18 @@ impl Planner<'_, '_> {
 
 /// The class of an atom with no known columns.
 const SCAN: u8 = 4;
+
+/// Whether an arithmetic error in a literal stops the node.
+fn stops(lit: &Lit) -> bool {
+    fn expr(e: &PExpr) -> bool {
+        match e {
+            PExpr::Rust(e) => e.stops,
+            PExpr::Sound(all) => all.iter().any(|calculated| expr(&calculated.value)),
+            _ => false,
+        }
+    }
+    matches!(lit, Lit::If(e) | Lit::Let(_, e) | Lit::For(_, e) if expr(e))
+}
 
 /// Whether a literal is cheap and cannot fail, for any input.
 fn harmless(lit: &Lit) -> bool {

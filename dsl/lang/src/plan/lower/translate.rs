@@ -216,7 +216,13 @@ impl Builder<'_> {
         if let ([Hole::Slot(slot)], "__hole0") = (&holes[..], e.tokens.0.to_string().as_str()) {
             return PExpr::Var(*slot);
         }
-        PExpr::Rust(RustExpr { expr: e.clone(), vars, holes, early: false })
+        PExpr::Rust(RustExpr {
+            expr: e.clone(),
+            vars,
+            holes,
+            early: false,
+            stops: self.stopping.contains(&e.leaf),
+        })
     }
 
     fn hole(&mut self, scope: &mut Scope, hole: &ir::Hole) -> Hole {

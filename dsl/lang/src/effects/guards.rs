@@ -3,27 +3,38 @@
 //! Each variable is replaced by what it stands for: a column of one chosen row, or the value under a key. Conditions that mention any
 //! other variable are left out, so two rules may exclude each other without that being noticed here.
 
+use crate::ir::{Atom, Expr, Hole, Literal, NestedPattern, Pattern, Protocol, RelId, RelationKind, Version};
 use crate::substitute::{Values, substitute_all};
-use anabranch_lang::ir::{Atom, Expr, Hole, Literal, Pattern, Protocol, RelId, Version};
 use proc_macro2::TokenStream;
 use quote::{ToTokens, format_ident, quote};
+use syn::parse::Parser;
 
-const LESS: u8 = 1;
-const EQUAL: u8 = 2;
-const GREATER: u8 = 4;
+pub(super) const LESS: u8 = 1;
+pub(super) const EQUAL: u8 = 2;
+pub(super) const GREATER: u8 = 4;
+
+/// The prefix of the names that may stand for several values in one tick. A condition on one excludes nothing.
+pub(crate) const ANY: &str = "__any";
 
 /// The prefix of the placeholder for a column of the chosen row. The column's index follows it.
-pub(crate) const COLUMN: &str = "__column";
+pub const COLUMN: &str = "__column";
 
 /// A comparison of two values, as the set of orderings that it allows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Comparison {
+pub struct Comparison {
     left: String,
     right: String,
     orders: u8,
 }
 
 impl Comparison {
+    /// If one of its sides is `own`: the orderings of that side, and the other side.
+    pub(super) fn seen_from(&self, own: &str) -> Option<(u8, &str)> {
+        let sides =
+            [(&self.left, self.orders, &self.right), (&self.right, mirrored(self.orders), &self.left)];
+        sides.into_iter().find(|(side, ..)| *side == own).map(|(_, orders, other)| (orders, &**other))
+    }
+
     /// As a Rust condition.
     pub fn text(&self) -> String {
         let Comparison { left, right, orders } = self;
@@ -39,6 +50,7 @@ impl Comparison {
 }
 
 /// An atom with the patterns that are known; `None` for any other.
+#[derive(Clone)]
 struct Row {
     rel: RelId,
     version: Version,
@@ -46,13 +58,16 @@ struct Row {
 }
 
 /// The conditions that hold in every match of a body.
-#[derive(Default)]
-pub(crate) struct Guards {
+#[derive(Clone, Default)]
+pub struct Guards {
+    /// The comparisons, in the order of the body.
     pub comparisons: Vec<Comparison>,
     present: Vec<Row>,
     /// Here `None` is `_`.
     absent: Vec<Row>,
-    values: Values,
+    /// Values, each with the variant or literal that it matches.
+    variants: Vec<[String; 2]>,
+    pub(super) values: Values,
 }
 
 impl Guards {
@@ -72,6 +87,75 @@ impl Guards {
         guards.with(p, body)
     }
 
+    /// What follows if a condition has this value.
+    pub(super) fn of_condition(condition: &syn::Expr, holds: bool) -> Guards {
+        let mut guards = Guards::default();
+        guards.assume(condition, holds);
+        guards
+    }
+
+    /// Adds the conditions of another body, whose variables are its own.
+    pub(super) fn extend(&mut self, other: &Guards) {
+        self.comparisons.extend_from_slice(&other.comparisons);
+        self.present.extend_from_slice(&other.present);
+        self.absent.extend_from_slice(&other.absent);
+        self.variants.extend_from_slice(&other.variants);
+    }
+
+    pub(super) fn negates(&self, rel: RelId) -> bool {
+        self.absent.iter().any(|row| row.rel == rel)
+    }
+
+    /// Like `bind`, and also binds the variables of a nested pattern.
+    pub(super) fn destructure(&mut self, pattern: &Pattern, value: &TokenStream) {
+        self.bind(pattern, value.clone());
+        let (Pattern::Value(Expr { tokens, .. }) | Pattern::Nested(NestedPattern { tokens, .. })) = pattern
+        else {
+            return;
+        };
+        let text = tokens.0.to_string();
+        let name = text
+            .split(['(', '{'])
+            .next()
+            .and_then(|path| path.rsplit("::").next())
+            .unwrap_or_default()
+            .trim();
+        let is_variant = name.starts_with(char::is_uppercase) && name.contains(char::is_lowercase);
+        if (is_variant || ["true", "false"].contains(&name) || name.parse::<u64>().is_ok())
+            && !text.contains(['|', '@'])
+        {
+            self.variants.push([value.to_string(), name.into()]);
+        }
+        if let Ok(parsed) = syn::Pat::parse_multi.parse2(tokens.0.clone()) {
+            self.bind_parts(&parsed, value);
+        }
+    }
+
+    fn bind_parts(&mut self, pattern: &syn::Pat, value: &TokenStream) {
+        if let syn::Pat::Tuple(tuple) = pattern
+            && !tuple.elems.iter().any(|part| matches!(part, syn::Pat::Rest(_)))
+        {
+            let fields = (0..).map(syn::Index::from).zip(&tuple.elems);
+            return fields.for_each(|(field, part)| self.bind_parts(part, &quote!(#value.#field)));
+        }
+        let (names, mut shape) = (crate::expr::bound(pattern), pattern.to_token_stream().to_string());
+        // The names of a pattern's variables do not matter.
+        if !shape.contains('{') {
+            let is_variable = |word: &&str| names.iter().any(|name| name == word);
+            shape = Vec::from_iter(
+                shape
+                    .replace(['(', ')', ','], " . ")
+                    .split(' ')
+                    .map(|word| if is_variable(&word) { "?" } else { word }),
+            )
+            .concat();
+        }
+        for (number, name) in names.iter().enumerate() {
+            let part = if shape == "?" { value.clone() } else { quote!(__part(#value, #shape, #number)) };
+            self.values.entry(name.to_string()).or_insert(part);
+        }
+    }
+
     /// Whether every match satisfies a comparison.
     pub fn implies(&self, wanted: &Comparison) -> bool {
         self.about(wanted).any(|orders| orders & !wanted.orders == 0)
@@ -86,12 +170,22 @@ impl Guards {
     pub fn excludes(&self, other: &Guards) -> bool {
         let covers = |absent: &Row, present: &Row| {
             (absent.rel, absent.version) == (present.rel, present.version)
-                && absent.columns.iter().zip(&present.columns).all(|(a, b)| a.is_none() || a == b)
+                && absent
+                    .columns
+                    .iter()
+                    .zip(&present.columns)
+                    .all(|(a, b)| a.as_ref().is_none_or(|text| a == b && !text.contains(ANY)))
         };
         let negates = |one: &Guards, other: &Guards| {
             one.absent.iter().any(|absent| other.present.iter().any(|present| covers(absent, present)))
         };
-        other.comparisons.iter().any(|comparison| self.contradicts(comparison))
+        let is_single =
+            |comparison: &&Comparison| !comparison.left.contains(ANY) && !comparison.right.contains(ANY);
+        let differs = |[value, name]: &[String; 2]| {
+            !value.contains(ANY) && self.variants.iter().any(|own| own[0] == *value && own[1] != *name)
+        };
+        other.comparisons.iter().filter(is_single).any(|comparison| self.contradicts(comparison))
+            || other.variants.iter().any(differs)
             || negates(self, other)
             || negates(other, self)
     }
@@ -118,10 +212,12 @@ impl Guards {
         self
     }
 
-    fn atom(&mut self, p: &Protocol, atom: &Atom) {
+    pub(super) fn atom(&mut self, p: &Protocol, atom: &Atom) {
         let relation = p.relation(atom.rel);
         // Only the keys of local relations are enforced.
-        let key = relation.key.filter(|_| !atom.negated && !crate::routing::is_input(relation));
+        let key = relation.key.filter(|_| {
+            !atom.negated && !matches!(relation.kind, RelationKind::Message | RelationKind::Request(_))
+        });
         let known =
             key.and_then(|key| atom.args[..key].iter().map(|x| self.pattern(x)).collect::<Option<Vec<_>>>());
         if let Some(known) = known {
@@ -149,7 +245,7 @@ impl Guards {
         }
     }
 
-    fn pattern(&self, pattern: &Pattern) -> Option<TokenStream> {
+    pub(super) fn pattern(&self, pattern: &Pattern) -> Option<TokenStream> {
         match pattern {
             Pattern::Var(variable) => self.values.get(&variable.name).cloned(),
             Pattern::Value(e) => self.value(e),
@@ -169,11 +265,17 @@ impl Guards {
         substitute_all(&e.tokens.0, &values)
     }
 
-    fn condition(&mut self, e: &syn::Expr) {
-        use syn::BinOp::{And, Eq, Ge, Gt, Le, Lt, Ne};
+    pub(super) fn condition(&mut self, e: &syn::Expr) {
+        self.assume(e, true);
+    }
+
+    fn assume(&mut self, e: &syn::Expr, is_true: bool) {
+        use syn::BinOp::{And, Eq, Ge, Gt, Le, Lt, Ne, Or};
         if let syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) = bare(e) {
             let orders = match op {
-                And(_) => return [left, right].into_iter().for_each(|part| self.condition(part)),
+                And(_) | Or(_) if is_true == matches!(op, And(_)) => {
+                    return [left, right].into_iter().for_each(|part| self.assume(part, is_true));
+                }
                 Lt(_) => LESS,
                 Le(_) => LESS | EQUAL,
                 Eq(_) => EQUAL,
@@ -183,6 +285,7 @@ impl Guards {
                 _ => 0,
             };
             if orders != 0 {
+                let orders = if is_true { orders } else { orders ^ (LESS | EQUAL | GREATER) };
                 self.compare(&bare(left).to_token_stream(), &bare(right).to_token_stream(), orders);
             }
         }
@@ -195,7 +298,7 @@ impl Guards {
             }
             other => (other.to_token_stream(), true),
         };
-        self.compare(&value, &holds.to_token_stream(), EQUAL);
+        self.compare(&value, &(holds == is_true).to_token_stream(), EQUAL);
     }
 
     fn compare(&mut self, left: &TokenStream, right: &TokenStream, mut orders: u8) {
@@ -203,7 +306,7 @@ impl Guards {
         let is_bool = |text: &str| matches!(text, "true" | "false");
         if (is_bool(&left), &left) > (is_bool(&right), &right) {
             (left, right) = (right, left);
-            orders = orders & EQUAL | (orders & LESS) << 2 | (orders & GREATER) >> 2;
+            orders = mirrored(orders);
         }
         if right == "false" && orders == EQUAL {
             (right, orders) = ("true".into(), LESS | GREATER);
@@ -212,13 +315,20 @@ impl Guards {
     }
 }
 
-fn column(index: usize) -> TokenStream {
+fn mirrored(orders: u8) -> u8 {
+    orders & EQUAL | (orders & LESS) << 2 | (orders & GREATER) >> 2
+}
+
+pub(super) fn column(index: usize) -> TokenStream {
     format_ident!("{COLUMN}{index}").into_token_stream()
 }
 
-fn bare(e: &syn::Expr) -> &syn::Expr {
+pub(super) fn bare(e: &syn::Expr) -> &syn::Expr {
     match e {
         syn::Expr::Paren(inner) => bare(&inner.expr),
+        syn::Expr::Call(call) if matches!(&*call.func, syn::Expr::Path(name) if name.path.is_ident("__let")) => {
+            call.args.first().map_or(e, bare)
+        }
         other => other,
     }
 }
