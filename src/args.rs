@@ -242,4 +242,4 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// The values that `--assume` accepts.
-const ASSUMPTIONS: [&str; 6] = ["keys", "timers", "forget", "clocks", "crashes", "commute"];
+const ASSUMPTIONS: [&str; 7] = ["keys", "timers", "forget", "clocks", "crashes", "commute", "overflow"];

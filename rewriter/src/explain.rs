@@ -454,7 +454,7 @@ impl Refusal {
         let help = self.diagnostic.help.as_deref()?;
         let keeps_behaviour = matches!(
             self.item.name,
-            "key" | "types" | "cut" | "needless" | "divided" | "checks" | "keyed" | "whole"
+            "key" | "types" | "cut" | "needless" | "divided" | "checks" | "bug" | "keyed" | "whole"
         );
         (!keeps_behaviour && !help.contains("change behaviour") && !help.contains("changes behaviour"))
             .then_some("this edit may change behaviour: compare the result with `verify --against`")

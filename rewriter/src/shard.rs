@@ -6,9 +6,10 @@
 //! - **`whole`**: no role is partitioned or shares fate, no message is `ordered`, and no rule reads its partition. A node has one
 //!   partition number, which becomes its shard.
 //! - **`keyed`**: every request has the key, with the same type, or is sent to one shard by number.
-//! - **`call-ids`**: the key of each call has a `Req`, an `Id` or the request's key. Otherwise two shards produce one `CallId`.
+//! - **`call-ids`**: the key of each call and durable event has a `Req`, an `Id` or the request's key. Otherwise two shards produce equal keys.
+//! - **`created-key`**: no per-shard request stores a row that other requests look for by their key.
 //!
-//! The rewrite [assumes](Assumption::commute) that the original is linearizable, and that a response depends only on requests with
+//! The rewrite [assumes](Assumption::Commute) that the original is linearizable, and that a response depends only on requests with
 //! the same key. The rules cannot show that: a log compares ballots that all keys share, and a state machine sees every slot. The
 //! verifier tests it instead.
 //!
@@ -16,7 +17,7 @@
 //! local, so the merged history is linearizable too. The original produces that history if each request arrives alone at its
 //! linearization point. Where the original permits stale reads, only its guarantees for each single key remain.
 
-mod calls;
+mod columns;
 mod key;
 
 pub use key::candidates;
@@ -96,7 +97,9 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
         return Err(Violation::new("keyed", request.place, message).help("remove it from `per_shard`"));
     }
     let columns = key.columns(p, &keyed)?;
-    calls::have_distinct_ids(p, if key.is_column() { &columns } else { &[] })?;
+    let keys = if key.is_column() { &columns[..] } else { &[] };
+    columns::have_distinct_ids(p, keys)?;
+    columns::create_no_keys(p, keys, &wanted.per_shard)?;
 
     let mut out = p.clone();
     out.declare_sharded();
@@ -120,7 +123,7 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
             .push(evidence("call-ids", "each call's key has a `Req`, an `Id` or the request's key".into()));
     }
     let title = format!("{NAME}: independent copies of `{}`, by {key}", p.name);
-    let assumptions = vec![Assumption::commute(&key.to_string())];
+    let assumptions = vec![Assumption::Commute { key: key.to_string() }];
     Ok(Rewritten {
         protocol,
         justification: Justification { title, established, assumptions, tables: Vec::new() },

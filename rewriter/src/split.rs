@@ -73,8 +73,13 @@ fn with_declarable_columns(ir: &Protocol) -> Protocol {
 /// The refusal for a result that fails the language's checks.
 pub(crate) fn no_protocol(p: &Protocol, errors: &[anabranch_lang::diag::Diagnostic]) -> Violation {
     let text: Vec<&str> = errors.iter().map(|d| &*d.message).collect();
-    Violation::new("checks", p.place, format!("the result is not a valid protocol: {}", text.join("; ")))
+    bug(p, &format!("the result is not a valid protocol: {}", text.join("; ")))
         .help("unless the error is about a `key` in the plan, this is a bug in the rewriter: please report it with the protocol")
+}
+
+pub(crate) fn bug(p: &Protocol, what: &str) -> Violation {
+    Violation::new("bug", p.place, what)
+        .help("this is a bug in the rewriter: please report it with the protocol")
 }
 
 /// Checks that a name is valid and free for a new part.

@@ -14,26 +14,28 @@
 //! | `plain` | the message is neither `ordered` nor `logged`, and each reader has one positive atom of it |
 //! | `guard` | the moved readers all test one comparison of the message's columns that cannot fail, and all others test the opposite |
 //! | `sender` | each sending rule implies the comparison or its opposite; or it generates no value, and has variables in these columns |
-//! | `block` | an `on` block with readers of both kinds shares no value, and is not all-or-nothing |
+//! | `block` | an `on` block with readers of both kinds shares no value, and is not all-or-nothing; a sender's arithmetic still cancels its block |
 //!
 //! **Argument.** Each message is still sent as often as before, under one of two names. The readers that no longer see it did not
 //! match it.
 
-use crate::analysis::guards::{COLUMN, Comparison, Guards};
 use crate::analysis::{Violation, rust, walk};
 use crate::obligations::Effects;
 use crate::plan::Rewrite;
 use crate::routing::{closed, spaced};
 use crate::split::{finish, plain};
-use crate::substitute::{Values, substitute_all, with_type};
+use crate::typed_literals::with_type;
 use crate::verdict::{Evidence, Item, Justification, Outcome, Rewritten};
 use crate::{Cut, Moved};
+use anabranch_lang::effects::guards::{COLUMN, Comparison, Guards};
 use anabranch_lang::expr;
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{
     Atom, Column, Expr, Head, Literal, Pattern, Protocol, RelId, Relation, RelationKind, RoleId, Rule,
     RuleId, Tokens, Var, Version,
 };
+use anabranch_lang::strata::fallible_prefix_exprs;
+use anabranch_lang::substitute::{Values, substitute_all};
 use std::collections::BTreeSet;
 
 /// The rewrite's name in precondition items and plans.
@@ -256,13 +258,18 @@ impl Division {
             let mut copy = out.rules[id.index()].clone();
             let Head::Send { rel, args, .. } = &mut copy.head else { continue };
             *rel = new;
-            let guards = Guards::of_head(p, &copy.body, args);
+            let guards = Guards::of_head(&out, &copy.body, args);
             if guards.implies(&self.guard) {
                 out.rules[id.index()] = copy;
             } else if !guards.contradicts(&self.guard) {
                 let [with, without] = self.at_sender(p, &effects[id.index()], args)?;
                 out.rules[id.index()].body.push(Literal::If(without));
                 copy.body.push(Literal::If(with));
+                let cancels = |rule: &Rule| fallible_prefix_exprs(rule).len();
+                if effects[id.index()].whole.is_some() && cancels(&copy) != cancels(&p.rules[id.index()]) {
+                    return Err(Violation::new("block", copy.place, "behind the guard, an arithmetic error in this rule would no longer cancel its `on` block")
+                        .help("calculate it before the brace: `on .., let rest = have - n {`"));
+                }
                 crate::naming::insert(&mut out, id.index() + 1, Rule { docs: Vec::new(), ..copy });
             }
         }

@@ -109,25 +109,24 @@ pub enum Assumption {
         /// The rule's text.
         rule: String,
     },
+    /// A sum that clients can make large does not overflow, in any partition or in total.
+    Overflow {
+        /// The variable, view or event.
+        total: String,
+    },
+    /// What [`shard`](crate::shard) assumes: requests with different keys commute.
+    Commute {
+        /// The key.
+        key: String,
+    },
     /// Any other assumption, as text.
     Other(String),
 }
 
-const COMMUTE: &str = "requests with different keys commute";
-
 impl Assumption {
-    /// What [`shard`](crate::shard) assumes of a key. It is [`Assumption::Other`], because a new variant would break programs that match on
-    /// this type.
-    pub fn commute(key: &str) -> Assumption {
-        Assumption::Other(format!(
-            "{COMMUTE}, where the key is {key}: the original is linearizable, and a response depends only on requests with the same key. \
-             Shards also crash separately, and each has its own clocks"
-        ))
-    }
-
-    /// Whether it is an [`Assumption::commute`].
+    /// Whether it is [`Assumption::Commute`].
     pub fn is_commute(&self) -> bool {
-        matches!(self, Assumption::Other(text) if text.starts_with(COMMUTE))
+        matches!(self, Assumption::Commute { .. })
     }
 }
 
@@ -168,6 +167,14 @@ impl fmt::Display for Assumption {
                 f,
                 "`{rule}` is harmless if it sees its event late and reads rows written since then; `verify` does not test this"
             ),
+            Assumption::Overflow { total } => {
+                write!(f, "`{total}` does not overflow, in any partition or in total")
+            }
+            Assumption::Commute { key } => write!(
+                f,
+                "requests with different keys commute, where the key is {key}: the original is linearizable, and a response depends only on \
+                 requests with the same key. Shards also crash separately, and each has its own clocks"
+            ),
             Assumption::Other(text) => f.write_str(text),
         }
     }
@@ -186,6 +193,6 @@ pub struct Refusal {
 impl Refusal {
     /// Whether the cause is a bug in the rewriter, and not a precondition.
     pub fn is_bug(&self) -> bool {
-        self.diagnostic.message.contains("is not a valid protocol")
+        self.item.name == "bug"
     }
 }

@@ -1,6 +1,7 @@
 //! Tests rewrites on whole programs: which are accepted, where the others are refused, and the results.
 
 mod advice;
+mod arithmetic;
 mod asymmetric;
 mod carry;
 mod cohash;

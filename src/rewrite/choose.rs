@@ -72,6 +72,11 @@ pub fn best(
     let mut attempts = 0;
     loop {
         let found = search.best(limits);
+        for bug in search.take_bugs() {
+            eprintln!(
+                "warning: the search left out {bug}\n  help: this is a bug in Anabranch: please report it with the protocol"
+            );
+        }
         if found.prediction.gain < LEAST_GAIN {
             return Ok(Err(found));
         }

@@ -150,7 +150,7 @@ anabranch::protocol! {
     }
 
     at broadcaster {
-        pre_prepare(n + i, (req, digest(op)), c, req, op,
+        pre_prepare(or_stop!(n + i), (req, digest(op)), c, req, op,
                 mac(1, me.index(), r.index(), n + i, digest(op))) @ r <~
             assigned_to_broadcaster(n, i, req, op, c), replica(r);
     }

@@ -152,7 +152,7 @@ anabranch::protocol! {
     }
 
     at replica_numbered {
-        pre_prepare(n + i, (req, digest(op)), c, req, op,
+        pre_prepare(or_stop!(n + i), (req, digest(op)), c, req, op,
                 mac(1, me.index(), r.index(), n + i, digest(op))) @ r <~
             pre_prepare_due_to_replica_numbered(n, i, req, op, c), replica(r);
     }

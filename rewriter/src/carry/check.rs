@@ -94,6 +94,7 @@ impl Carried {
         let own = (0..p.relations.len() as u32).map(RelId).filter(|rel| p.relation(*rel).role == Some(role));
         let state: BTreeSet<RelId> = own.filter(|rel| !flow.tables(*rel).is_disjoint(&tables)).collect();
         is_unwatched(p, role, &state)?;
+        state.iter().try_for_each(|rel| moves_with_its_rows(p, &flow, *rel, &visits))?;
         let carried = || accesses.iter().filter(|access| state.contains(&access.rel));
         if let Some(access) = carried().find(|access| access.sources.is_none()) {
             return Err(unknown_key(p, access));
@@ -119,6 +120,14 @@ impl Carried {
         }
         tables.iter().try_for_each(|table| has_type(p, *table, 0, &key_type))?;
         let is_durable = durability(p, role, &tables)?;
+        for exposed in anabranch_lang::effects::exposed(p, role) {
+            // The rows of the other key would stay away.
+            if let Some(visit) =
+                visits.iter().find(|visit| flow.dependent(visit.input).contains(&exposed.rule))
+            {
+                return Err(crate::obligations::separated(&exposed, &p.relation(visit.input).name));
+            }
+        }
         Ok(Carried { visits, waiting, tables, state, rules, key_type, is_durable })
     }
 }
@@ -170,6 +179,39 @@ fn can_move(p: &Protocol, table: RelId, place: Place) -> Result<(), Violation> {
     Err(Violation::new("one-row", place, format!("`{}` cannot be carried: it {why}", relation.name))
         .here("an input with two keys uses it here")
         .label(relation.place, "declared here")
+        .help(help))
+}
+
+/// A view is evaluated all the time, also while a key is away. It must then have no rows for that key, and no observer.
+fn moves_with_its_rows(p: &Protocol, flow: &Flow<'_>, rel: RelId, visits: &[Visit]) -> Result<(), Violation> {
+    let (relation, tables) = (p.relation(rel), flow.tables(rel));
+    let mut carrying = visits.iter().filter(|visit| !visit.tables.is_disjoint(&tables));
+    let (message, help) = if relation.ghost {
+        return Ok(());
+    } else if relation.is_alarm() {
+        (
+            format!("`{}` would change while a key is away", relation.name),
+            "write it to a table that inputs with two keys do not use",
+        )
+    } else if let Some((visit, stays)) =
+        carrying.find_map(|visit| Some((visit, tables.difference(&visit.tables).next()?)))
+    {
+        let (input, stays) = (&p.relation(visit.input).name, &p.relation(*stays).name);
+        (
+            format!("`{}` combines rows that `{input}` carries with `{stays}`, which stays", relation.name),
+            "read both tables in the rules that need the view",
+        )
+    } else if relation.kind == RelationKind::View && flow.key_column(rel).is_none() {
+        (
+            format!("`{}` reads carried rows, and does not have their key", relation.name),
+            "give the view the key as a column",
+        )
+    } else {
+        return Ok(());
+    };
+    let place = walk::writers(p, rel).first().map_or(relation.place, |id| p.rules[id.index()].place);
+    Err(Violation::new("view", place, message)
+        .here("this would see only a part of the key's rows")
         .help(help))
 }
 

@@ -12,6 +12,7 @@
 //! | `one-row` | each table that such an input uses has one row for a key, and holds no `Req` |
 //! | `carried-key` | every rule takes the key of a carried table from an input of the same tick |
 //! | `unwatched` | no `new` and no timer reads a carried table, or a view over one |
+//! | `view` | a view over carried tables has their key, is no alarm, and all its tables travel together |
 //! | `carried-effect` | such an input leads to no call and no `ordered` message |
 //! | `waits` | no input that uses carried tables is `ordered` or `logged`, or has a `gone` |
 //! | `durable` | all carried tables are durable, or none |

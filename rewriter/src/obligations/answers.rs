@@ -18,10 +18,10 @@
 
 use super::effects::all_or_nothing;
 use super::{Cutting, Node, Run, Ticks};
-use crate::analysis::guards::Guards;
 use crate::analysis::{Violation, walk};
 use crate::routing::is_input;
 use crate::verdict::Assumption;
+use anabranch_lang::effects::guards::Guards;
 use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{
     AggregateFn, Atom, Call, Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Rule, RuleId,

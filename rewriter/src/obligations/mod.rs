@@ -29,6 +29,7 @@
 //! | `pure` | a rule that runs late takes no values from its tick, since facts of two ticks may meet in one |
 //! | `draws` | a shared value is generated once: the rules of an `on` block stay together, and so do rules that choose by the same tick's seed |
 //! | `block` | an `on` block that an arithmetic error cancels stays whole, since each part would see only its own errors |
+//! | `arithmetic` | where a value from outside can stop the node, all effects of the input stay in the tick that takes it |
 //! | `answers` | the first response to a request could also be the first in the original ([`answers`]) |
 //! | `calls` | rules that make an external call or receive its result stay where they were, or in their key's partition, in that node's own ticks: results go to the node that called |
 //! | `place` | no rule reads the partition number or the partition count of a role that becomes partitioned |
@@ -38,10 +39,12 @@
 //! has to prove that two rules, or two facts, never send the same message.
 
 mod answers;
+mod arithmetic;
 mod effects;
 mod start;
 
 pub(crate) use answers::{commute, has_req};
+pub(crate) use arithmetic::{keeps_inputs_whole, separated};
 pub(crate) use effects::{Effects, all_or_nothing};
 
 use crate::analysis::rust::has_bare_number;
@@ -106,7 +109,7 @@ pub(crate) struct Cutting<'p> {
 /// The name of an obligation, and the function that checks it.
 type Obligation = (&'static str, fn(&Cutting<'_>) -> Result<(), Violation>);
 
-/// All obligations except `answers`, which may also return assumptions.
+/// All obligations except `answers`, which may also return assumptions, and `arithmetic`.
 const OBLIGATIONS: &[Obligation] = &[
     ("heads", heads),
     ("stream", stream),
@@ -123,17 +126,18 @@ const OBLIGATIONS: &[Obligation] = &[
     ("pure", pure),
 ];
 
-/// Checks all obligations except `answers`.
+/// Checks all obligations except `answers` and `arithmetic`.
 pub(crate) fn check(c: &Cutting<'_>) -> Result<(), Violation> {
     OBLIGATIONS.iter().try_for_each(|(_, check)| check(c))
 }
 
-/// Checks the last obligation, `answers`. Returns the evidence for all obligations, and the remaining assumptions.
+/// Checks the last obligations, `answers` and `arithmetic`. Returns the evidence for all obligations, and the remaining assumptions.
 pub(crate) fn answers(
     c: &Cutting<'_>,
     rewrite: &'static str,
 ) -> Result<(Vec<Evidence>, Vec<Assumption>), Violation> {
     let assumed = [answers::check(c)?, prompt(c.p, &c.shifted()), late(c)].concat();
+    arithmetic::check(c)?;
     // Mention these obligations only for protocols that use the feature.
     let said = |name: &&str| match *name {
         "calls" => c.p.relations.iter().any(|r| r.call == Some(Call::Made)),

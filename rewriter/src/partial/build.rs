@@ -21,8 +21,8 @@ use crate::analysis::walk::{self, head_exprs_mut, rename_in, rename_in_expr};
 use crate::routing::is_input;
 use anabranch_lang::fresh;
 use anabranch_lang::ir::{
-    Aggregate, AggregateFn, Atom, Column, Delivery, Expr, Head, Hole, Literal, Pattern, Place, Protocol,
-    RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
+    Aggregate, AggregateFn, Atom, Column, Combination, Delivery, Expr, Head, Hole, Literal, Pattern, Place,
+    Protocol, RelId, Relation, RelationKind, Role, RoleId, Rule, Schedule, Tokens, Var, Version,
 };
 use quote::quote;
 use std::collections::{BTreeMap, BTreeSet};
@@ -506,9 +506,13 @@ impl<'d> Builder<'d> {
             // It is derived once for each step.
             let relation = &mut self.out.relations[rel.index()];
             relation.columns.insert(0, counting(&self.names.number, relation.place));
-            (relation.role, relation.kind, relation.declared_by) =
-                (Some(self.new), RelationKind::Event, None);
+            (relation.role, relation.declared_by) = (Some(self.new), None);
             relation.key = relation.key.map(|key| key + 1);
+            // The row of an event would count once for each of its derivations.
+            if relation.kind == RelationKind::View {
+                relation.kind = RelationKind::Table;
+                self.clear_after_step(*rel);
+            }
             totals.insert(*rel, *rel);
         }
         for rel in &self.d.parts - &self.d.totals.combined {
@@ -544,10 +548,8 @@ impl<'d> Builder<'d> {
             let mut patterns: Vec<Pattern> = vars.iter().map(|name| bind(name)).collect();
             patterns.insert(1, Pattern::Wild(place));
             let mut args: Vec<Expr> = vars.iter().map(|name| variable(name)).collect();
-            for (at, function) in self.merged(rel) {
-                let merge = Aggregate { function, args: vec![args[at + 1].clone()], over: Vec::new(), place };
-                let holes = vec![Hole::Aggregate(merge)];
-                args[at + 1] = Expr { tokens: Tokens::name("__hole0"), holes, ..Expr::me(place) };
+            for (at, combination) in self.merged(rel) {
+                args[at + 1] = combined(&args[at + 1], combination, &like.columns[at + 2].ty);
             }
             self.push(self.new, Head::Now { rel: total, args }, vec![atom(kept, Version::Now, patterns)]);
             totals.insert(rel, total);
@@ -555,16 +557,23 @@ impl<'d> Builder<'d> {
         self.sealed_rules(&totals);
     }
 
+    /// Deletes the rows that a table of the sequencer has for a step, when that step is complete.
+    fn clear_after_step(&mut self, table: RelId) {
+        let mut args = vec![None; self.out.relation(table).columns.len()];
+        args[0] = Some(variable(&self.names.number));
+        let body = vec![atom(self.complete, Version::Now, vec![bind(&self.names.number)])];
+        self.push(self.new, Head::Delete { rel: table, args, forget: false }, body);
+    }
+
     /// The aggregated columns of a relation, each with the function that combines its partial results.
-    fn merged(&self, rel: RelId) -> Vec<(usize, AggregateFn)> {
+    fn merged(&self, rel: RelId) -> Vec<(usize, Combination)> {
         if let Some(function) = totals::accumulated(self.p, rel) {
             return vec![(0, function)];
         }
         let function = |hole: &Hole| match hole {
-            Hole::Aggregate(Aggregate {
-                function: extreme @ (AggregateFn::Min | AggregateFn::Max), ..
-            }) => Some(*extreme),
-            Hole::Aggregate(_) => Some(AggregateFn::Sum),
+            Hole::Aggregate(Aggregate { function: AggregateFn::Min, .. }) => Some(Combination::Min),
+            Hole::Aggregate(Aggregate { function: AggregateFn::Max, .. }) => Some(Combination::Max),
+            Hole::Aggregate(_) => Some(Combination::Sum),
             _ => None,
         };
         let rule = self.p.rules.iter().find(|rule| super::divide::local_head(rule) == Some(rel));
@@ -629,10 +638,7 @@ impl<'d> Builder<'d> {
             let table = self.relation(&like, due, self.new, RelationKind::Table);
             let args = std::iter::once(variable(&self.names.number)).chain(values).collect();
             self.push(self.new, Head::Now { rel: table, args }, first);
-            let mut gone = vec![Some(variable(&self.names.number))];
-            gone.extend((1..like.columns.len()).map(|_| None));
-            let head = Head::Delete { rel: table, args: gone, forget: false };
-            self.push(self.new, head, vec![atom(complete, Version::Now, vec![bind(&self.names.number)])]);
+            self.clear_after_step(table);
             let mut rule = rule;
             rule.role = self.new;
             let mut body = vec![
@@ -655,6 +661,23 @@ impl<'d> Builder<'d> {
             self.out.rules[id.index()] = rule;
         }
     }
+}
+
+/// The aggregate that combines the shares of a column.
+fn combined(share: &Expr, combination: Combination, Tokens(ty): &Tokens) -> Expr {
+    let (name, hole) = (&share.tokens.0, quote!(__hole0));
+    let (function, share_tokens, tokens) = match combination {
+        Combination::Max => (AggregateFn::Max, quote!(#name), hole),
+        Combination::Min => (AggregateFn::Min, quote!(#name), hole),
+        Combination::Sum => (AggregateFn::Sum, quote!(#name), hole),
+        Combination::WrappingSum => (AggregateFn::Sum, quote!(#name as i128), quote!(#hole as #ty)),
+        Combination::SaturatingSum => {
+            (AggregateFn::Sum, quote!(#name as i128), quote!(#hole.min(#ty::MAX as i128) as #ty))
+        }
+    };
+    let args = vec![Expr { tokens: Tokens(share_tokens), var: None, ..share.clone() }];
+    let holes = vec![Hole::Aggregate(Aggregate { function, args, over: Vec::new(), place: share.place })];
+    Expr { tokens: Tokens(tokens), holes, ..Expr::me(share.place) }
 }
 
 /// Makes look-ups in aggregates read the combined result of the step in the variable `number`.

@@ -1,23 +1,26 @@
 //! The precondition of partial partitioning and of sealing.
 
 use super::build::{fires, is_switched};
-use super::divide::{Division, Kind, driven, edge, local_head};
-use super::totals::{Write, is_placed, is_sum};
+use super::divide::{Division, Kind, driven, local_head};
+use super::sealing::{sealed, totals};
+use super::totals::accumulated;
 use crate::analysis::rust;
 use crate::analysis::{Violation, walk};
 use crate::cohash::uses::Uses;
-use crate::keys::{Closure, Mode, Term, aggregates_of};
+use crate::keys::{Closure, Mode, Term};
 use crate::obligations::{self, Cutting, Node, Run, Ticks};
 use crate::routing::{Routings, is_input};
 use crate::verdict::{Assumption, Evidence, Item, Justification, Refusal};
 use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::effects::Ranges;
+use anabranch_lang::ir::query::head_exprs;
 use anabranch_lang::ir::{
-    Aggregate, AggregateFn, Atom, Combination, Head, Hole, Literal, Pattern, Place, Protocol, Reconstruction,
-    RelId, RelationKind, RoleId, Routing, Rule, RuleId, Schedule, Version,
+    AggregateFn, Combination, Head, Hole, Literal, Place, Protocol, Reconstruction, RelId, RelationKind,
+    RoleId, Routing, Rule, RuleId, Schedule, Version,
 };
 use std::collections::BTreeSet;
 
-fn refuse(
+pub(super) fn refuse(
     rewrite: &'static str,
     name: &'static str,
     place: Place,
@@ -55,7 +58,7 @@ pub(super) fn check(p: &Protocol, role: RoleId, d: &Division) -> Result<Justific
     applied(p, &uses, d, &partitions.everywhere())?;
     durable(p, &led)?;
     sealed(p, role, &uses, d)?;
-    totals(p, role, &partitions, d, &led)?;
+    totals(p, role, &uses, &partitions, d, &led)?;
     let mut inner = crate::cohash::check::meet(&mut partitions, &d.routings)?;
     let (owed, assumed) = obligations::answers(&cutting, super::NAME).map_err(refuse)?;
     inner.established.splice(0..0, owed);
@@ -185,7 +188,7 @@ fn left(p: &Protocol, role: RoleId, d: &Division) -> Result<(), Box<Refusal>> {
     let r = p.role(role);
     let read = |rel: RelId| walk::readers(p, rel).iter().any(|id| p.rules[id.index()].role == role);
     let mut inputs = (0..p.relations.len() as u32).map(RelId).filter(|i| p.relation(*i).role == Some(role));
-    if !inputs.any(|i| is_input(p.relation(i)) && !d.shared.contains(&i) && read(i)) {
+    if !inputs.any(|i| is_input(p.relation(i)) && d.routings.0.contains_key(&i) && read(i)) {
         let place = d.pulled.map_or(r.place, |(_, place)| place);
         return Err(refuse(
             "partial",
@@ -532,329 +535,6 @@ fn applied(
     Ok(())
 }
 
-/// Checks sealing, which combines an aggregate over all keys from partial results.
-fn sealed(p: &Protocol, role: RoleId, uses: &Uses<'_>, d: &Division) -> Result<(), Box<Refusal>> {
-    for scope in &uses.scopes {
-        let Some((id, rule)) = scope.rule else { continue };
-        match d.kinds[&id] {
-            Kind::Part => part(p, role, id, d)?,
-            Kind::Sealed => {
-                let is_total =
-                    |rel: &RelId| d.totals.partial.contains(rel) || d.totals.combined.contains(rel);
-                if let Some(read) =
-                    scope.closure.reads.iter().find(|r| is_total(&r.rel) && r.version != Version::Now)
-                {
-                    let message =
-                        format!("`{}` is combined only when it is asked for", p.relation(read.rel).name);
-                    let here = "no node has its old value, or sees it change";
-                    return Err(refuse(
-                        "sealing",
-                        "total",
-                        read.place,
-                        message,
-                        here,
-                        &[],
-                        "read it without `old` and `new`, in a rule that an input without the key triggers",
-                    ));
-                }
-                let sends = matches!(
-                    rule.head,
-                    Head::Send { .. } | Head::Reply { .. } | Head::Refuse { .. } | Head::Redirect { .. }
-                );
-                let whole = |r: &&crate::keys::Read| {
-                    !d.shared.contains(&r.rel) && !d.parts.contains(&r.rel) && !uses.same.contains(&r.rel)
-                };
-                let keyed = scope.closure.reads.iter().find(whole);
-                if let Some(read) = keyed {
-                    return Err(refuse(
-                        "sealing",
-                        "keyless",
-                        rule.place,
-                        format!(
-                            "`{}` is stored in the partitions, but the sum is not",
-                            p.relation(read.rel).name
-                        ),
-                        "this reads both",
-                        &[(read.place, "by the key".into())],
-                        "send the keyed data separately",
-                    ));
-                }
-                let combined = local_head(rule).filter(|head| d.totals.combined.contains(head));
-                if !sends && (combined.is_none() || !matches!(rule.head, Head::Now { .. })) {
-                    return Err(refuse(
-                        "sealing",
-                        "head",
-                        rule.place,
-                        "the sum is known only when all partitions have answered",
-                        "this needs it within the tick",
-                        &[],
-                        "use the aggregate in what is sent, and nowhere else",
-                    ));
-                }
-                let asks = |rel: &RelId| d.shared.contains(rel) || d.totals.combined.contains(rel);
-                let drives = scope.closure.reads.iter().any(|r| asks(&r.rel) && r.drives(p));
-                if !drives && combined.is_none_or(|head| p.relation(head).is_event()) {
-                    return Err(refuse(
-                        "sealing",
-                        "trigger",
-                        rule.place,
-                        "no event of the sequencer triggers this",
-                        "",
-                        &[],
-                        "join the event that asks for it",
-                    ));
-                }
-                for read in scope.closure.reads.iter().filter(|r| d.shared.contains(&r.rel)) {
-                    if read.mode == Mode::Lookup || edge(p, read) && read.wild.iter().any(|w| *w) {
-                        return Err(refuse(
-                            "sealing",
-                            "lookup",
-                            read.place,
-                            format!(
-                                "`{}` is looked up when the partial results are combined, and may have changed by then",
-                                p.relation(read.rel).name
-                            ),
-                            "",
-                            &[],
-                            "bind its value by an atom",
-                        ));
-                    }
-                }
-                kept(p, rule, d)?;
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// The partial results of a total must add up to the original's value.
-fn totals(
-    p: &Protocol,
-    role: RoleId,
-    partitions: &Uses<'_>,
-    d: &Division,
-    led: &BTreeSet<RuleId>,
-) -> Result<(), Box<Refusal>> {
-    for (id, rule) in p.rules_of(role) {
-        let Some(head) = local_head(rule).filter(|head| d.totals.is_local(*head)) else { continue };
-        let name = &p.relation(head).name;
-        let wrong = |message: String, help: &str| {
-            Err(refuse(
-                "sealing",
-                "total",
-                rule.place,
-                message,
-                "each partition has only a partial result",
-                &[],
-                help,
-            ))
-        };
-        if Write::of(p, rule) == Some(Write::Resets) {
-            let is_known =
-                |m: &walk::Mention<'_>| d.shared.contains(&m.rel) || p.relation(m.rel).role.is_none();
-            if d.kinds[&id] != Kind::Applied || !walk::mentions(rule).iter().all(is_known) {
-                return wrong(
-                    format!("this sets `{name}` in only one partition"),
-                    "set it on a request or timer without the key, and read no rows there",
-                );
-            }
-            continue;
-        }
-        let is_view = p.relation(head).kind == RelationKind::View;
-        if !is_placed(partitions, p, &d.totals, id, 0) || !is_view && led.contains(&id) {
-            return wrong(
-                format!("every partition would add this to `{name}`"),
-                "derive it from a row or an input that has the key",
-            );
-        }
-        if is_view {
-            part(p, role, id, d)?;
-        }
-    }
-    Ok(())
-}
-
-/// A sealed rule runs in two halves: its atoms over the sequencer's state at the decision, and the rest when the
-/// partial results are complete. In between, only the matches of the first half are stored, and only in memory.
-fn kept(p: &Protocol, rule: &Rule, d: &Division) -> Result<(), Box<Refusal>> {
-    let first = |a: &Atom| p.relation(a.rel).role.is_some() && !d.parts.contains(&a.rel);
-    let mut bound = BTreeSet::new();
-    for literal in &rule.body {
-        let (place, here, help) = match literal {
-            Literal::Atom(a) if first(a) && !a.negated => {
-                bound.extend(
-                    a.args.iter().filter_map(|x| if let Pattern::Var(v) = x { Some(&*v.name) } else { None }),
-                );
-                continue;
-            }
-            Literal::Atom(a)
-                if first(a) && !a.args.iter().flat_map(walk::pattern_vars).all(|v| bound.contains(v)) =>
-            {
-                (
-                    a.place,
-                    "evaluated at the decision, when its variables are not bound yet",
-                    "negate only with variables that atoms of the sequencer before it bind",
-                )
-            }
-            // The atoms of the first half move ahead of this literal, which generates a value for each binding of the
-            // literals before it.
-            Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e)
-                if walk::holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random)) =>
-            {
-                (
-                    e.place,
-                    "it would be generated for other bindings",
-                    "generate it in an event, and read that event here",
-                )
-            }
-            Literal::NewJoin(_, place) => {
-                (*place, "new at the decision alone", "derive an event from it, and read that here")
-            }
-            _ => continue,
-        };
-        let message = "this cannot be kept until the partial results are combined";
-        return Err(refuse("sealing", "lookup", place, message, here, &[], help));
-    }
-    let head = anabranch_lang::ir::query::head_exprs(&rule.head);
-    if let Some(e) = head.into_iter().find(|e| walk::holes(e).contains(&&Hole::Unique)) {
-        let (message, here) = (
-            "this cannot be kept until the partial results are combined",
-            "the id would be routed by another value",
-        );
-        return Err(refuse(
-            "sealing",
-            "lookup",
-            e.place,
-            message,
-            here,
-            &[],
-            "generate it in an event, and read that event here",
-        ));
-    }
-    if let Head::Send { rel, .. } = &rule.head
-        && p.relation(*rel).delivery.logged
-    {
-        return Err(refuse(
-            "partial",
-            "durable",
-            rule.place,
-            format!(
-                "`{}` is logged, and would be sent later than the rest of its tick",
-                p.relation(*rel).name
-            ),
-            "a crash before the partial results are combined keeps one without the other",
-            &[],
-            "remove `logged`, and let the receiver ask again",
-        ));
-    }
-    Ok(())
-}
-
-fn part(p: &Protocol, role: RoleId, id: RuleId, d: &Division) -> Result<(), Box<Refusal>> {
-    let masked = d.partitions(p, role);
-    let rule = &p.rules[id.index()];
-    aggregates_of(&rule.head).into_iter().try_for_each(|aggregate| combines(&masked, rule, aggregate, d))
-}
-
-fn combines(masked: &Protocol, rule: &Rule, aggregate: &Aggregate, d: &Division) -> Result<(), Box<Refusal>> {
-    let apart = |here: &str, help: &str| {
-        Err(refuse(
-            "sealing",
-            "aggregate",
-            aggregate.place,
-            "this aggregate cannot be computed from partial results",
-            here,
-            &[],
-            help,
-        ))
-    };
-    // Partial results are added or compared unchanged.
-    let head = anabranch_lang::ir::query::head_exprs(&rule.head);
-    if !head.iter().any(|e| walk::aggregate(e).is_some_and(|whole| std::ptr::eq(whole, aggregate))) {
-        return apart(
-            "each partition would compute this with its own part",
-            "derive the aggregate alone, and compute with it in what is sent",
-        );
-    }
-    // Groups are defined by the head's variables, but partial results are combined by its columns.
-    let is_column = |var: &String| head.iter().any(|e| e.var.as_ref() == Some(var));
-    if !head
-        .iter()
-        .filter(|e| walk::aggregate(e).is_none())
-        .flat_map(|e| walk::expr_vars(e))
-        .all(|var| is_column(&var))
-    {
-        return apart(
-            "two groups may have the same columns, and would be merged",
-            "bind what it groups by with `let`, and write that variable into the head",
-        );
-    }
-    match aggregate.function {
-        AggregateFn::Min | AggregateFn::Max => {}
-        function @ (AggregateFn::Count | AggregateFn::Sum | AggregateFn::CountDistinct) => {
-            let mut closure = Closure::of_rule(masked, rule, &d.known);
-            let counted =
-                (function == AggregateFn::CountDistinct).then(|| vec![closure.expr(&aggregate.args[0])]);
-            if !tells_partition(masked, d, &mut closure, counted.as_deref(), &[]) {
-                return apart(
-                    "two partitions may count the same value",
-                    "count something that determines the key",
-                );
-            }
-        }
-        AggregateFn::MinBy | AggregateFn::MaxBy => {
-            return apart(
-                "each partition would report the value, but not the column that it was chosen by",
-                "take the minimum or maximum of pairs: `max((b, v))` for `max(b => v)`",
-            );
-        }
-        _ => {
-            return apart(
-                "only counts, sums, minima and maxima can be combined",
-                "use `count`, `sum`, `min` or `max`",
-            );
-        }
-    }
-    if matches!(rule.head, Head::Next { .. }) {
-        return apart("derived at the next tick", "derive it with `<=`");
-    }
-    Ok(())
-}
-
-/// Whether these terms of a rule, or else its whole match, can occur in only one partition. A row of an event without
-/// the key may be in several. `through` has the events that the recursion has already followed.
-fn tells_partition(
-    p: &Protocol,
-    d: &Division,
-    closure: &mut Closure<'_>,
-    terms: Option<&[Term]>,
-    through: &[RelId],
-) -> bool {
-    closure.reads.clone().iter().filter(|read| read.mode == Mode::Positive).any(|read| {
-        let relation = p.relation(read.rel);
-        if let Some(Routing::By(e)) = d.routings.0.get(&read.rel) {
-            let names: Vec<_> =
-                relation.columns.iter().map(|c| c.name.as_str()).zip(read.columns.iter().copied()).collect();
-            let key = closure.over(e, &names);
-            return terms.is_none_or(|terms| closure.determines(terms, key));
-        }
-        // Two rules may give one row for two keys.
-        let [writer] = walk::writers(p, read.rel)[..] else { return false };
-        if relation.kind != RelationKind::Event || through.contains(&read.rel) {
-            return false;
-        }
-        let mut inner = Closure::of_rule(p, &p.rules[writer.index()], &d.known);
-        let told = inner
-            .head
-            .iter()
-            .zip(&read.columns)
-            .filter(|(_, column)| terms.is_none_or(|terms| closure.determines(terms, **column)));
-        let told: Vec<Term> = told.filter_map(|(term, _)| *term).collect();
-        tells_partition(p, d, &mut inner, Some(&told), &[through, &[read.rel]].concat())
-    })
-}
-
 fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) -> Justification {
     let names = |rels: &mut dyn Iterator<Item = &RelId>| {
         rels.map(|r| format!("`{}`", p.relation(*r).name)).collect::<Vec<_>>().join(", ")
@@ -948,22 +628,17 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     // The `fate` evidence of co-hashing ignores the sequencer, and so does not apply.
     established.extend(inner.established.drain(..).filter(|e| e.item.name != "fate"));
     let mut assumptions: Vec<Assumption> = std::mem::take(&mut inner.assumptions);
-    // A partition whose sum overflows reports nothing, and the others' results would pass for the total.
-    for id in rules(Kind::Part) {
-        let rule = &p.rules[id.index()];
-        if aggregates_of(&rule.head).iter().any(|a| a.function == AggregateFn::Sum) {
-            let text = anabranch_lang::print::rule_text(p, rule);
-            assumptions.push(Assumption::Other(format!("`{text}` does not overflow in any partition")));
-        }
-    }
-    for total in &d.totals.partial {
-        let sums = |id: &RuleId| {
-            aggregates_of(&p.rules[id.index()].head).iter().any(|a| a.function == AggregateFn::Sum)
+    // Whether a sum overflows depends on how its terms are grouped.
+    let ranges = std::cell::LazyCell::new(|| Ranges::of(p));
+    for rel in &d.parts - &d.totals.combined {
+        let is_sum = |hole: &Hole| matches!(hole, Hole::Aggregate(a) if a.function == AggregateFn::Sum);
+        let sums = |id: RuleId, at: usize| head_exprs(&p.rules[id.index()].head)[at].holes.iter().any(is_sum);
+        let is_added = |at: &usize| match accumulated(p, rel) {
+            Some(combination) => combination == Combination::Sum,
+            None => walk::writers(p, rel).into_iter().any(|id| sums(id, *at)),
         };
-        if is_sum(p, *total) || walk::writers(p, *total).iter().any(sums) {
-            let name = &p.relation(*total).name;
-            assumptions
-                .push(Assumption::Other(format!("`{name}` does not overflow, in any partition or in total")));
+        if (0..p.relation(rel).columns.len()).filter(is_added).any(|at| ranges.is_unbounded(rel, at)) {
+            assumptions.push(Assumption::Overflow { total: p.relation(rel).name.clone() });
         }
     }
     assumptions.sort();
@@ -971,12 +646,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
         Routings(d.routings.0.clone()).inputs(p).into_iter().map(|(n, t)| format!("{n} {t}")).collect();
     let sealing = if d.parts.is_empty() { "" } else { " with sealing" };
     let shares = d.totals.partial.iter().filter_map(|total| {
-        let combination = match super::accumulated(p, *total)? {
-            AggregateFn::Max => Combination::Max,
-            AggregateFn::Min => Combination::Min,
-            _ => Combination::Sum,
-        };
-        Some((p.relation(*total).name.clone(), Reconstruction::Shares(combination)))
+        Some((p.relation(*total).name.clone(), Reconstruction::Shares(accumulated(p, *total)?)))
     });
     Justification {
         tables: shares.chain(inner.tables.drain(..)).collect(),

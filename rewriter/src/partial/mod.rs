@@ -20,8 +20,7 @@
 //!   between the decision and its application would otherwise keep half of a tick.
 //! - `timer`: a timer of the sequencer that affects partitions has no `while` and no backoff. It waits for a step, and
 //!   its next period begins after that step. The timers of the partitions are periodic.
-//! - `sealing.total`: totals (`totals.rs`) grow only in a partition's own ticks, are reset only by a step, and are read
-//!   without `old` or `new`.
+//! - `sealing.total`: each rule that reads or writes a total (`totals.rs`) has one of the forms that `sealing.rs` lists.
 //! - `negated`, `ordered`, `machine`, `needless`: unsupported cases.
 //!
 //! **Mechanism**: see [`build`]. It consists of ordinary rules, so evaluators and checks need no special support.
@@ -43,17 +42,21 @@
 mod build;
 mod check;
 mod divide;
+mod sealing;
 mod totals;
 
 pub(crate) use totals::accumulated;
 
+use crate::Naming;
+use crate::analysis::walk;
 use crate::cohash::uses::Uses;
 use crate::cohash::{ghosts, params};
 use crate::routing::Key;
 use crate::verdict::{Item, Outcome, Refusal, Rewritten};
 use anabranch_lang::diag::Diagnostic;
 use anabranch_lang::fresh::Names;
-use anabranch_lang::ir::{Protocol, RelId, RoleId};
+use anabranch_lang::ir::query::vars;
+use anabranch_lang::ir::{Atom, Expr, Head, Literal, Pattern, Protocol, RelId, RoleId, Rule, RuleId, Var};
 use divide::Division;
 
 /// The rewrite's name in precondition items.
@@ -62,12 +65,53 @@ pub const NAME: &str = "partial";
 /// Partitions a role by a key, with a sequencer of the given name for the state without that key.
 pub fn partial(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     let by = |p: &Protocol, key: &str| partition(p, role, key, sequencer);
-    by(p, key).or_else(|refusal| params::with_fixed(p, role, (NAME, key), false, by).unwrap_or(Err(refusal)))
+    let fixed = |p: &Protocol| {
+        by(p, key)
+            .or_else(|refusal| params::with_fixed(p, role, (NAME, key), false, by).unwrap_or(Err(refusal)))
+    };
+    fixed(p).or_else(|refusal| {
+        let mut done = with_named_aggregates(p, role).and_then(|named| fixed(&named).ok()).ok_or(refusal)?;
+        // They are not the rules of `p`.
+        done.justification.established.iter_mut().for_each(|evidence| evidence.rules.clear());
+        Ok(done)
+    })
+}
+
+/// Derives the aggregate of each reply in an event, since only events are sealed. `None` if no reply has one.
+fn with_named_aggregates(p: &Protocol, role: RoleId) -> Option<Protocol> {
+    let name = |(id, rule): (RuleId, &Rule)| {
+        let Head::Reply { rel, req, .. } = &rule.head else { return None };
+        let is_request = |atom: &&Atom| {
+            atom.rel == *rel && !atom.negated && vars(&atom.args[0]).first() == req.var.as_ref()
+        };
+        let mut request = walk::mentions(rule).into_iter().filter_map(|m| m.atom).find(is_request)?.clone();
+        request.args[1..].fill(Pattern::Wild(request.place));
+        let number = |p: &Protocol| {
+            Vec::from_iter(
+                p.rules_of(role).filter(|(_, other)| other.head.relation() == Some(*rel)).map(|(id, _)| id),
+            )
+        };
+        let (head, at) = (p.relation(*rel).name.clone(), number(p).iter().position(|other| *other == id)?);
+        let event = Names::of(p).declare(&format!("{head}_result"));
+        let mut named =
+            crate::naming(p, &Naming { role: p.role(role).name.clone(), head, rules: vec![at], event })
+                .ok()?
+                .protocol;
+        // A sealed rule needs an event of the sequencer.
+        let reply = number(&named)[at].index();
+        let Head::Reply { req: Expr { var: Some(name), place, .. }, .. } = &named.rules[reply].head else {
+            return None;
+        };
+        request.args[0] = Pattern::Var(Var { name: name.clone(), place: *place });
+        named.rules[reply].body.push(Literal::Atom(request));
+        Some(named).filter(|named| !walk::aggregates(&named.rules[reply]))
+    };
+    let named = p.rules_of(role).filter(|(_, rule)| walk::aggregates(rule)).find_map(name)?;
+    with_named_aggregates(&named, role).or(Some(named))
 }
 
 fn partition(p: &Protocol, role: RoleId, key: &str, sequencer: &str) -> Outcome {
     check::without_machine(p, role)?;
-    // A plan that needs no totals has the same result as in earlier releases.
     divided(p, role, key, sequencer, divide(p, role, key, false)?).or_else(|refusal| {
         match divide(p, role, key, true)? {
             d if d.totals.is_empty() => Err(refusal),
@@ -91,7 +135,7 @@ fn divided(p: &Protocol, role: RoleId, key: &str, sequencer: &str, d: Division) 
     justification.assumptions.extend([unchecked, ghosts::unchecked(&mut p, &strays)].concat());
     let p = &p;
     crate::split::named(&Names::of(p), sequencer, p.role(role).place).map_err(|why| why.refuse(NAME))?;
-    let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))?;
+    let protocol = build::build(p, role, &d, sequencer).map_err(|e| failed(p, &e))?;
     Ok(Rewritten { protocol, justification })
 }
 
@@ -104,7 +148,7 @@ pub fn force_partial(
     sequencer: &str,
 ) -> Result<Protocol, Box<Refusal>> {
     let d = divide(p, role, key, true)?;
-    build::build(p, role, &d, sequencer).map_err(|e| failed(p, role, e))
+    build::build(p, role, &d, sequencer).map_err(|e| failed(p, &e))
 }
 
 fn divide(p: &Protocol, role: RoleId, key: &str, with_totals: bool) -> Result<Division, Box<Refusal>> {
@@ -133,10 +177,6 @@ fn crossing_ghost(p: &Protocol, ghost: RelId) -> Box<Refusal> {
     Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
 }
 
-fn failed(p: &Protocol, role: RoleId, error: String) -> Box<Refusal> {
-    let place = p.role(role).place;
-    let diagnostic =
-        Diagnostic::error("partial", place.0, format!("the result is not a valid protocol: {error}"))
-            .help("this may be a bug in the rewriter: please report it with the protocol");
-    Box::new(Refusal { item: Item { rewrite: "partial", name: "checks" }, diagnostic })
+fn failed(p: &Protocol, error: &str) -> Box<Refusal> {
+    crate::split::bug(p, &format!("the result is not a valid protocol: {error}")).refuse(NAME)
 }

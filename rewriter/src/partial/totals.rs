@@ -8,8 +8,8 @@ use crate::cohash::uses::Uses;
 use crate::routing::{Routings, is_input};
 use anabranch_lang::ir::query::{body_vars, expr_vars, head_exprs, nested_body_exprs};
 use anabranch_lang::ir::{
-    AggregateFn, Expr, Head, Hole, Lattice, Literal, Pattern, Protocol, RelId, Relation, RelationKind,
-    Routing, Rule, RuleId, Tokens, Version,
+    AggregateFn, Combination, Expr, Head, Hole, Lattice, Literal, Pattern, Protocol, RelId, Relation,
+    RelationKind, Routing, Rule, RuleId, Tokens, Version,
 };
 use anabranch_lang::resolve::types::INTEGERS;
 use quote::{ToTokens, quote};
@@ -31,9 +31,8 @@ pub struct Totals {
 /// How a rule writes a variable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Write {
-    /// `v(n + e) <+ .., v(n)` or `v(n.max(e)) <+ .., v(n)`, where `n` occurs nowhere else; or a merge into a lattice. The function combines
-    /// the partial results.
-    Adds(AggregateFn),
+    /// `v(n + e) <+ .., v(n)` or `v(n.max(e)) <+ .., v(n)`, where `n` occurs nowhere else; or a merge into a lattice.
+    Adds(Combination),
     /// `v(e) <+ ..`, without reading `v`.
     Resets,
 }
@@ -47,15 +46,11 @@ impl Write {
             return None;
         }
         if let Some(lattice) = relation.columns[0].lattice {
-            let function = if lattice == Lattice::Max { AggregateFn::Max } else { AggregateFn::Min };
+            let function = if lattice == Lattice::Max { Combination::Max } else { Combination::Min };
             return own.is_empty().then_some(Write::Adds(function));
         }
-        if !matches!(rule.head, Head::Next { .. })
-            || !walk::is_driven(p, rule)
-            || !is_integer(p, &relation.columns[0].ty)
-        {
-            return None;
-        }
+        let ty = integer(p, relation)
+            .filter(|_| matches!(rule.head, Head::Next { .. }) && walk::is_driven(p, rule))?;
         match own[..] {
             [] => {
                 // Every partition must compute the same value.
@@ -67,39 +62,50 @@ impl Write {
                 if !atom.negated && atom.version != Version::New =>
             {
                 let [Pattern::Var(variable)] = &atom.args[..] else { return None };
-                operation(rule, value, &variable.name).map(Write::Adds)
+                let combination = operation(rule, value, &variable.name, ty.starts_with('i'))?;
+                // These shares are added in 128 bits. `rescale` adds stored shares without wrapping.
+                let is_exact = match combination {
+                    Combination::WrappingSum => !relation.durable,
+                    Combination::SaturatingSum => ty.starts_with('u'),
+                    _ => return Some(Write::Adds(combination)),
+                };
+                (is_exact && !ty.ends_with("128") && initial(relation).is_none())
+                    .then_some(Write::Adds(combination))
             }
             _ => None,
         }
     }
 }
 
-fn is_integer(p: &Protocol, ty: &Tokens) -> bool {
-    let name = ty.0.to_string();
+/// The type of a variable, if it is an integer.
+pub fn integer(p: &Protocol, variable: &Relation) -> Option<String> {
+    let name = variable.columns[0].ty.0.to_string();
     let name = p.aliases.iter().find(|alias| alias.name == name).map_or(name, |alias| alias.ty.0.to_string());
-    INTEGERS.contains(&&*name)
+    INTEGERS.contains(&&*name).then_some(name)
 }
 
-/// The operation of a sum, maximum or minimum that has a variable as one term, if the rule uses that variable in no other way.
-fn operation(rule: &Rule, value: &Expr, variable: &str) -> Option<AggregateFn> {
-    fn has_term(e: &syn::Expr, function: AggregateFn, variable: &str) -> bool {
-        let has = |e: &syn::Expr| has_term(e, function, variable);
-        let methods: &[&str] = match function {
-            AggregateFn::Max => &["max"],
-            AggregateFn::Min => &["min"],
-            _ => &["saturating_add", "wrapping_add"],
-        };
+/// The one operation by which a value combines a variable with other terms, if the rule uses that variable in no other way.
+fn operation(rule: &Rule, value: &Expr, variable: &str, is_signed: bool) -> Option<Combination> {
+    use Combination::{Max, Min, SaturatingSum, Sum, WrappingSum};
+    fn has_term(e: &syn::Expr, wanted: Combination, variable: &str, is_signed: bool) -> bool {
+        let has = |e: &syn::Expr| has_term(e, wanted, variable, is_signed);
         match e {
             syn::Expr::Paren(inner) => has(&inner.expr),
-            syn::Expr::Binary(sum)
-                if function == AggregateFn::Sum && matches!(sum.op, syn::BinOp::Add(_)) =>
-            {
-                has(&sum.left) || has(&sum.right)
-            }
-            syn::Expr::MethodCall(call)
-                if call.args.len() == 1 && methods.iter().any(|name| call.method == name) =>
-            {
-                has(&call.receiver) || has(&call.args[0])
+            syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) if wanted == Sum => match op {
+                syn::BinOp::Add(_) => has(left) || has(right),
+                // An unsigned share could fall below zero although the total does not.
+                syn::BinOp::Sub(_) => is_signed && has(left),
+                _ => false,
+            },
+            syn::Expr::MethodCall(call) if call.args.len() == 1 => {
+                match (&*call.method.to_string(), wanted) {
+                    ("max", Max)
+                    | ("min", Min)
+                    | ("wrapping_add", WrappingSum)
+                    | ("saturating_add", SaturatingSum) => has(&call.receiver) || has(&call.args[0]),
+                    ("wrapping_sub", WrappingSum) => has(&call.receiver),
+                    _ => false,
+                }
             }
             other => other.to_token_stream().to_string() == variable,
         }
@@ -112,9 +118,9 @@ fn operation(rule: &Rule, value: &Expr, variable: &str) -> Option<AggregateFn> {
         && body_vars(&rule.body).iter().filter(|bound| bound.name == variable).count() == 1
         && nested_body_exprs(&rule.body).iter().all(|e| e.vars.iter().all(|name| name != variable));
     let value = syn::parse2(value.tokens.0.clone()).ok().filter(|_| is_alone)?;
-    [AggregateFn::Sum, AggregateFn::Max, AggregateFn::Min]
+    [Sum, WrappingSum, SaturatingSum, Max, Min]
         .into_iter()
-        .find(|function| has_term(&value, *function, variable))
+        .find(|wanted| has_term(&value, *wanted, variable, is_signed))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -123,7 +129,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// The function that combines the partial results of a variable, if each of its rules applies that operation or resets
 /// it.
-pub fn accumulated(p: &Protocol, rel: RelId) -> Option<AggregateFn> {
+pub fn accumulated(p: &Protocol, rel: RelId) -> Option<Combination> {
     let writes = walk::writers(p, rel)
         .iter()
         .map(|id| Write::of(p, &p.rules[id.index()]))
@@ -140,7 +146,7 @@ pub fn accumulated(p: &Protocol, rel: RelId) -> Option<AggregateFn> {
 
 /// Whether a relation is a variable whose partial results are added up.
 pub fn is_sum(p: &Protocol, rel: RelId) -> bool {
-    accumulated(p, rel) == Some(AggregateFn::Sum)
+    accumulated(p, rel).is_some_and(|combination| !matches!(combination, Combination::Max | Combination::Min))
 }
 
 /// The initial value of a variable, unless it is 0. Every partition starts with it, but only the first may count it into a sum.

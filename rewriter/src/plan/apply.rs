@@ -4,8 +4,11 @@ use super::origin::in_source;
 use super::{Plan, Rewrite};
 use crate::analysis::{Violation, fate};
 use crate::split_message::{SplitMessage, split_message};
-use crate::{Justification, Moved, Outcome, Refusal, carry, cohash, cuts, hoist, naming, partial, shard};
+use crate::{
+    Justification, Moved, Outcome, Refusal, Rewritten, carry, cohash, cuts, hoist, naming, partial, shard,
+};
 use anabranch_lang::diag::Diagnostic;
+use anabranch_lang::effects;
 use anabranch_lang::ir::{Head, Protocol, RelId, Relation, RelationKind, Role, RoleId};
 use anabranch_lang::keys::{Keys, Span};
 use anabranch_lang::print::print;
@@ -146,8 +149,24 @@ fn hoists(base: &Protocol, steps: &[Rewrite]) -> Vec<Rewrite> {
     base.roles.iter().filter_map(of_role).collect()
 }
 
-/// Applies one rewrite.
+/// Applies one rewrite. Each arithmetic error then does what it did before. A panic is refused as a bug.
 pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
+    let apply = || {
+        let done = rewritten(&effects::pinned(p), rewrite)?;
+        Ok(Rewritten { protocol: effects::unpinned(&done.protocol), ..done })
+    };
+    caught(apply).unwrap_or_else(|panic| Err(crate::split::bug(p, &panic).refuse(rewrite.name())))
+}
+
+pub(super) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).map_err(|panic| {
+        let text =
+            panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        format!("the rewriter panicked: {}", text.unwrap_or_default())
+    })
+}
+
+fn rewritten(p: &Protocol, rewrite: &Rewrite) -> Outcome {
     if p.is_sharded() {
         let against = Violation::new("whole", p.place, format!("`{}` is already sharded", p.name));
         return Err(against.help("give its deployment more shards instead").refuse(rewrite.name()));
@@ -179,7 +198,8 @@ pub fn apply_rewrite(p: &Protocol, rewrite: &Rewrite) -> Outcome {
             None => cohash::assuming(p, find(p, role, "cohash")?, key, *assume),
         },
     }?;
-    for keeps in [fate::keeps_disks, crate::obligations::keeps_types] {
+    for keeps in [fate::keeps_disks, crate::obligations::keeps_types, crate::obligations::keeps_inputs_whole]
+    {
         keeps(p, &done.protocol).map_err(|why| why.refuse(rewrite.name()))?;
     }
     if carry::key_of(rewrite).is_none() {

@@ -9,7 +9,10 @@ use crate::analysis::{CrossingKind, Side, Sides, walk};
 use crate::cohash::uses::Uses;
 use crate::cohash::{self, Assume};
 use crate::routing::{Routings, is_input, over_columns, routable};
-use crate::{Assumption, Cut, Moved, Naming, Rewritten, carry, cuts, explain, hoist, partial, split_message};
+use crate::{
+    Assumption, Cut, Moved, Naming, Outcome, Refusal, Rewritten, carry, cuts, explain, hoist, partial,
+    split_message,
+};
 use anabranch_lang::fresh::Names;
 use anabranch_lang::ir::{Column, Head, Protocol, RelId, RoleId, Routing, Rule, RuleId};
 use std::cell::RefCell;
@@ -61,11 +64,35 @@ pub(super) struct Moves<'a> {
     splits: RefCell<Splits>,
     /// By the rules of a role, which splits of other roles do not change.
     keys: RefCell<HashMap<String, Rc<[Key]>>>,
+    /// The steps that panicked or gave an invalid protocol.
+    pub bugs: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Moves<'a> {
     pub fn new(model: Model<'a>) -> Moves<'a> {
-        Moves { model, results: RefCell::default(), splits: RefCell::default(), keys: RefCell::default() }
+        Moves {
+            model,
+            results: RefCell::default(),
+            splits: RefCell::default(),
+            keys: RefCell::default(),
+            bugs: RefCell::default(),
+        }
+    }
+
+    /// The result of a step, if it is accepted.
+    fn accepted(&self, step: &Rewrite, outcome: Outcome) -> Option<Rewritten> {
+        let bug = outcome.as_ref().err().filter(|refusal| refusal.is_bug());
+        let text = |bug: &Refusal| {
+            format!("a step `{}` of `{}`: {}", step.name(), step.role(), bug.diagnostic.message)
+        };
+        self.bugs.borrow_mut().extend(bug.map(|bug| text(bug)));
+        outcome.ok()
+    }
+
+    /// The candidates that `list` finds for a role, or none if it panics.
+    fn listed<T>(&self, role: &str, list: impl FnOnce() -> Vec<T>) -> Vec<T> {
+        let bug = |panic| self.bugs.borrow_mut().insert(format!("some steps of `{role}`: {panic}"));
+        super::apply::caught(list).map_err(bug).unwrap_or_default()
     }
 
     /// The state after further steps, if all of them are accepted.
@@ -76,7 +103,9 @@ impl<'a> Moves<'a> {
             // Several sequences begin with the same preparation.
             let mut results = self.results.borrow_mut();
             let result = results.entry(format!("{taken:?} {step:?}"));
-            let done = result.or_insert_with(|| carry_out_tagged(before, step).ok().map(Rc::new)).clone()?;
+            let done = result
+                .or_insert_with(|| self.accepted(step, carry_out_tagged(before, step)).map(Rc::new))
+                .clone()?;
             taken.push((step.clone(), done.justification.assumptions.clone()));
             p = Some(done);
         }
@@ -90,8 +119,9 @@ impl<'a> Moves<'a> {
         if let Some(known) = self.splits.borrow().get(&key) {
             return known.clone();
         }
-        let mut cuts = promising_cuts(state, role);
-        cuts.extend(self.behind_split_messages(state, role));
+        let name = &state.p.role(role).name;
+        let mut cuts = self.listed(name, || promising_cuts(state, role));
+        cuts.extend(self.listed(name, || self.behind_split_messages(state, role)));
         cuts.sort_by(|a, b| b.0.total_cmp(&a.0));
         let accepted = cuts.into_iter().take(CUTS_TRIED).filter_map(|(_, options)| {
             options.iter().find_map(|steps| self.after(state, steps)).map(Rc::new)
@@ -142,7 +172,7 @@ impl<'a> Moves<'a> {
         if let Some(known) = self.keys.borrow().get(&key) {
             return known.clone();
         }
-        let mut found = self.find_keys(state, role);
+        let mut found = self.listed(&p.role(role).name, || self.find_keys(state, role));
         found.retain(|key| key.sharding.commonest < SKEWED);
         // Small differences are sampling noise; `find_keys` has put the finest key first.
         found.sort_by_key(|key| {
@@ -274,7 +304,7 @@ impl<'a> Moves<'a> {
 
     /// How a partitioning step divides the work of its role. `None` if the step is refused.
     pub fn key(&self, state: &State, step: Rewrite) -> Option<Key> {
-        let done = super::apply_rewrite(&state.p, &step).ok()?;
+        let done = self.accepted(&step, super::apply_rewrite(&state.p, &step))?;
         let (p, after) = (&state.p, &done.protocol);
         let named =
             |p: &Protocol| p.roles.iter().position(|role| role.name == step.role()).map(|i| RoleId(i as u32));

@@ -51,17 +51,20 @@ pub enum Grant {
     Crashes,
     /// Requests with different keys commute, so the protocol may be [sharded](crate::shard).
     Commute,
+    /// A total that clients can make large does not overflow.
+    Overflow,
 }
 
 impl Grant {
     /// All of them, with the words that `--assume` takes.
-    pub const ALL: [(Grant, &'static str); 6] = [
+    pub const ALL: [(Grant, &'static str); 7] = [
         (Grant::Keys, "keys"),
         (Grant::Timers, "timers"),
         (Grant::Forget, "forget"),
         (Grant::Clocks, "clocks"),
         (Grant::Crashes, "crashes"),
         (Grant::Commute, "commute"),
+        (Grant::Overflow, "overflow"),
     ];
 
     /// The grants that the words of `--assume` give. Shards share no fate or clock, so `commute` includes `crashes` and `clocks`.
@@ -82,7 +85,9 @@ impl Grant {
             Assumption::Late { .. } => Some(Grant::Forget),
             Assumption::Clocks { .. } => Some(Grant::Clocks),
             Assumption::Crashes { .. } => Some(Grant::Crashes),
-            _ => assumption.is_commute().then_some(Grant::Commute),
+            Assumption::Commute { .. } => Some(Grant::Commute),
+            Assumption::Overflow { .. } => Some(Grant::Overflow),
+            _ => None,
         }
     }
 
@@ -203,6 +208,11 @@ impl<'a> Search<'a> {
         let model = Model::new(&subject.tagged, &subject.profile, &subject.sizes.instances);
         let start = State { load: model.load(&subject.tagged), p: subject.tagged.clone(), steps: Vec::new() };
         Search { subject, moves: Moves::new(model), start: Rc::new(start), refuted: RefCell::default() }
+    }
+
+    /// The bugs of the rewriter that searches have met since the last call. They went on without those steps.
+    pub fn take_bugs(&self) -> BTreeSet<String> {
+        self.moves.bugs.take()
     }
 
     /// Excludes the last of these steps from all later results, whichever steps come before it there.

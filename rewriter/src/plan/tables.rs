@@ -4,7 +4,9 @@ use super::{Derivation, Rewrite};
 use crate::cohash::uses::Uses;
 use crate::routing::Routings;
 use anabranch_lang::ir::summary::mentions;
-use anabranch_lang::ir::{Protocol, Reconstruction, RelId, Relation, RelationKind, Routing, TableSource};
+use anabranch_lang::ir::{
+    Head, Protocol, Reconstruction, RelId, Relation, RelationKind, Routing, Rule, TableSource,
+};
 use std::collections::BTreeSet;
 
 impl Derivation {
@@ -30,7 +32,7 @@ impl Derivation {
         let holders = Vec::from_iter(holders);
         let is_read = base.rules.iter().flat_map(mentions).any(|read| base.relation(read.rel) == table);
         if holders.len() > 1 && !is_read {
-            return match is_mergeable(table) {
+            return match is_mergeable(base, table) {
                 true => vec![source(holders, Reconstruction::Union)],
                 false => impossible("nothing reads it, so several parts write it independently"),
             };
@@ -65,8 +67,10 @@ impl Derivation {
 }
 
 /// Whether the union of two independently written copies of a table is again such a table.
-fn is_mergeable(table: &Relation) -> bool {
-    table.key.is_none() || table.columns.iter().any(|column| column.lattice.is_some())
+fn is_mergeable(p: &Protocol, table: &Relation) -> bool {
+    let deletes = |rule: &Rule| matches!(rule.head, Head::Delete { rel, .. } if p.relation(rel) == table);
+    (table.key.is_none() || table.columns.iter().any(|column| column.lattice.is_some()))
+        && !p.rules.iter().any(deletes)
 }
 
 /// The tables of a co-hashed role that are not the union of its partitions' rows.
@@ -84,7 +88,7 @@ pub(crate) fn of_partitions(
             _ if everywhere.contains(&rel) => {
                 impossible("other partitions may hold rows that no rule reads there")
             }
-            None if !is_mergeable(table) => {
+            None if !is_mergeable(uses.p, table) => {
                 impossible("it has no routing, so partitions write it independently")
             }
             _ => return None,

@@ -184,3 +184,21 @@ fn inputs_can_wait_and_lead_to_no_call() {
         "carry.durable",
     );
 }
+
+#[test]
+fn a_view_moves_with_all_its_rows() {
+    accepted(&with("view rich(k) <= acc(k, v), if v > 9;"), PLAN, "carry.durable");
+    let known = "durable table known(k: u64); known(k) <= add(_, k, _);";
+    refuses(&format!("{known} view empty(k) <= known(k), !acc(k, _);"), "carry.view", "view empty");
+    refuses(
+        "view alarm(why: String);\nalarm(String::new()) <= acc(_, v), if v > 9;",
+        "carry.view",
+        "alarm(String",
+    );
+}
+
+#[test]
+fn no_key_is_away_when_a_client_stops_a_node() {
+    let unguarded = ("acc[b].unwrap_or(0).saturating_add(v)", "acc[b].unwrap_or(0) + v");
+    refused(BANK, unguarded, PLAN, "carry.arithmetic", "acc[b].unwrap_or(0) + v");
+}

@@ -194,7 +194,7 @@ fn answers() {
     let twice = gone.replace("held(r) <- said(r, _)", "held(r) <- said(r, 7)");
     assert_eq!(assumed(&check(&format!("{rest} {twice}"), &["get"])).len(), 1);
     // The row may also survive if an arithmetic error can cancel the block that deletes it.
-    let block = "table stats(n: u64); on said(r, v) { held(r) <-; stats(v - 1) <=; }";
+    let block = "table stats(n: u64); on said(r, v) { held(r) <-; stats(or_cancel!(v - 1)) <=; }";
     let unsure = gone.replace("held(r) <- said(r, _);", block);
     assert_eq!(assumed(&check(&format!("{rest} {unsure}"), &["get"])).len(), 1);
 }

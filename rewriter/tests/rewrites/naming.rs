@@ -26,11 +26,11 @@ fn wanted(rules: &[usize]) -> Naming {
 
 #[test]
 fn a_broadcast_is_separated_from_its_contents() {
-    let text = program("tell(n, k, v + 1) @ f <~ put(_, k, v), next(n), follower(f);");
+    let text = program("tell(n, k, v ^ 1) @ f <~ put(_, k, v), next(n), follower(f);");
     let out = fires(naming(&parse(&text), &wanted(&[])));
     let leader = block(&out, "leader");
     assert!(leader.contains("event told(n, k, v) <= put(_, k, v), next(n);"), "{leader}");
-    assert!(leader.contains("tell(n, k, v + 1) @ f <~ told(n, k, v), follower(f);"), "{leader}");
+    assert!(leader.contains("tell(n, k, v ^ 1) @ f <~ told(n, k, v), follower(f);"), "{leader}");
     let part = fires(functional(&out.protocol, &Cut::new("leader", "proxy", &["tell"])));
     assert!(block(&part, "proxy").contains("told_to_proxy(n, k, v)"));
 }

@@ -110,10 +110,10 @@ fn blocks_stay_whole() {
     check(&sealed(", let lot = random()", "lot"), "k", Err(("partial.draws", "told_all(lot")));
     check(&sealed("", "n - b"), "k", Err(("partial.block", "told_all(n - b")));
     // The mechanism's additional conditions are added once for the whole block.
-    let block = "{ told(k, t - 1) @ peer.at(0) <~; raised(k) @ peer.at(0) <~; }";
+    let block = "{ told(k, t / 2) @ peer.at(0) <~; raised(k) @ peer.at(0) <~; }";
     for prefix in ["timer due(k: u64) every 1s while kv(k, _); on due(k), top(t)", "on new top(t), kv(k, _)"]
     {
-        let parts = ["told(k, t - 1) @ peer.at(0) <~;", "raised(k) @ peer.at(0) <~;"];
+        let parts = ["told(k, t / 2) @ peer.at(0) <~;", "raised(k) @ peer.at(0) <~;"];
         check(&with(&format!("{prefix} {block}")), "k", Ok(&parts));
     }
 }
@@ -378,7 +378,8 @@ fn blocks_do_all_or_nothing() {
         ))
     };
     check(&block("b - 1", ""), "k", Err(("partial.block", "told(k, b)")));
-    check(&block("less", ", let less = b - 1"), "k", Ok(&["let less = b - 1"]));
+    check(&block("less", ", let less = b - 1"), "k", Err(("partial.arithmetic", "b - 1")));
+    check(&block("less", ", if b > 0, let less = b - 1"), "k", Ok(&["let less = b - 1"]));
     check(&block("b", ""), "k", Ok(&["told(k, b)"]));
 }
 
@@ -391,10 +392,7 @@ fn sealed_sums_are_assumed_not_to_overflow() {
         ));
         let p = parse(&text);
         let done = partial(&p, role(&p, "node"), "k", "order").unwrap_or_else(|r| panic!("{}", r.diagnostic));
-        done.justification
-            .assumptions
-            .iter()
-            .any(|a| a.to_string().contains("does not overflow in any partition"))
+        done.justification.assumptions.iter().any(|a| a.to_string().contains("does not overflow"))
     };
     assert!(assumed("sum(v)"));
     assert!(!assumed("count(k)") && !assumed("max(v)"));

@@ -111,7 +111,7 @@ fn parts_must_take_work_with_them() {
     // Moving only a response would cost one message to save one.
     let text = "protocol p; role node; request put(k: u64) -> (n: u64) at node;
         at node { var sum(n: u64) = 0; event took(choose(req)) <= put(req, _);
-        on took(req), put(req, k), sum(n) { sum(n + k) <+; } event done(req, n) <= took(req), sum(n);
+        on took(req), put(req, k), sum(n) { sum(n ^ k) <+; } event done(req, n) <= took(req), sum(n);
         reply put(req, n) <~ done(req, n); }";
     let base = anabranch_lang::parse_str(text).protocol.expect("no errors");
     assert_eq!(auto::choose(&base).steps, []);

@@ -134,3 +134,22 @@ fn the_search_shards_only_with_the_grant() {
     };
     assert!(!is_sharded(&search(&store, &[Grant::Commute], one_key)));
 }
+
+#[test]
+fn durable_events_of_two_shards_have_different_keys() {
+    let text = with("", "durable event changed(key: u64 => n: u64); changed(k, version()) <= put(_, k, _);");
+    fires(shard(&parse(&text), &Shard::by("key")));
+    let text = text.replace("changed(k, version())", "changed(version(), k)");
+    refuses(&text, shard(&parse(&text), &Shard::by("key")), "shard.call-ids", "changed");
+}
+
+#[test]
+fn a_per_shard_request_creates_no_key() {
+    let mut listed = Shard::by("key");
+    listed.per_shard = vec!["create".into()];
+    let text = with(
+        "request create(value: u64) -> (chosen: u64) at server;",
+        "values(version(), (0, max(v))) <+ create(_, v);\nreply create(r, version()) <~ create(r, _);",
+    );
+    refuses(&text, shard(&parse(&text), &listed), "shard.created-key", "values(version()");
+}

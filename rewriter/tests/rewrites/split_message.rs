@@ -98,3 +98,21 @@ fn the_search_finds_the_collector_and_the_acceptors_of_paxos() {
         assert!(text.contains(step), "{step}\n{text}");
     }
 }
+
+#[test]
+fn a_reader_may_forward_the_message() {
+    let text = VOTES.replace("reply top(", "vote(p, b) @ me <~ vote(b, p), if b < p;\nreply top(");
+    let text = accepted(&text, &PLAN.replace("'outbid'", "'outbid', 'vote'"), "split_message.guard");
+    assert!(text.contains("<~ low(b, p)"), "{text}");
+}
+
+#[test]
+fn an_error_in_a_sender_still_cancels_its_block() {
+    let text = VOTES
+        .replace("vote(b: u64, p: u64)", "vote(b: u64, p: Option<u64>)")
+        .replace("outbid(p) <= vote(b, p), if b < p", "outbid(b) <= vote(b, p), if p.is_some()")
+        .replace("if y <= x", "if y.is_none()")
+        .replace("vote(b, p) @ t <~ cast(_, b, p), tally(t);", "table seen(b: u64);\non cast(_, b, _), tally(t), let p = b.checked_sub(1) {\nvote(b, p) @ t <~;\nseen(b) <=; }");
+    accepted(&text, PLAN, "split_message.guard");
+    refused(&text, ("vote(b, p) @ t", "vote(5 - b, p) @ t"), PLAN, "split_message.block", "vote(5 - b");
+}

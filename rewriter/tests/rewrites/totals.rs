@@ -191,6 +191,88 @@ fn a_timer_clears_in_a_step_and_then_starts_its_next_period() {
 
 #[test]
 fn the_search_finds_the_sequencer() {
-    let found = search(&parse(&program(SUM)), &within(9), |_| {});
+    let found = search(&parse(&program(&SUM.replace("sum(v)", "count(v)"))), &within(9), |_| {});
     assert_eq!(Vec::from_iter(found.plan.steps.iter().map(|step| step.rewrite.name())), ["partial"]);
+}
+
+const ASK: &str = "reply ask(req, n) <~ ask(req), all(n);";
+
+#[test]
+fn a_standing_rule_aggregates_only_by_its_lattice() {
+    let text = program(&format!("var all(n: Max<u64>);\nall(max(v)) <= kv(_, v);\n{ASK}"));
+    accepted(&text, PLAN, "sealing.total");
+    accepted(&text.replace("max(v)) <= kv", "v / 2) <= kv"), PLAN, "sealing.total");
+    for other in ["sum(v)", "count()", "min(v)"] {
+        refused(&text, ("all(max(v))", &format!("all({other})")), PLAN, "sealing.total", "<= kv(_, v)");
+    }
+    refused(&text, ("all(max(v))", "all(9 - max(v))"), PLAN, "sealing.aggregate", "<= kv(_, v)");
+}
+
+#[test]
+fn an_event_without_the_key_selects_no_rows() {
+    let text = program(&format!(
+        "var all(n: u64) = 0; event wrote() <= put(..);\nall(n + 1) <+ wrote(), all(n);\n{ASK}"
+    ));
+    accepted(&text, PLAN, "sealing.total");
+    for rows in ["kv(_, _)", "kv(k, v), if k < v", "!kv(1, _)", "if kv[1].is_some()"] {
+        let text = text.replace("wrote(), all(n)", &format!("wrote(), {rows}, all(n)"));
+        let done =
+            anabranch_rewriter::plan::apply(&parse(&text), &anabranch_rewriter::plan::parse(PLAN).unwrap());
+        assert!(done.is_err_and(|stuck| !stuck.refusal.is_bug()), "{rows}");
+    }
+}
+
+#[test]
+fn no_partition_reads_its_share() {
+    let text = program(&format!("{SUM} var top(n: Max<u64>); top(v) <= stored(_, v);\n// more"));
+    accepted(&text, PLAN, "sealing.total");
+    refused(&text, ("// more", "top(n) <= all(n);"), PLAN, "sealing.total", "top(n) <= all(n)");
+}
+
+#[test]
+fn shares_are_combined_by_the_operation_of_their_variable() {
+    let text = |ty: &str, update: &str| {
+        program(&format!(
+            "var all(n: {ty}) = 0; all({update}) <+ stored(..), all(n); reply ask(req, n as u64) <~ ask(req), all(n);"
+        ))
+    };
+    let apply = |text: &str| {
+        anabranch_rewriter::plan::apply(&parse(text), &anabranch_rewriter::plan::parse(PLAN).unwrap())
+    };
+    for (ty, update, combined, assumes) in [
+        ("u8", "n.wrapping_add(200)", "as i128) as u8", false),
+        ("u8", "n.saturating_add(200)", ".min(u8::MAX as i128) as u8", false),
+        ("i64", "n - 1", "sum(", false),
+        ("u8", "n + 1", "sum(", true),
+    ] {
+        assert!(accepted(&text(ty, update), PLAN, "sealing.total").contains(combined), "{update}");
+        let result = apply(&text(ty, update)).map(|done| done.to_string());
+        assert!(result.is_ok_and(|done| done.contains("does not overflow") == assumes), "{update}");
+    }
+    for (ty, update) in [("u64", "n - 1"), ("i8", "n.saturating_add(100)"), ("u8", "(n + 1).wrapping_add(1)")]
+    {
+        assert!(apply(&text(ty, update)).is_err(), "{update}");
+    }
+}
+
+#[test]
+fn a_view_over_a_total_counts_once() {
+    let rules = "view all(v => count(k)) <= kv(k, v); view busy(true) <= all(_, n), if n > 0; reply ask(req, 1) <~ ask(req), busy(_);";
+    assert!(accepted(&program(rules), PLAN, "sealing.total").contains("table busy("));
+}
+
+#[test]
+fn a_reply_may_aggregate() {
+    accepted(&program("reply ask(req, count(k)) <~ ask(req), kv(k, _);"), PLAN, "sealing.aggregate");
+}
+
+#[test]
+fn the_search_assumes_no_overflow_unasked() {
+    use anabranch_rewriter::plan::search::{Grant, Limits};
+    let p = parse(&program("view all(=> sum(v)) <= kv(_, v); reply ask(req, n) <~ ask(req), all(n);"));
+    let plain = search(&p, &within(6), |_| {});
+    assert!(plain.plan.steps.is_empty() && plain.withheld.contains(&[Grant::Overflow].into()), "{plain:?}");
+    assert!(
+        !search(&p, &Limits { grants: [Grant::Overflow].into(), ..within(6) }, |_| {}).plan.steps.is_empty()
+    );
 }

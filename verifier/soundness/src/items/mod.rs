@@ -104,7 +104,11 @@ pub const WITHOUT: &[(&str, &str)] = &[
     ("plain", "split_message: a preparation, which is validated tick by tick"),
     ("guard", "split_message: without a guard, a sender has nothing to test"),
     ("sender", "split_message: a preparation, which is validated tick by tick"),
-    ("checks", "a bug in the rewriter, reported instead of a panic"),
+    ("checks", "the result would not be a valid protocol"),
+    ("bug", "a bug in the rewriter, reported instead of a panic"),
+    ("view", "carry: cannot be forced; the rewriter's tests have its refusals"),
+    ("created-key", "shard: the comparison omits per-shard requests; the rewriter's tests have its refusal"),
+    ("arithmetic", "a stop ends a comparison; the rewriter's tests have its refusals"),
 ];
 
 /// All entries.
