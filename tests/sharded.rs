@@ -217,7 +217,7 @@ fn settings_that_shards_cannot_have_are_refused() {
 }
 
 #[test]
-fn rewrite_offers_sharding_and_says_what_it_could_not_test() {
+fn rewrite_offers_sharding_and_writes_nothing_untested() {
     let dir = Workdir::new();
     let rewrite = format!(
         "anabranch rewrite {}/examples/raft/src/lib.rs --auto --nodes 15",
@@ -225,8 +225,9 @@ fn rewrite_offers_sharding_and_says_what_it_could_not_test() {
     );
     let (_, said) = dir.attempt(&format!("{rewrite} --out plain"));
     assert!(said.contains("--assume commute") && said.contains("`Store::key`"), "{said}");
-    let said = dir.run(&format!("{rewrite} --assume commute --out out"));
-    assert!(said.contains("NOT tested"), "{said}");
+    dir.fails(&format!("{rewrite} --assume commute --out out"), "--assume commute` compiles both protocols");
+    assert!(!dir.path("out").exists());
+    dir.run(&format!("{rewrite} --assume commute --check none --out out"));
     assert!(dir.read("out/raft_sharded.rs").contains("Guarantees hold for each key"));
     dir.run("anabranch check out/raft_sharded.rs; anabranch graph out/raft_sharded.rs; anabranch explain out/raft_sharded.rs");
 }

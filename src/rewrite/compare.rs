@@ -57,7 +57,8 @@ impl Comparison {
             return Ok("Not compared with the original protocol (`--check none`).".into());
         };
         if let Some(machine) = base.machines.first().filter(|_| derived.is_sharded()) {
-            return Ok(untested(
+            return Err(untested(
+                original,
                 derivation,
                 &format!(
                     "whether the keys of the state machine `{}` are independent shows only in compiled code",
@@ -102,7 +103,8 @@ impl Comparison {
                 (Exit::Violation, message)
             }
             (Judgement::Vacuous, _) if derived.is_sharded() && checked.undecided > 0 => {
-                return Ok(untested(
+                return Err(untested(
+                    original,
                     derivation,
                     "its runs are too long, or too unpredictable, to be compared from source",
                 ));
@@ -162,18 +164,20 @@ impl Comparison {
         let defaults = params.into_iter().flatten().filter_map(deployed).collect();
         let crashes = assumes_crashes(derivation).then_some(0);
         let tables = Some(derivation.tables(base));
-        Some(Options { defaults, budget, seed: self.seed, crashes, tables, ..Options::default() })
+        let extremes = !assumptions(derivation).any(|assumed| matches!(assumed, Assumption::Overflow { .. }));
+        Some(Options { defaults, budget, seed: self.seed, crashes, tables, extremes, ..Options::default() })
     }
 }
 
-/// Prints that a sharded protocol was not compared, and returns the same text for its header.
-fn untested(derivation: &Derivation, why: &str) -> String {
-    let (base, name) = (&derivation.base, &derivation.protocol.name);
-    let text = format!(
-        "The assumption was NOT tested: {why}. `anabranch scale` tests it, and so does `verify {name} --against {base}` once both are compiled."
+/// Rejects a sharded protocol whose assumption cannot be tested from source.
+fn untested(original: &Original, derivation: &Derivation, why: &str) -> Rejected {
+    let (base, name, file) = (&derivation.base, &derivation.protocol.name, original.file.display());
+    let message = format!(
+        "the assumption cannot be tested from source, so nothing is written: {why}\n  \
+         help: `anabranch scale {file} --nodes N --assume commute` compiles both protocols, and tests it\n  \
+         help: or write the result with `--check none`, add it to your crate, and run `verify {name} --against {base}` there"
     );
-    println!("\n{text}");
-    text
+    Rejected::new(Exit::Incomplete, message, None)
 }
 
 pub fn assumptions(derivation: &Derivation) -> impl Iterator<Item = &Assumption> {

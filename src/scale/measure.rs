@@ -9,6 +9,7 @@ use crate::exit::Result;
 use crate::rewrite::choose::Chosen;
 use crate::rewrite::{Original, deployment};
 use anabranch_lang::ir::RoleId;
+use anabranch_lang::ir::TableSource;
 use anabranch_measure::{Gains, WorkloadFile};
 use anabranch_rewriter::plan::profile::{Input, Profile, Timed, Values};
 use anabranch_rewriter::plan::search::{Prediction, Sizes};
@@ -74,8 +75,14 @@ impl Bench<'_> {
     ) -> Result<Compared> {
         let compare = |worker: &Worker| {
             let both = vec![self.unchanged(), self.local(&chosen.derivation, &chosen.found.plan)];
-            let job =
-                |directory| Job::Compare { deployments: self.measuring(both, directory), budget, crashes };
+            let tables =
+                chosen.derivation.tables(&self.original.base).iter().map(TableSource::words).collect();
+            let job = |directory| Job::Compare {
+                deployments: self.measuring(both, directory),
+                budget,
+                crashes,
+                tables,
+            };
             worker.run(job, |said| if let Said::Compared(compared) = said { Some(compared) } else { None })
         };
         match compare(worker) {

@@ -24,6 +24,7 @@ mod sequences;
 mod shards;
 mod stages;
 
+pub use anabranch_lang::ir::TableSource;
 pub use result::{Checked, Evidence, Judgement};
 pub use sequences::Settled;
 
@@ -39,7 +40,7 @@ use crate::world::{Call, System, is_effect};
 use anabranch_core::node::{self, Layout};
 use anabranch_core::value::Value;
 use anabranch_lang::expr::idents;
-use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, TableSource, Tokens};
+use anabranch_lang::ir::{Constant, Head, Param, Protocol, Relation, RelationKind, Tokens};
 use anabranch_lang::print::print;
 use engine::Comparison;
 use std::cell::OnceCell;

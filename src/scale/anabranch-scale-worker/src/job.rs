@@ -5,7 +5,7 @@ use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
 use anabranch_measure::{Deployed, Gains, Sweep, WorkloadFile, gains};
-use anabranch_verifier::equivalence::check::{Judgement, Options, of_compiled};
+use anabranch_verifier::equivalence::check::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -30,6 +30,8 @@ pub enum Job {
         budget: usize,
         /// Whether nodes may crash.
         crashes: bool,
+        /// Where the second keeps the tables of the first, as [`TableSource::words`].
+        tables: Vec<Vec<String>>,
     },
 }
 
@@ -86,11 +88,16 @@ impl Job {
         match self {
             Job::Profile(measuring) => crate::profile::profile(measuring, protocols).map(Said::Profiled),
             Job::Measure(measuring, clients) => measure(measuring, protocols, *clients).map(Said::Measured),
-            Job::Compare { deployments, budget, crashes } => {
+            Job::Compare { deployments, budget, crashes, tables } => {
                 let ((original, deployment), (scaled, _)) =
                     (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
-                let wanted =
-                    Options { budget: *budget, crashes: (!crashes).then_some(0), ..Options::default() };
+                let tables = tables.iter().map(|words| TableSource::from_words(words)).collect();
+                let wanted = Options {
+                    budget: *budget,
+                    crashes: (!crashes).then_some(0),
+                    tables,
+                    ..Options::default()
+                };
                 let compare = || of_compiled(original, scaled, &deployment.params, &wanted);
                 let checked = progress::watch(|text| crate::say(&Said::Progress(text)), compare)?;
                 let verdict = match checked.judgement() {
