@@ -299,7 +299,8 @@ fn model_check(
         timers: args.timers.unwrap_or(0),
         limits: limits(rules, &args.firings)?,
         repeats: args.repeats,
-        together: args.together,
+        together: args.together.unwrap_or(1),
+        wider: Some((args.crashes.unwrap_or(1), args.together.unwrap_or(2))),
         max_states: args.max_states.unwrap_or(10_000_000),
         keys: Some(keys),
         ..Settings::default()
@@ -347,7 +348,7 @@ fn against(
         timers: args.timers,
         limits: limits(base, &args.firings)?,
         repeats: args.repeats,
-        together: args.together,
+        together: args.together.unwrap_or(1),
         asks: parse_requests(base, requests, &args.ask, args.clients.unwrap_or(1) as usize)
             .map_err(CommandError::usage)?,
         defaults: BTreeMap::new(),

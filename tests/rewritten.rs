@@ -201,3 +201,41 @@ fn carried_keys_may_be_lists() {
     let said = dir.run(REWRITE);
     assert!(said.contains("matched") && !said.contains("uninterpreted"), "{said}");
 }
+
+#[test]
+fn a_result_is_tested_on_its_state() {
+    let dir = with(
+        "request put(k: u64, v: u8) -> () at s;
+        request all() -> (n: u8) at s;
+        at s {
+            table kv(k: u64 => v: u8);
+            var checksum(n: u8) = 0;
+            kv(k, max(v)) <+ put(_, k, v);
+            checksum(n.wrapping_add(max(v))) <+ put(_, _, v), checksum(n);
+            reply put(req) <~ put(req, ..);
+            reply all(req, n) <~ all(req), checksum(n);
+        }",
+        "rewrite = 'partial'\nkey = 'k'\nsequencer = 'chief'",
+    );
+    let said = dir.run(REWRITE);
+    assert!(said.contains("`s.checksum`") && said.contains("`s.kv`") && !said.contains("overflow"), "{said}");
+}
+
+#[test]
+fn the_model_checker_widens_its_scope() {
+    for (rules, found) in [
+        ("durable var n(v: u64) = 0; n(v) <+ put(_, v); }", "--crashes 0 --together 2"),
+        (
+            "var n(v: Max<u64>); durable var m(v: Max<u64>); n(v) <= put(_, v); m(v) <= put(_, v); }
+            never lost(a) <= n(a) at _, m(b) at _, if a < b;",
+            "--crashes 1 --together 1",
+        ),
+    ] {
+        let dir = with(
+            &format!("request put(v: u64) -> () at s; at s {{ reply put(req) <~ put(req, _); {rules}"),
+            "",
+        );
+        dir.fails("anabranch verify src/lib.rs --exhaustive", &format!("found with `{found}`"));
+        dir.run("anabranch verify src/lib.rs --exhaustive --crashes 0 --together 1");
+    }
+}

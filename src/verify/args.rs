@@ -83,7 +83,7 @@ pub struct Verify {
     pub rust: Vec<PathBuf>,
     /// With --exhaustive or --against: maximum number of crashes
     ///
-    /// The default is 0 with --exhaustive. With --against, some cases have no crash and others have one.
+    /// By default, --exhaustive searches without crashes, and then with one, within a budget. With --against, some cases have no crash and others have one.
     #[arg(long, value_name = "N", requires = "search")]
     pub crashes: Option<u32>,
     /// With --exhaustive or --against: maximum number of timer rows that fire while anything else is in flight (default
@@ -103,9 +103,11 @@ pub struct Verify {
     #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
     pub repeats: u32,
     /// With --exhaustive or --against: maximum number of messages, requests and timer rows per tick
-    #[arg(long, value_name = "N", default_value_t = 1, requires = "search")]
+    ///
+    /// The default is 1, after which --exhaustive tries 2, within a budget.
+    #[arg(long, value_name = "N", requires = "search")]
     #[arg(value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
-    pub together: usize,
+    pub together: Option<usize>,
     /// With --exhaustive or --against: maximum number of states to explore
     ///
     /// With --exhaustive (default ten million), the check of a request list is incomplete if it reaches this bound. The

@@ -49,6 +49,8 @@ pub struct Settings {
     pub repeats: u32,
     /// The maximum number of inputs per tick.
     pub together: usize,
+    /// If nothing is found, a bounded search follows with up to this many crashes, and inputs per tick.
+    pub wider: Option<(u32, usize)>,
     /// Finds the protocol's keys for the key reduction.
     pub keys: Option<super::keys::Finder>,
     /// The maximum number of states.
@@ -73,6 +75,7 @@ impl Default for Settings {
             limits: BTreeMap::new(),
             repeats: 1,
             together: 1,
+            wider: None,
             keys: None,
             max_states: 10_000_000,
             max_seconds: None,
@@ -80,6 +83,9 @@ impl Default for Settings {
         }
     }
 }
+
+/// The bound on the states of each wider scope.
+const WIDER_STATES: usize = 100_000;
 
 /// The outcome of model checking.
 #[derive(Clone, Debug)]
@@ -90,6 +96,14 @@ pub struct Outcome {
     pub json: serde_json::Value,
     /// The exit code: 0, 1, 4 or 5.
     pub code: u8,
+}
+
+/// A wider scope that was searched.
+struct Wider {
+    crashes: u32,
+    together: usize,
+    is_complete: bool,
+    text: String,
 }
 
 impl Outcome {
@@ -176,8 +190,8 @@ impl Settings {
         {
             system.layout.has_all(arg, &role_names(&system.protocol))?;
         }
-        let searches =
-            match catch_quietly(|| self.searches(requests, &system.clone().halting_on_arithmetic_errors())) {
+        let (searches, wider) =
+            match catch_quietly(|| self.widening(requests, &system.clone().halting_on_arithmetic_errors())) {
                 Ok(searches) => searches?,
                 Err(panic) => return Ok(Outcome::panic(&panic)),
             };
@@ -192,6 +206,9 @@ impl Settings {
         let mut text =
             format!("{}\n{told}", counted(role_names(&system.protocol).into_iter(), &system.layout));
         let code = code(&report);
+        text.extend(wider.iter().map(|scope| format!("{}\n", scope.text)));
+        let is_covered =
+            |is_in: fn(&Wider) -> bool| wider.iter().any(|scope| scope.is_complete && is_in(scope));
         let free = Vec::from_iter(
             timers(&system.protocol).into_iter().filter(|name| !self.limits.contains_key(name)),
         );
@@ -200,7 +217,7 @@ impl Settings {
         }
         let mut roles = (0..system.protocol.roles.len() as u32).map(RoleId);
         let spared = [
-            (self.crashes == 0, "crashes (--crashes 1)"),
+            (self.crashes == 0 && !is_covered(|scope| scope.crashes > 0), "crashes (--crashes 1)"),
             (
                 system
                     .protocol
@@ -218,7 +235,10 @@ impl Settings {
                     && !flow::ids_are_opaque(&system.protocol),
                 "other orderings and placements of ids (simulation covers them)",
             ),
-            (self.together < 2, "two inputs in one tick (--together 2)"),
+            (
+                self.together < 2 && !is_covered(|scope| scope.together > 1),
+                "two inputs in one tick (--together 2)",
+            ),
             (
                 self.timers == 0 && !timers(&system.protocol).is_empty(),
                 "timers that fire while requests or messages are in flight (--timers 1)",
@@ -256,9 +276,64 @@ impl Settings {
         json["left_to_random_runs"] = unmodelled.into();
         json["silent_rules"] = silent.into();
         json["not_tried"] = spared.into();
+        json["wider"] = wider.iter().map(|scope| scope.text.clone()).collect();
         json["all_choices"] =
             (skipped.is_none() && code != 1 && all.iter().all(|one| one.report.stopped.is_none())).into();
         Ok(Outcome { text, json, code })
+    }
+
+    /// Searches the scope, and then the wider ones. Only a violation in one of those replaces the first result.
+    fn widening(
+        &self,
+        kinds: &[workload::Request],
+        system: &System,
+    ) -> Result<(Searches, Vec<Wider>), String> {
+        let (first, mut tried) = (self.searches(kinds, system)?, Vec::<Wider>::new());
+        let is_violated =
+            |searches: &Searches| searches.all.iter().any(|searched| code(&searched.report) == 1);
+        let is_stopped =
+            |searches: &Searches| searches.all.iter().any(|searched| searched.report.stopped.is_some());
+        let Some((crashes, together)) = self.wider.filter(|_| !is_violated(&first) && !is_stopped(&first))
+        else {
+            return Ok((first, tried));
+        };
+        for (crashes, together) in [(self.crashes, together), (crashes, self.together), (crashes, together)] {
+            let is_known = |scope: &Wider| {
+                crashes >= scope.crashes
+                    && together >= scope.together
+                    && (!scope.is_complete || (crashes, together) == (scope.crashes, scope.together))
+            };
+            if (crashes, together) == (self.crashes, self.together) || tried.iter().any(is_known) {
+                continue;
+            }
+            let max_states = self.max_states.min(WIDER_STATES);
+            let searches =
+                Settings { crashes, together, max_states, ..self.clone() }.searches(kinds, system)?;
+            let options = format!("`--crashes {crashes} --together {together}`");
+            if is_violated(&searches) {
+                return Ok((
+                    searches,
+                    vec![Wider {
+                        crashes,
+                        together,
+                        is_complete: true,
+                        text: format!("found with {options}"),
+                    }],
+                ));
+            }
+            let (states, is_complete) = (
+                searches.all.iter().map(|searched| searched.report.states).sum::<usize>(),
+                !is_stopped(&searches) && searches.skipped.is_none(),
+            );
+            let rest = if is_complete { "" } else { "; incomplete: pass these options to search further" };
+            tried.push(Wider {
+                crashes,
+                together,
+                is_complete,
+                text: format!("also with {options}: no violation in {states} states{rest}"),
+            });
+        }
+        Ok((first, tried))
     }
 
     /// Searches the request lists of each [choice](choices) of requests, up to the first violation. If rules read the
