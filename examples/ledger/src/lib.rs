@@ -170,6 +170,7 @@ anabranch::protocol! {
             held(a, key, n, valid) <+ let Op::Hold(_, valid) = op;
             held(a, key, ..) <- if op.ends();
         }
+        #[allow(arithmetic)]                            // `judge` and `takes` keep it in range
         free(a, have + by) <+ changed(a, by, _), free(a, have);
         view size(account => count(i)) <= lines(account, i, ..);
         lines(a, size[a].unwrap_or(0), by, key) <+ changed(a, by, key);

@@ -113,7 +113,7 @@ anabranch::protocol! {
         // A retry (`again`) already has a version, and gets a response once that is committed. A `late` request is so
         // old that its record may have expired.
         event again(req, w) <= put(req, ..), let t = known_until(req.number), old known(t, req, w);
-        event late(req) <= put(req, ..), old minute(t), if known_until(req.number) + 10 <= t;
+        event late(req) <= put(req, ..), old minute(t), if known_until(req.number).saturating_add(10) <= t;
         event fresh(index(req), req, k, v) <= put(req, k, v), leads(_), !again(req, _), !late(req);
         redirect put(req, h) <~ put(req, ..), !leads(_), !again(req, _), let h = head[].unwrap_or(me);
         reply put(req) <~ again(req, w), !dirty(w, ..);

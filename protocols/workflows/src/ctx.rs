@@ -475,9 +475,14 @@ impl Ctx {
         was == expected
     }
 
-    /// Adds `n` to a row, and returns the sum. An absent row counts as 0.
+    /// Adds `n` to a row, and returns the sum. An absent row counts as 0. If the sum overflows, the row is unchanged and
+    /// the function fails.
     pub async fn add<K: Data>(&mut self, table: Table<K, i64>, key: impl Into<K>, n: i64) -> i64 {
-        self.touch("add", table, key.into(), Op::Add(n)).await.unwrap_or_default()
+        let name = table.name;
+        match self.touch("add", table, key.into(), Op::Add(n)).await {
+            Some(sum) => sum,
+            None => self.fail(format!("adding {n} to a row of `{name}` overflows 64 bits")).await,
+        }
     }
 
     /// Begins a transaction. It borrows the `Ctx`, so no other step can run in it: an external effect could not be

@@ -142,7 +142,7 @@ pub enum Step {
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
 pub enum Given {
-    /// The step has no value, or the row is absent.
+    /// The step has no value, the row is absent, or a sum overflows.
     Nothing,
     /// A value.
     Value(Bytes),
@@ -393,7 +393,9 @@ impl Job {
                     // The row was written with another type. The function detects that when it decodes the value.
                     Some(Err(_)) => return (value.into(), Write::Keep),
                 };
-                let new = kept::encode(&old.saturating_add(*n));
+                let Some(new) = old.checked_add(*n).map(|sum| kept::encode(&sum)) else {
+                    return (Given::Nothing, Write::Keep);
+                };
                 (Given::Value(new.clone()), Write::Put(new))
             }
             Op::GoBack(step) => (Given::Back(*step), Write::Keep),

@@ -327,9 +327,9 @@ anabranch::protocol! {
         reply signal(req, running[key].is_some()) <~ signal(req, key, ..), !contrary(key, req);
         reply signal(req, false) <~ signal(req, key, ..), contrary(key, req);
         awaits(key, name, deaf) <= answer(key, _, Next::Step(_, Step::Wait(name, ..), deaf)), !heeds(key, _);
-        on asked(key, _, _, Step::Wait(_, ms, _)), if ms > 0, let now = now_ms() {
-            alarm(now + ms, key) <=;
-            sleeps(key, between(0, ms), now + ms) <=;
+        on asked(key, _, _, Step::Wait(_, ms, _)), if ms > 0, let until = now_ms().saturating_add(ms) {
+            alarm(until, key) <=;
+            sleeps(key, between(0, ms), until) <=;
         }
 
         sleeps(key, between(now_ms(), until), until) <= start(_), alarm(until, key);

@@ -128,6 +128,22 @@ async fn trouble(workflows: &Workflows, run: &str) -> String {
     }
 }
 
+#[test]
+fn a_sum_that_overflows_fails_and_changes_nothing() {
+    const ADD: Workflow<i64, i64> = Workflow::new("add");
+    let folder = Folder::new("overflow");
+    let add = |mut ctx: Ctx, n| async move { ctx.add(SEEN, "book", n).await };
+    run(async {
+        let workflows = folder.open([ADD.is(add)]).await;
+        assert_eq!(workflows.run(ADD, "a", 2).await, Ok(2));
+        assert_eq!(workflows.start(ADD, "b", i64::MAX).await, Ok(()));
+        let why = trouble(&workflows, "b").await;
+        assert!(why.contains("overflows"), "{why}");
+        assert_eq!(workflows.run(ADD, "c", 1).await, Ok(3));
+        workflows.close();
+    });
+}
+
 /// A row that was written with a different type is neither read nor overwritten.
 #[test]
 fn rows_of_another_type_are_left_alone() {

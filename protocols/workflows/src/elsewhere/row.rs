@@ -37,6 +37,7 @@ pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, Failure> {
     };
     match (op, found) {
         (Op::Replace(expected, _), found) => Ok(Value::Bool(found == *expected)),
+        (Op::Add(_), None) => Err("the sum overflows 64 bits, so the row is unchanged".to_string().into()),
         (_, None) => Ok(Value::Null),
         (Op::Add(_), Some(sum)) => kept::decode::<i64>(&sum)
             .map(Value::from)
