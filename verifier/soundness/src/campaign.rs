@@ -4,10 +4,10 @@ use crate::pinned::parse;
 use crate::{items, program, steps};
 use anabranch_lang::ir::Protocol;
 use anabranch_lang::print::print;
-use anabranch_rewriter::Assumption;
 use anabranch_rewriter::plan::{self, Derivation, Plan, Rewrite, Step};
+use anabranch_rewriter::{Assumption, carry};
 use anabranch_verifier::engine::caught;
-use anabranch_verifier::equivalence::check::{Evidence, Judgement, Options, of_sources};
+use anabranch_verifier::equivalence::check::{Checked, Evidence, Judgement, Options, of_sources};
 use anabranch_verifier::eval::Items;
 use anabranch_verifier::random::Rng;
 use anabranch_verifier::validation::{Validation, validate};
@@ -18,6 +18,10 @@ use std::fmt;
 const BUDGET: usize = 20_000;
 /// The percentage of accepted plans that are also compared with concurrent clients and crashes.
 const WITH_FAULTS: usize = 3;
+/// The percentage of programs that are also decoupled, named, hoisted, sharded, and given a sequencer for other keys than `k`.
+const WITH_CUTS: usize = 20;
+/// A program loses fewer rules than this.
+const REMOVALS: usize = 8;
 /// The most steps of a plan.
 const DEPTH: usize = 3;
 
@@ -64,9 +68,22 @@ fn compare(program: &Protocol, derivation: &Derivation, options: &Options) -> (O
     let options = Options {
         crashes: assumptions().any(|assumed| matches!(assumed, Assumption::Crashes { .. })).then_some(0),
         tables: Some(derivation.tables(program)),
+        extremes: !assumptions().any(|assumed| matches!(assumed, Assumption::Overflow { .. })),
         ..options.clone()
     };
-    let Ok(checked) = of_sources(program, &derivation.protocol, &items, &options) else {
+    let run = |only_settled| {
+        of_sources(program, &derivation.protocol, &items, &Options { only_settled, ..options.clone() })
+    };
+    // A search of interleavings takes minutes if messages circulate for ever.
+    let goes_on = |checked: &Checked| {
+        !options.only_settled
+            && checked
+                .settled
+                .as_ref()
+                .is_some_and(|settled| settled.omitted.iter().all(|(what, _)| what != "some steps"))
+    };
+    let Ok(checked) = run(true).and_then(|checked| if goes_on(&checked) { run(false) } else { Ok(checked) })
+    else {
         return (Outcome::Inconclusive, String::new());
     };
     let excuses = |assumed: &Assumption| match assumed {
@@ -101,7 +118,22 @@ pub struct Report {
 impl Report {
     /// Tries the program of a seed.
     pub fn run(&mut self, seed: u64) {
-        self.run_text(&program::program(seed), seed);
+        let (mut text, mut rng) = (program::program(seed), Rng::part(seed, 1));
+        // Few programs can be partitioned as they are, so most lose the rules that one partitioning refuses.
+        let step = match text.contains("request swap") {
+            true => carry::step("node", "k", Default::default()),
+            false => Rewrite::Partial { role: "node".into(), key: "k".into(), sequencer: "sequencer".into() },
+        };
+        for _ in 0..rng.below(REMOVALS) {
+            let Some(line) = parse(&text).ok().and_then(|program| refused_line(&program, &step)) else {
+                break;
+            };
+            text = Vec::from_iter(
+                (1..).zip(text.lines()).filter(|(number, _)| *number != line).map(|(_, line)| line),
+            )
+            .join("\n");
+        }
+        self.run_text(&text, seed);
     }
 
     /// Tries every step on a program, and then every step on one of the results.
@@ -111,13 +143,25 @@ impl Report {
         let (mut rng, mut known) = (Rng::new(seed), BTreeSet::new());
         let (mut taken, mut current) = (Vec::new(), base.clone());
         for depth in 0..DEPTH {
-            let mut accepted = Vec::new();
+            // A program has far more cuts than keys, so only some are cut.
+            let (mut accepted, has_cuts) = (Vec::new(), rng.percent(WITH_CUTS));
             let mut all = caught(|| steps::all(&current)).unwrap_or_else(|panic| self.panicked(text, &panic));
             all.sort_by_cached_key(|_| rng.word());
             for step in all {
                 // Longer plans are sampled, since they repeat most of the steps that were tried alone.
-                let is_common = accepted.iter().any(|done: &Derivation| done.steps.last().is_some_and(|last| last.rewrite.name() == step.name()));
-                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) || is_common && step.name() != "partial" {
+                let is_common = accepted.iter().any(|done: &Derivation| {
+                    done.steps.last().is_some_and(|last| last.rewrite.name() == step.name())
+                });
+                let is_cut = match &step {
+                    Rewrite::Partial { key, .. } => key != "k",
+                    other => !["carry", "cohash", "split_message"].contains(&other.name()),
+                };
+                if depth > 0 && (accepted.len() > 2 || rng.percent(50)) || is_cut && (is_common || !has_cuts)
+                {
+                    continue;
+                }
+                // A refused plan would be applied twice, to find the place in the source.
+                if depth > 0 && plan::apply_rewrite(&current, &step).is_err_and(|refusal| !refusal.is_bug()) {
                     continue;
                 }
                 let (name, plan) = (step.name(), plan_of([taken.clone(), vec![step]].concat()));
@@ -145,7 +189,7 @@ impl Report {
                     _ => {}
                 }
             }
-            if accepted.is_empty() || rng.percent(50) {
+            if accepted.is_empty() || rng.percent(70) {
                 break;
             }
             let done = accepted.swap_remove(rng.below(accepted.len()));
@@ -186,6 +230,15 @@ impl fmt::Display for Report {
         self.outcomes.iter().try_for_each(|(rewrite, outcomes)| writeln!(f, "{rewrite}: {outcomes:?}"))?;
         writeln!(f, "{} programs, {} with a wrong result", self.programs, self.wrong.len())
     }
+}
+
+/// The line of a rule that prevents a step.
+fn refused_line(program: &Protocol, step: &Rewrite) -> Option<usize> {
+    let refusal = caught(|| plan::apply_rewrite(program, step)).ok()?.err()?;
+    let mut lines = std::iter::once(&refusal.diagnostic.primary)
+        .chain(&refusal.diagnostic.labels)
+        .map(|(span, _)| span.start().line);
+    lines.find(|line| program.rules.iter().any(|rule| rule.place.0.start().line == *line))
 }
 
 fn plan_of(steps: Vec<Rewrite>) -> Plan {

@@ -29,25 +29,25 @@ struct Relation {
 
 /// The relations to choose from, each with the percentage of large programs that have it.
 const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
-    (95, "put", Kind::Request, "rkv", "(k: u64, v: u64)"),
+    (100, "put", Kind::Request, "rkv", "(k: u64, v: u64)"),
     (45, "get", Kind::Request, "rk", "(k: u64)"),
     (50, "swap", Kind::Request, "rkk", "(k: u64, j: u64)"),
-    (50, "all", Kind::Request, "r", "()"),
+    (60, "all", Kind::Request, "r", "()"),
     (20, "set", Kind::Request, "rv", "(v: u64)"),
-    (40, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
+    (30, "pass", Kind::Message, "kv", "(k: u64, v: u64) to node"),
     (10, "hint", Kind::Message, "v", "(v: u64) to node"),
     (10, "tick", Kind::Timer, "", " every 1s"),
     (10, "due", Kind::Timer, "k", "(k: u64)"),
-    (25, "touched", Kind::Event, "kv", "(k: u64, v: u64)"),
-    (30, "happened", Kind::Event, "", "()"),
+    (15, "touched", Kind::Event, "kv", "(k: u64, v: u64)"),
+    (41, "happened", Kind::Event, "", "()"),
     (12, "amount", Kind::Event, "v", "(v: u64)"),
-    (75, "data", Kind::Table, "kv", "(k: u64 => v: u64)"),
+    (90, "data", Kind::Table, "kv", "(k: u64 => v: u64)"),
     (45, "member", Kind::Table, "k", "(k: u64)"),
     (20, "pairs", Kind::Table, "kv", "(k: u64, v: u64)"),
     (8, "values", Kind::Table, "v", "(v: u64)"),
     (10, "open", Kind::Table, "rk", "(req: Req, k: u64)"),
     (15, "peak", Kind::Lattice, "kv", "(k: u64 => v: Max<u64>)"),
-    (30, "top", Kind::Lattice, "v", "(v: Max<u64>)"),
+    (41, "top", Kind::Lattice, "v", "(v: Max<u64>)"),
     (45, "total", Kind::Var, "v", "(v: u64)"),
     (35, "level", Kind::View, "kv", "(k: u64 => v: u64)"),
     (12, "marked", Kind::View, "k", "(k: u64)"),
@@ -55,20 +55,40 @@ const RELATIONS: [(usize, &str, Kind, &str, &str); 24] = [
     (10, "busy", Kind::View, "", "()"),
 ];
 
-/// The program of a seed.
+/// Rules that fill relations, each with the relations that it needs.
+const PLAIN: [(&[&str], &str); 8] = [
+    (&["data"], "data(k, max(v)) <+ put(_, k, v);"),
+    (&["member"], "member(k) <+ put(_, k, _);"),
+    (&["pairs"], "pairs(k, v) <= put(_, k, v);"),
+    (&["pass"], "pass(k, v) @ me <~ put(_, k, v);"),
+    (&["touched"], "touched(k, v) <= put(_, k, v);"),
+    (&["amount"], "amount(v) <= put(_, _, v);"),
+    (&["happened"], "happened() <= put(..);"),
+    (&["data", "swap"], "data(j, max(v)) <+ swap(_, k, j), data(k, v);"),
+];
+
+/// The program of a seed. Each rule or block is one line.
 pub fn program(seed: u64) -> String {
     let mut rng = Rng::part(seed, 0);
     // The more rules a program has, the more likely one of them prevents a rewrite.
     let density = *rng.pick(&[35, 50, 70, 100]);
-    let chosen = RELATIONS.iter().filter(|(percent, ..)| rng.percent(*percent) && (*percent > 50 || rng.percent(density)));
+    // In some programs everything has a key, as in a store; in others nothing has two.
+    let (is_keyed, care) = (rng.percent(35), *rng.pick(&[70, 90, 100, 100]));
+    let chosen = RELATIONS.iter().filter(|(percent, name, _, sorts, _)| match *name {
+        "swap" => rng.percent(if is_keyed { 90 } else { 10 }),
+        _ if is_keyed => sorts.contains('k') && (rng.percent(*percent) || *percent > 30 && rng.percent(50)),
+        _ => rng.percent(*percent) && (*percent > 40 || rng.percent(density)),
+    });
     let relations =
         chosen.map(|&(_, name, kind, sorts, columns)| Relation { name, kind, sorts, columns }).collect();
-    Generator { rng, relations, bound: Vec::new() }.program(seed)
+    Generator { rng, relations, care, bound: Vec::new() }.program(seed)
 }
 
 struct Generator {
     rng: Rng,
     relations: Vec<Relation>,
+    /// The percentage of choices that a careful author would make: an event that has the head's key, a join on that key.
+    care: usize,
     /// The variables of the current rule. Each begins with the letter of its sort.
     bound: Vec<String>,
 }
@@ -108,11 +128,26 @@ impl Generator {
             }
         }
         for relation in self.relations.clone() {
-            for _ in 0..1 + usize::from(relation.kind != Kind::Request && self.rng.percent(40)) {
+            let least =
+                usize::from(PLAIN.iter().all(|(names, _)| *names != [relation.name]) || self.rng.percent(25));
+            for _ in 0..least + usize::from(relation.kind != Kind::Request && self.rng.percent(20)) {
                 locals.extend(self.rule(&relation));
             }
         }
-        if self.rng.percent(20) {
+        for (names, rule) in PLAIN {
+            if names.iter().all(|name| self.relations.iter().any(|relation| relation.name == *name))
+                && self.rng.percent(75)
+            {
+                locals.push(rule.into());
+            }
+        }
+        for _ in 0..2 * usize::from(self.relations.iter().any(|relation| relation.name == "pass")) {
+            let (message, head) = (self.any(&[Kind::Message]), self.any(STORED));
+            let body = self.body_of(message, 0);
+            let effect = head.and_then(|head| self.effect(&head, false)).filter(|(_, own)| own.is_empty());
+            locals.extend(effect.map(|(effect, _)| format!("{effect} {body};")));
+        }
+        if self.rng.percent(35) {
             let (name, body) = (self.of(&["alarm", "warning"]), self.body(false));
             locals.push(format!("view {name}(why: String);\n{name}(String::from(\"look\")) <= {body};"));
         }
@@ -125,7 +160,7 @@ impl Generator {
             locals.push(format!("tell({}, {}) @ peer.at(0) <~ {body};", self.key(), self.value()));
             let echo =
                 match self.relations.iter().any(|relation| relation.name == "pass") && self.rng.percent(50) {
-                    true => "pass(k, v) @ node.at(0) <~ tell(k, v);\n",
+                    true => "pass(k, v / 4) @ node.at(0) <~ tell(k, v), if v > 3;\n",
                     false => "",
                 };
             globals.push(format!(
@@ -147,12 +182,42 @@ impl Generator {
     /// A rule or block that writes a relation, or responds to it.
     fn rule(&mut self, head: &Relation) -> Option<String> {
         let is_standing = head.kind == Kind::View
-            || head.kind == Kind::Table && self.rng.percent(10) || head.kind == Kind::Lattice && self.rng.percent(35);
+            || head.kind == Kind::Table && self.rng.percent(5)
+            || head.kind == Kind::Lattice && self.rng.percent(35);
         let body = match head.kind {
             Kind::Timer => return None,
+            Kind::Event if self.rng.percent(80) => {
+                let input = self.any(INPUTS);
+                self.body_of(input, 1)
+            }
             Kind::Request => self.body_of(Some(head.clone()), head.sorts.len().min(2)),
-            _ => self.body(!is_standing),
+            _ if is_standing => self.body(false),
+            _ if head.sorts.contains('k') && self.rng.percent(self.care) => {
+                let sources = Vec::from_iter(self.relations.iter().filter(|source| {
+                    source.sorts.contains('k')
+                        && !STATE.contains(&source.kind)
+                        && (source.name != head.name || head.kind == Kind::Message)
+                }));
+                let source = Relation::clone(
+                    self.rng.pick::<&Relation>(Some(&sources).filter(|all| !all.is_empty())?),
+                );
+                self.body_of(Some(source), 2)
+            }
+            Kind::Var | Kind::Lattice if self.rng.percent(50) => {
+                let event = self.any(&[Kind::Event]).or_else(|| self.any(INPUTS));
+                self.body_of(event, 2)
+            }
+            _ => self.body(true),
         };
+        // A message that is forwarded for ever never settles.
+        if head.kind == Kind::Message && body.starts_with(head.name) {
+            let (value, key) =
+                (self.variable('v')?, if head.sorts == "v" { String::new() } else { self.key() + ", " });
+            return Some(format!(
+                "{}({key}{value} / 2) @ node.after(me) <~ {body}, if {value} > 1;",
+                head.name
+            ));
+        }
         let prefix = self.bound.clone();
         let (effect, own) = self.effect(head, is_standing)?;
         if is_standing || self.rng.percent(75) {
@@ -161,7 +226,7 @@ impl Generator {
         self.bound = prefix;
         let other = self.any(&[Kind::Table, Kind::Var, Kind::Lattice, Kind::Message])?;
         let (second, its_own) = self.effect(&other, false)?;
-        Some(format!("on {body} {{\n{effect} {own};\n{second} {its_own};\n}}"))
+        Some(format!("on {body} {{ {effect} {own}; {second} {its_own}; }}"))
     }
 
     /// A head with its operator, and a literal that it needs.
@@ -192,7 +257,7 @@ impl Generator {
         let mut args = Vec::new();
         for sort in sorts.chars() {
             args.push(match sort {
-                _ if deletes && (sort != 'k' || self.rng.percent(20)) => "_".into(),
+                _ if deletes && (sort != 'k' || !self.rng.percent(self.care)) => "_".into(),
                 'r' => self.variable('r')?,
                 'k' => self.key(),
                 _ => self.aggregate(if kind == Kind::Message { 10 } else { 50 }),
@@ -211,8 +276,8 @@ impl Generator {
     fn body(&mut self, has_event: bool) -> String {
         let first = match self.rng.below(100) {
             _ if !has_event => None,
-            ..65 => self.any(INPUTS),
-            65..93 => self.any(&[Kind::Event, Kind::Message]).or_else(|| self.any(INPUTS)),
+            ..50 => self.any(INPUTS),
+            50..93 => self.any(&[Kind::Event, Kind::Message]).or_else(|| self.any(INPUTS)),
             _ => self.any(STATE),
         };
         self.body_of(first, 2)
@@ -221,23 +286,36 @@ impl Generator {
     /// A body that begins with an event, or else with state, and has up to `more` further literals.
     fn body_of(&mut self, event: Option<Relation>, more: usize) -> String {
         self.bound.clear();
+        let is_driven = event.is_some();
         let mut literals = Vec::from_iter(match event {
             Some(state) if STATE.contains(&state.kind) => Some(format!("new {}", self.atom(&state, false))),
             Some(event) => Some(self.atom(&event, false)),
-            None => self.any(STORED).map(|table| self.atom(&table, false)),
+            None => self.any(&[Kind::Table]).map(|table| self.atom(&table, false)),
         });
-        if literals.first().is_some_and(|first| first.starts_with("pass")) && self.rng.percent(70) {
+        if literals.first().is_some_and(|first| first.starts_with("pass")) && self.rng.percent(self.care) {
             literals.extend(self.variable('v').map(|v| format!("if {v} {} 1", self.of(&[">", "<="]))));
         }
-        for _ in 0..self.rng.within(0, more) {
-            let (state, choice) = (self.any(STATE), self.rng.below(100));
+        for _ in 0..self.rng.within(0, more).max(usize::from(more > 0 && self.rng.percent(40))) {
+            // Rules mostly read rows, and read a total only to answer a request without a key.
+            let is_query = literals.first().is_some_and(|first| first.starts_with("all"));
+            let (mut state, choice) = (self.any(STATE), self.rng.below(100));
+            if state.as_ref().is_some_and(|state| state.sorts.contains('k') == is_query)
+                && self.rng.percent(self.care)
+            {
+                state =
+                    self.any(if is_query { &[Kind::Var, Kind::Lattice, Kind::View] } else { &[Kind::Table] });
+            }
             literals.extend(match choice {
-                ..50 => state.map(|state| self.atom(&state, false)),
-                50..70 => {
-                    state.map(|state| format!("!{}{}", self.of(&["", "", "old "]), self.atom(&state, true)))
-                }
-                70..74 => state.map(|state| format!("old {}", self.atom(&state, false))),
-                74..78 => self
+                ..45 => state.map(|state| self.atom(&state, false)),
+                45..70 => state.map(|state| {
+                    format!(
+                        "!{}{}",
+                        if is_driven { self.of(&["", "", "old "]) } else { "" },
+                        self.atom(&state, true)
+                    )
+                }),
+                70..74 if is_driven => state.map(|state| format!("old {}", self.atom(&state, false))),
+                74..78 if is_driven => self
                     .any(&[Kind::Event])
                     .map(|event| format!("{}{}", self.of(&["", "!"]), self.atom(&event, true))),
                 _ => self
@@ -254,10 +332,12 @@ impl Generator {
         for sort in relation.sorts.chars() {
             let earlier = Vec::from_iter(known.iter().filter(|name| name.starts_with(sort)));
             args.push(match sort {
-                _ if !earlier.is_empty() && self.rng.percent(if sort == 'v' { 5 } else { 93 }) => {
+                _ if !earlier.is_empty() && self.rng.percent(if sort == 'v' { 5 } else { self.care }) => {
                     self.rng.pick(&earlier).to_string()
                 }
-                _ if binds_nothing || relation.kind != Kind::Request && self.rng.percent(10) => "_".into(),
+                _ if binds_nothing || relation.kind != Kind::Request && !self.rng.percent(self.care) => {
+                    "_".into()
+                }
                 _ => {
                     self.bound.push(format!("{sort}{}", self.bound.len()));
                     self.bound[self.bound.len() - 1].clone()
@@ -281,7 +361,7 @@ impl Generator {
             [(); 2].map(|()| self.variable('v').unwrap_or_else(|| self.of(&["1u64", "2u64"]).into()));
         let keyed = self.any(STATE).filter(|relation| relation.columns.contains("=>"));
         match (self.rng.below(100), keyed) {
-            (..10, Some(table)) => {
+            (..6, Some(table)) => {
                 format!(
                     "{}[{}].unwrap_or(0)",
                     table.name,
@@ -290,7 +370,7 @@ impl Generator {
             }
             (..70, _) => a,
             _ => self
-                .of(&["@ / 2", "@ % 3", "@.min(#)", "@.saturating_add(#)", "@ + 1", "@ - #"])
+                .of(&["@ / 2", "@ % 3", "@.min(#)", "@.saturating_add(#)", "@ + 1", "@ - #", "@.max(#)"])
                 .replace('@', &a)
                 .replace('#', &b),
         }
