@@ -218,7 +218,7 @@ fn a_result_is_tested_on_its_state() {
         "rewrite = 'partial'\nkey = 'k'\nsequencer = 'chief'",
     );
     let said = dir.run(REWRITE);
-    assert!(said.contains("`s.checksum`") && said.contains("`s.kv`") && !said.contains("overflow"), "{said}");
+    assert!(said.contains("equal rows in 2 tables") && !said.contains("overflow"), "{said}");
 }
 
 #[test]

@@ -1048,7 +1048,7 @@ fn limits_of_the_model_are_not_reported_as_violations() {
         timer t(k: u64) after 1s while s(k); table d(k: u64); d(k) <= t(k);";
     let outside = "message m(k: u64) to a, once; eventually fired() within 10s <= d(_) at _;";
     assert!(
-        searched("starved", "u64", [rules, outside, ""], "--ask go(1)", 5)
+        searched("starved", "u64", [rules, outside, ""], "--ask go(1) --crashes 0", 5)
             .contains("messages are always in flight")
     );
     for edge in ["if f[k] == Some(1)", "f(k, 1)"] {

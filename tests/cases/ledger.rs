@@ -17,10 +17,10 @@ anabranch::protocol! {
 
         event moved(req: Req, from: String, to: String, amount: i64);
         moved(req, from, to, amount) <= transfer(req, from, to, amount), if from != to, winner(from, req),
-            winner(to, req), if funds[from].unwrap_or(100) >= amount;
+            winner(to, req), if amount >= 0, if funds[from].unwrap_or(100) >= amount;
         on moved(_, from, to, amount) {
-            funds(from, funds[from].unwrap_or(100) - amount) <+;
-            funds(to, funds[to].unwrap_or(100) + amount) <+;
+            funds(from, funds[from].unwrap_or(100).saturating_sub(amount)) <+;
+            funds(to, funds[to].unwrap_or(100).saturating_add(amount)) <+;
             used(from) <=;
         }
         reply transfer(req, true) <~ moved(req, ..);

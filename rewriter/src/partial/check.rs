@@ -629,7 +629,7 @@ fn justify(p: &Protocol, role: RoleId, d: &Division, inner: &mut Justification) 
     established.extend(inner.established.drain(..).filter(|e| e.item.name != "fate"));
     let mut assumptions: Vec<Assumption> = std::mem::take(&mut inner.assumptions);
     // Whether a sum overflows depends on how its terms are grouped.
-    let ranges = std::cell::LazyCell::new(|| Ranges::of(p));
+    let ranges = std::cell::LazyCell::new(|| Ranges::strict(p));
     for rel in &d.parts - &d.totals.combined {
         let is_sum = |hole: &Hole| matches!(hole, Hole::Aggregate(a) if a.function == AggregateFn::Sum);
         let sums = |id: RuleId, at: usize| head_exprs(&p.rules[id.index()].head)[at].holes.iter().any(is_sum);

@@ -157,6 +157,7 @@ impl<'p> Walk<'_, 'p> {
             }
             for (at, literal) in rule.body.iter().enumerate() {
                 let mut next = Vec::new();
+                open.retain(|firing| !self.is_other_request(firing, literal));
                 for mut firing in open {
                     firing.end_prefix(p, rule, at);
                     let tied = self.event(literal).filter(|atom| at != driver && self.is_tied(&firing, atom));
@@ -190,6 +191,17 @@ impl<'p> Walk<'_, 'p> {
         let is_req = |pattern| firing.guards.pattern(pattern).is_some_and(|term| is_column(&term, 0));
         self.input.is_some_and(|input| matches!(self.p.relation(input).kind, RelationKind::Request(_)))
             && atom.args.iter().any(is_req)
+    }
+
+    /// Whether a literal asks for another kind of request under the `Req` of the input, which nothing matches.
+    fn is_other_request(&self, firing: &Firing<'_>, literal: &Literal) -> bool {
+        let Literal::Atom(atom) = literal else { return false };
+        let is_req = |pattern| firing.guards.pattern(pattern).is_some_and(|term| is_column(&term, 0));
+        let is_request = |rel| matches!(self.p.relation(rel).kind, RelationKind::Request(_));
+        self.input.is_some_and(|input| is_request(input) && input != atom.rel)
+            && is_request(atom.rel)
+            && !atom.negated
+            && atom.args.first().is_some_and(is_req)
     }
 }
 

@@ -271,6 +271,11 @@ impl Guards {
 
     fn assume(&mut self, e: &syn::Expr, is_true: bool) {
         use syn::BinOp::{And, Eq, Ge, Gt, Le, Lt, Ne, Or};
+        if let syn::Expr::Unary(syn::ExprUnary { op: syn::UnOp::Not(_), expr, .. }) = bare(e)
+            && matches!(bare(expr), syn::Expr::Binary(_))
+        {
+            return self.assume(expr, !is_true);
+        }
         if let syn::Expr::Binary(syn::ExprBinary { left, op, right, .. }) = bare(e) {
             let orders = match op {
                 And(_) | Or(_) if is_true == matches!(op, And(_)) => {

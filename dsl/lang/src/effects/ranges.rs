@@ -31,12 +31,23 @@ pub struct Ranges<'p> {
     p: &'p Protocol,
     /// By relation and column, and also by field if rules write the column as a tuple.
     columns: BTreeMap<(RelId, usize, Option<u32>), Range>,
+    /// Whether a value counts as unbounded unless it is known to be small.
+    is_strict: bool,
 }
 
 impl<'p> Ranges<'p> {
     /// Follows the arguments of requests, and the results of calls and state machines, through all rules.
     pub fn of(p: &'p Protocol) -> Ranges<'p> {
-        let (mut ranges, mut rules) = (Ranges { p, columns: BTreeMap::new() }, Vec::new());
+        Ranges::new(p, false)
+    }
+
+    /// Like [`Ranges::of`], but large numbers, parameters, constants, products and the results of functions are unbounded.
+    pub fn strict(p: &'p Protocol) -> Ranges<'p> {
+        Ranges::new(p, true)
+    }
+
+    fn new(p: &'p Protocol, is_strict: bool) -> Ranges<'p> {
+        let (mut ranges, mut rules) = (Ranges { p, columns: BTreeMap::new(), is_strict }, Vec::new());
         for (rel, relation) in (0..).map(RelId).zip(&p.relations) {
             let width = relation.columns.len();
             let outside = match &relation.kind {
@@ -56,6 +67,20 @@ impl<'p> Ranges<'p> {
                 )
             }));
             rules.extend(timer_rule(rel, relation));
+            if let RelationKind::Var(Some(first)) = &relation.kind
+                && is_strict
+                && let Ok(first) = syn::parse2(first.tokens.0.clone())
+            {
+                let scope = Scope {
+                    ranges: &ranges,
+                    input: None,
+                    guards: Vec::new(),
+                    locals: Range::Own,
+                    error: None,
+                };
+                let range = scope.range(&first);
+                ranges.columns.extend((0..width).map(|at| ((rel, at, None), range)));
+            }
         }
         let mut flows = Vec::new();
         for rule in p.rules.iter().chain(&rules) {
@@ -186,6 +211,11 @@ fn number(e: &syn::Expr) -> Option<u128> {
     number.base10_parse().ok()
 }
 
+/// Whether a term is a number of which a few billions overflow 64 bits.
+fn is_large(e: &syn::Expr) -> bool {
+    number(e).is_some_and(|n| n > 1 << 32)
+}
+
 /// Whether a term is the result of a user's function, or an item of one.
 fn is_result(e: &syn::Expr) -> bool {
     let syn::Expr::Call(call) = bare(e) else { return false };
@@ -242,9 +272,12 @@ impl Scope<'_> {
             Range::Unbounded => {
                 let unguarded = Scope { guards: Vec::new(), error: None, ..*self };
                 let is_bound = |other: &syn::Expr| {
-                    unguarded.range(other) < Range::Unbounded && !text(other).contains("MAX ")
+                    unguarded.range(other) < Range::Unbounded
+                        && !text(other).contains("MAX ")
+                        && !is_large(other)
                 };
-                if self.compared(e, LESS | EQUAL).iter().any(is_bound) {
+                let has_floor = !self.is_signed(e) || self.compared(e, GREATER | EQUAL).iter().any(is_bound);
+                if has_floor && self.compared(e, LESS | EQUAL).iter().any(is_bound) {
                     Range::Bounded
                 } else {
                     Range::Unbounded
@@ -284,6 +317,9 @@ impl Scope<'_> {
             })
         };
         let opened = || if parts() == Range::Own { Range::Own } else { Range::Unbounded };
+        if self.ranges.is_strict && self.may_be_large(e) {
+            return Range::Unbounded;
+        }
         match e {
             syn::Expr::Path(path) => {
                 let is_own = |name: &syn::Ident| {
@@ -350,12 +386,65 @@ impl Scope<'_> {
                 ("index" | "of" | "at", _) => parts().min(Range::Opaque),
                 ("is_some" | "is_none" | "is_empty", _) => Range::Own,
                 ("parse", _) => opened(),
+                ("min" | "clamp", Some(limit)) if is_large(limit) => parts(),
                 ("min" | "clamp", Some(limit)) => at_most(self.range(limit).min(self.range(&call.receiver))),
                 ("saturating_sub" | "checked_sub", _) => at_most(self.range(&call.receiver)),
                 _ => parts(),
             },
             _ => parts(),
         }
+    }
+
+    /// Whether a term may be large, however small its parts are.
+    fn may_be_large(&self, e: &syn::Expr) -> bool {
+        match e {
+            syn::Expr::Path(path) => path.path.segments.last().is_some_and(|last| {
+                let is_param = self.ranges.p.params.iter().any(|param| last.ident == param.name);
+                is_param
+                    || last.ident.to_string().starts_with(char::is_uppercase)
+                        && !last.ident.to_string().contains(char::is_lowercase)
+            }),
+            syn::Expr::Binary(product) if matches!(product.op, syn::BinOp::Mul(_)) => {
+                [&product.left, &product.right]
+                    .iter()
+                    .all(|factor| number(factor).is_none_or(|n| n > 1 << 10))
+            }
+            syn::Expr::Binary(shift) => matches!(shift.op, syn::BinOp::Shl(_)),
+            syn::Expr::MethodCall(call) => {
+                ["pow", "_mul", "_shl"].iter().any(|end| call.method.to_string().ends_with(end))
+            }
+            _ => is_large(e) || is_result(e) && !text(e).contains(":: from"),
+        }
+    }
+
+    /// The type of a term that is a column.
+    fn type_of(&self, e: &syn::Expr) -> String {
+        self.columns(e).map_or(String::new(), |(rel, at)| self.ranges.type_of(rel, at.start))
+    }
+
+    fn is_signed(&self, e: &syn::Expr) -> bool {
+        self.type_of(e).starts_with('i')
+    }
+
+    /// The greatest value of a term, if a number in the term or in a guard gives it.
+    fn limit(&self, e: &syn::Expr) -> Option<u128> {
+        let below = |orders: u8| self.compared(e, orders).iter().filter_map(number).min();
+        let own = match bare(e) {
+            syn::Expr::Cast(cast) => self.limit(&cast.expr),
+            _ => number(e),
+        };
+        [own, below(LESS | EQUAL), below(LESS).map(|n| n.saturating_sub(1))].into_iter().flatten().min()
+    }
+
+    /// Whether the limits of two terms allow a result that the type of the first cannot hold.
+    fn exceeds(&self, a: &syn::Expr, b: &syn::Expr, result: fn(u128, u128) -> Option<u128>) -> bool {
+        let width = bits(&self.type_of(a)).unwrap_or(64).min(127) - u32::from(self.is_signed(a));
+        let is_chosen = self.range(a).max(self.range(b)) >= Range::Bounded;
+        is_chosen
+            && self
+                .limit(a)
+                .zip(self.limit(b))
+                .is_some_and(|(a, b)| result(a, b).is_none_or(|n| n >> width > 0))
     }
 
     /// Whether a guard mentions one of these texts.
@@ -367,7 +456,8 @@ impl Scope<'_> {
         let is_below_limit =
             |e: &syn::Expr| self.compared(e, LESS | EQUAL).iter().any(|limit| text(limit).contains("MAX"));
         let checked = [(a, b), (b, a)].map(|(a, b)| format!("{} . checked_{method} ({})", text(a), text(b)));
-        self.range(a).max(self.range(b)) == Range::Unbounded
+        let exceeds = self.exceeds(a, b, if method == "add" { u128::checked_add } else { u128::checked_mul });
+        (exceeds || self.range(a).max(self.range(b)) == Range::Unbounded)
             && !(is_below_limit(a) || is_below_limit(b) || self.is_tested(&checked))
             && !(number(b) == Some(1) && !self.compared(a, LESS).is_empty())
     }
@@ -378,11 +468,14 @@ impl Scope<'_> {
             matches!(bare(e), syn::Expr::MethodCall(call) if call.method == method
                 && call.args.iter().chain([&*call.receiver]).any(|e| text(e) == text(with)))
         };
-        let is_signed =
-            self.columns(a).is_some_and(|(rel, at)| self.ranges.type_of(rel, at.start).starts_with('i'));
+        let is_signed = self.is_signed(a);
+        // Subtracting a negative number overflows at the other end.
+        let is_natural =
+            !is_signed || self.compared(b, GREATER | EQUAL).iter().any(|floor| number(floor).is_some());
         self.range(a).max(self.range(b)) >= if is_signed { Range::Unbounded } else { Range::Length }
             && !floors.iter().any(|floor| {
-                text(floor) == text(b) || least.is_some_and(|least| number(floor) >= Some(least))
+                is_natural && text(floor) == text(b)
+                    || least.is_some_and(|least| number(floor) >= Some(least))
             })
             && !(least == Some(1) && self.is_positive(a) || text(a).ends_with("MAX"))
             && !(is_method(a, "max", b) || is_method(b, "min", a))
@@ -409,8 +502,20 @@ impl Scope<'_> {
                 Add(_) => (self.overflows(left, "add", right), "this sum may overflow"),
                 Mul(_) => (self.overflows(left, "mul", right), "this product may overflow"),
                 Sub(_) => (self.underflows(left, right), "this subtraction may overflow"),
-                Div(_) | Rem(_) => (is_zero(right), "this may divide by zero"),
-                Shl(_) | Shr(_) => (self.range(right) == Range::Unbounded, "this shift may overflow"),
+                Div(_) | Rem(_) if is_zero(right) => (true, "this may divide by zero"),
+                Div(_) | Rem(_) => {
+                    let is_any = |e: &syn::Expr| {
+                        self.is_signed(e)
+                            && self.range(e) == Range::Unbounded
+                            && self.compared(e, GREATER | EQUAL).is_empty()
+                    };
+                    (is_any(left) && is_any(right), "this overflows for the least number and -1")
+                }
+                Shl(_) | Shr(_) => {
+                    let width = bits(&self.type_of(left)).unwrap_or(64).into();
+                    let is_far = self.range(right) == Range::Bounded && self.limit(right) >= Some(width);
+                    (is_far || self.range(right) == Range::Unbounded, "this shift may overflow")
+                }
                 _ => return None,
             },
             syn::Expr::Unary(syn::ExprUnary { op: syn::UnOp::Neg(_), expr, .. }) => {
@@ -418,16 +523,27 @@ impl Scope<'_> {
             }
             syn::Expr::MethodCall(call) => match &*call.method.to_string() {
                 "pow" | "abs" | "next_multiple_of" => {
-                    (self.range(e) == Range::Unbounded, "this may overflow")
+                    let power = |a: u128, b: u128| a.checked_pow(b.try_into().ok()?);
+                    let exceeds = call.method == "pow"
+                        && call.args.iter().any(|n| self.exceeds(&call.receiver, n, power));
+                    (exceeds || self.range(e) == Range::Unbounded, "this may overflow")
                 }
                 "div_ceil" | "div_euclid" | "rem_euclid" => {
                     (call.args.iter().any(is_zero), "this may divide by zero")
                 }
                 _ => return None,
             },
-            syn::Expr::Index(syn::ExprIndex { expr, .. }) => {
+            syn::Expr::Index(syn::ExprIndex { expr, index, .. }) => {
                 let tests = ["len", "is_empty"].map(|method| format!("{} . {method} ()", text(expr)));
-                (self.range(e) > Range::Own && !self.is_tested(&tests), "this index may be out of range")
+                let index = if let syn::Expr::Cast(cast) = bare(index) { &cast.expr } else { index };
+                let is_below_length = |orders| {
+                    self.compared(index, orders)
+                        .iter()
+                        .any(|e| text(e).starts_with(&tests[0]) && !text(e).contains('-'))
+                };
+                let is_guarded =
+                    self.is_tested(&tests) && is_below_length(LESS) == is_below_length(LESS | EQUAL);
+                (self.range(e) > Range::Own && !is_guarded, "this index may be out of range")
             }
             _ => return None,
         };

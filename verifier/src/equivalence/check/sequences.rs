@@ -85,6 +85,12 @@ pub(super) fn episode(c: &mut Comparison<'_>, number: usize) -> Result<bool, Str
     let forgetful = Vec::from_iter(sources.iter().map(|source| is_forgetful(c.base, source)));
     let mut episode = Episode { runners, sources, forgetful: &forgetful, varying: BTreeSet::new() };
     let mut settled = c.checked.settled.take().unwrap_or_else(|| Settled::of(sources));
+    if !with_alarms && c.base.relations.iter().any(|relation| ["alarm", "warning"].contains(&&*relation.name))
+    {
+        settled
+            .omitted
+            .insert(("alarms and warnings".into(), "each shard raises its own, from its own rows".into()));
+    }
 
     let states = episode.runners.each_mut().map(Runner::first);
     let mut prefixes = vec![Prefix { steps: Vec::new(), states, replies: Vec::new() }];
@@ -130,7 +136,7 @@ pub(super) fn episode(c: &mut Comparison<'_>, number: usize) -> Result<bool, Str
                 (Aspect::Response(step), Some(row))
                     if let Action::Ask(call) = &next.steps[*step as usize].action =>
                 {
-                    let is_reply = !matches!(row.first(), Some(Value::Variant(0, word, _)) if ["refused", "redirected"].contains(&&**word));
+                    let is_reply = is_reply(row);
                     let kind = values.all.iter().position(|request| request.name == call.request);
                     next.replies
                         .extend(kind.filter(|_| is_reply).map(|kind| (kind, call.args.clone(), row.clone())));
@@ -190,6 +196,11 @@ fn ask(
     }
     let at = rng.below(world.system.layout.roles[roles[generated.request]].instances as usize) as u32;
     Call { request: request.name.clone(), at, args: generated.args }
+}
+
+/// Whether a response is neither a refusal nor a redirect.
+fn is_reply(response: &Row) -> bool {
+    !matches!(response.first(), Some(Value::Variant(0, word, _)) if ["refused", "redirected"].contains(&&**word))
 }
 
 fn mismatches<'o>(one: &'o Observation, other: &'o Observation) -> impl Iterator<Item = &'o Aspect> {
@@ -269,10 +280,11 @@ impl Episode<'_> {
     /// both protocols.
     fn certain(&mut self, steps: &[Step]) -> Option<(Aspect, [BTreeSet<Row>; 2])> {
         let [original, derived] = &mut self.runners;
-        // Timers may elect different leaders in different shards.
-        if derived.world.system.protocol.is_sharded()
-            && steps.iter().any(|step| matches!(step.action, Action::Fire { .. }))
-        {
+        // Timers may elect different leaders in different shards, and make some respond later.
+        let system = &derived.world.system;
+        let is_timed = system.protocol.is_sharded()
+            && steps.iter().any(|step| matches!(step.action, Action::Fire { .. }));
+        if is_timed && system.layout.roles.iter().any(|role| role.instances > 1) {
             return None;
         }
         let ours = derived.replay(steps, 0)?;
@@ -287,7 +299,11 @@ impl Episode<'_> {
         ways.extend(salted(original, SALTS[0])?);
         let (theirs, again) = (&ways[0], salted(derived, SALTS[1])?);
         let is_certain = |aspect: &&Aspect| {
+            let has_replied =
+                |seen: &Observation| seen.get(aspect).and_then(BTreeSet::first).is_some_and(is_reply);
             !matches!(aspect, Aspect::Table(number, _) if self.forgetful[*number])
+                && (!is_timed
+                    || matches!(aspect, Aspect::Response(_)) && has_replied(theirs) && has_replied(&ours))
                 && ways.iter().all(|way| {
                     way.get(aspect) == theirs.get(aspect)
                         && way.get(&Aspect::Stop) == theirs.get(&Aspect::Stop)
