@@ -53,7 +53,9 @@ impl Words for Near {
     }
     #[inline(always)]
     fn hash(&self) -> u64 {
-        let mixed = self.mixed.wrapping_add(self.last >> NEIGHBOURS).wrapping_mul(self.secret);
+        // The product's lower half hardly depends on the word's highest bits, so the upper half counts too.
+        let product = u128::from(self.mixed.wrapping_add(self.last >> NEIGHBOURS)) * u128::from(self.secret);
+        let mixed = product as u64 ^ (product >> 64) as u64;
         let near = self.last & ((1 << NEIGHBOURS) - 1);
         (mixed.rotate_left(26) << NEIGHBOURS | near) ^ near << 57
     }
