@@ -19,6 +19,7 @@
 
 mod columns;
 mod key;
+mod rows;
 
 pub use key::candidates;
 
@@ -103,6 +104,9 @@ fn sharded(p: &Protocol, wanted: &Shard) -> Result<Rewritten, Violation> {
 
     let mut out = p.clone();
     out.declare_sharded();
+    for (table, routing) in rows::routings(p, keys) {
+        out.relations[table.index()].routing = Some(routing);
+    }
     for (request, column) in columns {
         out.relations[request.index()].routing =
             Some(Routing::By(key.expression(&p.relation(request).columns[column])));
@@ -147,6 +151,9 @@ pub fn consequences(p: &Protocol) -> Vec<String> {
         }),
         named(&|r| p.is_per_shard(r)).map(|names| {
             format!("These requests take the number of a shard as their last argument, and concern only that shard: {names}.")
+        }),
+        p.relations.iter().any(|r| ["alarm", "warning"].contains(&&*r.name)).then(|| {
+            "Each shard raises its own alarms and warnings, and sees only its own rows: a limit applies to each.".into()
         }),
         Some("Once a deployment has data, its number of shards can only be multiplied.".into()),
     ];

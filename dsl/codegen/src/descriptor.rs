@@ -44,6 +44,29 @@ fn totals(protocol: &Protocol) -> Option<TokenStream> {
         .then(|| quote!(fn totals(&self) -> &'static [__core::node::TotalInfo] { &[#(#infos),*] }))
 }
 
+/// The method `declarations`.
+fn declarations(protocol: &Protocol) -> TokenStream {
+    let optional = |text: &Option<String>| text.as_ref().map_or(quote!(None), |text| quote!(Some(#text)));
+    let migrations = protocol.migrations.iter().map(|m| {
+        let (role, relation, column, to) = (&m.role, &m.relation, optional(&m.column), optional(&m.to));
+        quote!(__core::node::Migration { role: #role, relation: #relation, column: #column, to: #to })
+    });
+    let machines = protocol.machines.iter().map(|m| {
+        let (name, role, is_sharded) = (&m.name, m.role.0 as u16, protocol.is_sharded_by(m));
+        quote!(__core::node::MachineInfo { name: #name, role: #role, is_sharded: #is_sharded })
+    });
+    let agreed = protocol.params.iter().filter(|param| param.agreed).map(|param| &param.name);
+    quote! {
+        fn declarations(&self) -> __core::node::Declarations {
+            __core::node::Declarations {
+                migrations: &[#(#migrations),*],
+                machines: &[#(#machines),*],
+                agreed_params: &[#(#agreed),*],
+            }
+        }
+    }
+}
+
 /// The methods of a sharded protocol, and its check of the layout.
 fn sharded(protocol: &Protocol) -> Option<(TokenStream, TokenStream)> {
     let per_shard =
@@ -298,7 +321,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
     });
-    let (copies, totals) = (copies(protocol), totals(protocol));
+    let (copies, totals, declarations) = (copies(protocol), totals(protocol), declarations(protocol));
     let (sharded, check_shards) = sharded(protocol).unzip();
     quote! {
         struct __Descriptor;
@@ -320,6 +343,7 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
             #copies
             #totals
+            #declarations
             #sharded
             fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
             fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }

@@ -285,6 +285,35 @@ impl Cx<'_> {
         }
     }
 
+    /// Generates the methods by which the runtime compares the state machines of replicas, and prunes those of shards.
+    pub fn machine_methods(&self) -> Option<TokenStream> {
+        let (mut records, mut histories, mut prunes) = (Vec::new(), Vec::new(), Vec::new());
+        for (id, machine) in self.machines() {
+            let (runner, place) = (format_ident!("__machine{}", id.0), name_of(&machine.implementation.0));
+            let is_sharded = self.protocol.is_sharded_by(machine);
+            let shard = match is_sharded {
+                true => quote!((self.__partition, self.__route_0.partitions())),
+                false => quote!((0, 1)),
+            };
+            if machine.replicated {
+                records.push(blamed(quote!(self.#runner.record_history(#shard);), place));
+                histories.push(blamed(quote!(self.#runner.history()), place));
+            }
+            if is_sharded && machine.durable {
+                prunes.push(blamed(quote!(self.#runner.retain(#shard)), place));
+            }
+        }
+        (records.len() + prunes.len() > 0).then(|| {
+            quote! {
+                fn record_histories(&mut self) { #(#records)* }
+                fn histories(&self) -> ::std::vec::Vec<&__core::machine::History> {
+                    ::std::iter::empty()#(.chain(#histories))*.collect()
+                }
+                fn prune_machines(&mut self) -> bool { true #(& #prunes)* }
+            }
+        })
+    }
+
     /// Generates code that sets each state machine's `next` to the slot at which it resumes after recovery.
     pub fn resume_machines(&self) -> TokenStream {
         let resumed = self.machines().into_iter().filter_map(|(id, machine)| {

@@ -44,7 +44,7 @@ impl Cx<'_> {
         let timers_end = self.timers_end();
         let (durability, tell) = (self.durability(), self.tell());
         let input = self.input();
-        let timers = self.timers();
+        let (timers, machines) = (self.timers(), self.machine_methods());
         let clears = self.clears();
         let keys = self.check_keys();
         let (idle, sampled) = (self.idle(&keys), self.sampled());
@@ -190,6 +190,7 @@ impl Cx<'_> {
                 fn has_input(&self) -> bool { self.__input > 0 }
                 #timers
                 #durability
+                #machines
                 fn begin(&mut self) {
                     if self.__begun { return; }
                     self.__begun = true;

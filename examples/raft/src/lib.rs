@@ -33,7 +33,7 @@ anabranch::protocol! {
 
     at server {
         durable table log(index: u64 => term: Term, entry: Entry);
-        durable machine kv(index: u64, entry: Entry) -> (done: Option<(Req, Outcome)>) = Sessions<Store>;
+        durable replicated machine kv(index: u64, entry: Entry) -> (done: Option<(Req, Outcome)>) = Sessions<Store>;
         var commit(index: Max<u64>);                // volatile: the leader sends it again
 
         log(0, Term::default(), None) <= start(_), !old log(..);

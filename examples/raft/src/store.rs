@@ -58,6 +58,10 @@ impl Machine for Store {
         Some(key.clone())
     }
 
+    fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
+        self.0.retain(|key, _| owns(key));
+    }
+
     fn save(&self) -> Bytes {
         let mut image = Vec::new();
         self.0.iter().map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>().encode(&mut image);

@@ -95,6 +95,12 @@ impl Machine for KvStore {
         Some(key.clone())
     }
 
+    fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
+        let mut kept = KvStore::default();
+        self.entries.iter().filter(|(key, _)| owns(key)).for_each(|(key, value)| _ = kept.put(key, value));
+        *self = kept;
+    }
+
     fn save(&self) -> Bytes {
         let mut image = Vec::new();
         let mut entries: Vec<(Bytes, Bytes)> =

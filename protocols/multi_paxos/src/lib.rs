@@ -102,9 +102,9 @@ anabranch::protocol! {
     param piece_bytes: u64 = 500_000;               // size of a snapshot chunk
     // Snapshot chunks in flight. If their total size exceeds the deployment's `pressure_bytes`, they delay requests.
     param pieces_ahead: u64 = 7;
-    param acceptors: u64 = u64::MAX;                // initial voting acceptors: the first n instances (default: all)
+    agreed param acceptors: u64 = u64::MAX;         // initial voting acceptors: the first n instances (default: all)
     // The same for replicas.
-    param replicas: u64 = u64::MAX;
+    agreed param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;                          // minimum members per role; a sole member cannot be replaced
     // A configuration: (its first slot, voting acceptors, voting replicas).
     type Members = (u64, Vec<acceptor>, Vec<replica>);
@@ -691,7 +691,7 @@ anabranch::protocol! {
         // --- Execution ---
         // The state machine executes slots in order, and `kv.next` is its first unexecuted slot. `Sessions`
         // deduplicates retries.
-        durable machine kv(slot: u64, taken: Option<(Req, Command)>)
+        durable replicated machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         // Recent chosen values, for lagging peers. The table is volatile, since the state machine already writes each
         // command to disk. After a restart, lagging peers get a snapshot instead.

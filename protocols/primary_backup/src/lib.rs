@@ -69,7 +69,7 @@ anabranch::protocol! {
             wants = wants, alarm = alarm);
 
     at server {
-        durable machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
+        durable replicated machine kv(slot: u64, value: Value) -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         durable table log(slot: u64 => value: Value);    // unexecuted slots, and a few executed ones
         durable var full(epoch: Epoch) = (0, 0);         // the last epoch in which this server received a snapshot
         view newest(=> max(slot)) <= log(slot, _);

@@ -90,13 +90,8 @@ pub fn deployment(derivation: &Derivation, plan: &Plan) -> String {
         "# Written by `anabranch rewrite` from the plan of `{}`.\nprotocol = \"{0}\"\n",
         protocol.name
     );
-    let durable = protocol.relations.iter().any(|r| r.durable || r.delivery.logged)
-        || protocol.machines.iter().any(|m| m.durable);
-    out.push_str(&match durable {
-        // Nodes refuse the original protocol's data directories.
-        true => format!("durability = \"group-commit\"\ndata_dir = \"data-{}\"\n", protocol.name),
-        false => "durability = \"off\"\n".into(),
-    });
+    // Nodes refuse the original protocol's data directories.
+    let _ = writeln!(out, "durability = \"group-commit\"\ndata_dir = \"data-{}\"", protocol.name);
     let instances = instances(derivation, plan);
     for role in &protocol.roles {
         let _ = match role.part_of {

@@ -85,7 +85,7 @@ pub(super) fn create_no_keys(
 }
 
 /// The columns that only ever hold keys of the node's own shard: the greatest set in which each is copied from others.
-fn holding(p: &Protocol, keys: &[(RelId, usize)]) -> Columns {
+pub(super) fn holding(p: &Protocol, keys: &[(RelId, usize)]) -> Columns {
     let all =
         (0..).map(RelId).zip(&p.relations).flat_map(|(id, r)| (0..r.columns.len()).map(move |i| (id, i)));
     let mut holding: Columns = all.collect();

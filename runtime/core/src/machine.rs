@@ -1,7 +1,9 @@
 //! Deterministic state machines, which rules feed with commands in slot order.
 
+mod history;
 mod image;
 
+pub use history::History;
 pub use image::Image;
 
 use crate::data::{Bytes, Data};
@@ -28,9 +30,20 @@ pub trait Machine: Clone + Default + Send + 'static {
     /// The key by which a sharded protocol routes a command. A command's output must depend only on commands with the same key, and
     /// not on slots. `None` means that the command has no single key; a sharded protocol then does not accept it.
     ///
-    /// The key decides where data is stored, so it must not change while a deployment has data.
+    /// The key decides where data is stored. A node refuses to start if it has changed for commands that the node has seen.
     fn key(_command: &Self::Command) -> Option<Bytes> {
         None
+    }
+    /// Removes the data of each [key](Machine::key) for which `owns` is false. `anabranch rescale` calls this for each
+    /// clone of a shard. Without it, `rescale` refuses to add shards.
+    fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
+        owns(&NOT_IMPLEMENTED);
+    }
+    /// Encodes what replicas compare of one slot. A wrapper may leave out what the rest determines.
+    #[doc(hidden)]
+    fn digest(command: &Self::Command, output: &Self::Output, out: &mut Vec<u8>) {
+        command.encode(out);
+        output.encode(out);
     }
     /// Serializes the whole state as a snapshot.
     fn save(&self) -> Bytes;
@@ -54,6 +67,9 @@ pub trait Machine: Clone + Default + Send + 'static {
         None
     }
 }
+
+/// The default [`Machine::retain`] passes this address as a key. That also works through wrappers.
+pub(crate) static NOT_IMPLEMENTED: [u8; 1] = [0];
 
 /// [`Machine::key`] as a free function, for routing expressions, which do not have the trait in scope.
 pub fn key<M: Machine>(command: &M::Command) -> Option<Bytes> {

@@ -8,6 +8,7 @@
 
 use crate::id::Req;
 use crate::log::SnapshotChunks;
+use crate::machine::History;
 use crate::store::machine::Part;
 use crate::value::Value;
 use crate::wire::{Reader, WireError};
@@ -154,8 +155,8 @@ impl Setup {
 pub enum Ids {
     /// From a counter. This is fast, but ids depend on the order of evaluation.
     Counted {
-        /// A hash of the node's name. The node's index alone is not unique: it may have belonged to another node when
-        /// the deployment had other roles or sizes.
+        /// In a deployment, a random number of this start. The node's index and incarnation alone are not unique: they
+        /// recur in other deployments, and after a restore.
         name: u16,
     },
     /// From a stable hash of node, incarnation, tick, call site and binding, so that two evaluators of a tick generate
@@ -330,6 +331,18 @@ pub trait Node: Send {
         1
     }
 
+    /// Makes the `replicated` state machines keep a [`History`]. Call it before recovery.
+    fn record_histories(&mut self) {}
+    /// The histories that are being kept.
+    fn histories(&self) -> Vec<&History> {
+        Vec::new()
+    }
+    /// Removes the keys of other shards from the durable state machines by which requests are routed. Returns false if
+    /// one of them does not implement [`Machine::retain`](crate::machine::Machine::retain).
+    fn prune_machines(&mut self) -> bool {
+        true
+    }
+
     /// An independent copy of the node, for model checking.
     fn fork(&self) -> Box<dyn Node>;
     /// The rows of a state relation of this role, sorted, each a tuple; `None` for an unknown name.
@@ -398,6 +411,14 @@ pub trait Protocol: Send + Sync {
     fn totals(&self) -> &'static [TotalInfo] {
         &[]
     }
+    /// Its migrations, state machines and agreed parameters.
+    fn declarations(&self) -> Declarations {
+        Declarations::default()
+    }
+    /// For a service whose requests set its time: how to read that time. Nodes then check it against their clocks.
+    fn request_time(&self) -> Option<RequestTime> {
+        None
+    }
     /// Requests.
     fn requests(&self) -> Vec<RequestInfo>;
     /// Messages.
@@ -432,6 +453,44 @@ pub trait Protocol: Send + Sync {
     fn node(&self, setup: Setup) -> Box<dyn Node>;
     /// The program's Rust expressions, for interpreters.
     fn leaves(&self) -> &dyn Leaves;
+}
+
+/// Given a request's tag and encoded arguments, returns the time that it sets, in milliseconds since 1970, or 0.
+pub type RequestTime = fn(u16, &[u8]) -> u64;
+
+/// Declarations that concern a deployment, and no single tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Declarations {
+    /// The `rename` and `drop` statements, in order.
+    pub migrations: &'static [Migration],
+    /// The state machines, in the order of [`Leaves::machine`].
+    pub machines: &'static [MachineInfo],
+    /// The parameters that must have the same value at all nodes.
+    pub agreed_params: &'static [&'static str],
+}
+
+/// A `rename` or `drop` statement.
+#[derive(Clone, Copy, Debug)]
+pub struct Migration {
+    /// The role, with all its parts.
+    pub role: &'static str,
+    /// The stored relation. With a column, the relation's current name.
+    pub relation: &'static str,
+    /// The stored column.
+    pub column: Option<&'static str>,
+    /// The new name, or `None` to drop.
+    pub to: Option<&'static str>,
+}
+
+/// A state machine's description.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineInfo {
+    /// Its name, which is also that of its commands in the WAL.
+    pub name: &'static str,
+    /// Its role.
+    pub role: u16,
+    /// Whether the keys of its commands route the requests of a sharded protocol.
+    pub is_sharded: bool,
 }
 
 /// A role's description.
@@ -657,6 +716,8 @@ pub trait Functions: Send + Sync {
     /// For simulators: the encoded result or the error that a pure model of the function gives for `args`. `None` means
     /// that there is no model, and any result is possible.
     fn model(&self, name: &str, args: &[u8]) -> Option<Result<Vec<u8>, String>>;
+    /// Shows the functions a node's recovered state, before its first tick.
+    fn recovered(&self, node: &dyn Node);
     /// For tools: the schema of the values called `name` that calls carry as `Bytes`, if the program declares it.
     fn inside(&self, name: &str) -> Option<crate::data::Schema>;
 }
@@ -853,6 +914,12 @@ macro_rules! delegate_to {
         }
         fn totals(&$this) -> &'static [TotalInfo] {
             $to.totals()
+        }
+        fn declarations(&$this) -> Declarations {
+            $to.declarations()
+        }
+        fn request_time(&$this) -> Option<RequestTime> {
+            $to.request_time()
         }
         fn logged(&$this) -> Vec<LoggedInfo> {
             $to.logged()

@@ -16,6 +16,7 @@ pub mod events;
 pub mod ghosts;
 pub mod keys;
 pub mod lints;
+mod migrations;
 pub mod races;
 pub mod repeats;
 pub mod requests;
@@ -36,6 +37,7 @@ pub fn errors(protocol: &Protocol, whole: bool, errors: &mut Vec<Diagnostic>) {
     ghosts::check(protocol, errors);
     scale::check(protocol, errors);
     if whole {
+        migrations::check(protocol, errors);
         keys::timers(protocol, errors);
         requests::wrong(protocol, errors);
     }

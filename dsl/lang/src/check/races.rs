@@ -19,7 +19,7 @@ pub fn check(p: &Protocol, found: &mut Vec<Diagnostic>) {
                 .here("an error here would cancel only some effects of its input")
                 .help(
                     "exclude the error by a condition, as in `if have >= n` or `let Some(sum) = a.checked_add(b)`, \
-                     and refuse the request otherwise; or use `saturating_add`",
+                     and refuse the request otherwise; or use saturating arithmetic",
                 )
         }));
         for Firings { input, all } in Firings::of_role(&indexed, role, |rule| written(p, rule).is_some()) {

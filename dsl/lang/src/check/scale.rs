@@ -80,7 +80,7 @@ fn families(p: &Protocol, id: RoleId, role: &Role, errors: &mut Vec<Diagnostic>)
     }
 }
 
-/// In a `sharded` protocol only requests are routed, and nothing ties the partitions of an instance together.
+/// In a `sharded` protocol only requests and tables are routed, and nothing ties the partitions of an instance together.
 fn sharded(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     for role in p.roles.iter().filter(|role| role.shares_fate || role.held || role.sequencer) {
         let message =
@@ -107,9 +107,11 @@ fn sharded(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     error(place(e), message, "route it by its arguments");
                 }
             }
+            // This says which rows a clone keeps. They never move, so any column will do.
+            (RelationKind::Table, Some(_)) if !relation.replicated => {}
             (_, Some(_)) => error(
                 relation.place.0,
-                format!("`{name}` is routed, but messages and rows stay within their shard"),
+                format!("`{name}` is routed, but messages and variables stay within their shard"),
                 "remove the routing",
             ),
             _ if relation.delivery.ordered => error(

@@ -120,12 +120,39 @@ pub struct Protocol {
     pub relations: Vec<Relation>,
     /// `machine` declarations.
     pub machines: Vec<Machine>,
+    /// `rename` and `drop` statements, grouped by role and otherwise in source order.
+    pub migrations: Vec<Migration>,
     /// All rules, in source order.
     pub rules: Vec<Rule>,
     /// Properties (`never`, `sometimes` and `eventually`).
     pub invariants: Vec<Invariant>,
     /// The span of the protocol's name.
     pub place: Place,
+}
+
+/// `rename a to b;`, `rename t.a to b;`, `drop a;` or `drop t.a;`: what becomes of rows that an earlier version stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Migration {
+    /// The name of the role. It applies to all parts of that role.
+    pub role: String,
+    /// The stored relation. With a column, the relation's current name.
+    pub relation: String,
+    /// The stored column.
+    pub column: Option<String>,
+    /// The new name, or `None` to drop the rows or values.
+    pub to: Option<String>,
+    /// The statement.
+    pub place: Place,
+}
+
+impl fmt::Display for Migration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let column = self.column.as_ref().map_or(String::new(), |column| format!(".{column}"));
+        match &self.to {
+            Some(to) => write!(f, "rename {}{column} to {to}", self.relation),
+            None => write!(f, "drop {}{column}", self.relation),
+        }
+    }
 }
 
 /// `type Ballot = (u64, proposer);`
@@ -197,6 +224,8 @@ pub struct Param {
     pub ty: Tokens,
     /// The default; a deployment must give a value where there is none.
     pub default: Option<Constant>,
+    /// `agreed`: nodes with different values refuse each other.
+    pub agreed: bool,
     /// The declaration.
     pub place: Place,
 }
@@ -474,6 +503,8 @@ pub struct Machine {
     pub role: RoleId,
     /// Recovers to the same tick as the durable tables.
     pub durable: bool,
+    /// `replicated`: all instances of the role apply the same command in each slot, and compare their results.
+    pub replicated: bool,
     /// The Rust type, which implements the runtime's `Machine`.
     pub implementation: Tokens,
     /// `kv(slot, command)`.

@@ -3,7 +3,7 @@
 //! Every role has one partition for each shard. A message goes to the partition that has the sender's number, so only
 //! requests are routed. The IR records this in the roles' static relations: every partition has all instances.
 
-use super::{Protocol, Relation, RelationKind, Routing};
+use super::{Machine, Protocol, Relation, RelationKind, Routing, Tokens};
 
 impl Protocol {
     /// Whether the protocol is declared `sharded`.
@@ -17,6 +17,25 @@ impl Protocol {
             role.partitioned = true;
             self.relations[role.relation.index()].routing = Some(Routing::All);
         }
+    }
+
+    /// Whether the requests of a sharded protocol are routed by the keys of this state machine's commands.
+    pub fn is_sharded_by(&self, machine: &Machine) -> bool {
+        let plain = |tokens: &Tokens| tokens.0.to_string().replace(' ', "");
+        let written = plain(&machine.implementation);
+        let inner = written.strip_prefix("Sessions<").and_then(|rest| rest.strip_suffix('>'));
+        let calls_key = |relation: &Relation| {
+            let (RelationKind::Request(_), Some(Routing::By(e))) = (&relation.kind, &relation.routing) else {
+                return false;
+            };
+            let text = plain(&e.tokens);
+            let text = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(&text);
+            inner.into_iter().chain([&*written]).any(|ty| {
+                let call = e.vars.first().map(|command| format!("machine::key::<{ty}>(&{command})"));
+                call.and_then(|call| text.strip_suffix(&call)).is_some_and(|path| !path.contains('('))
+            })
+        };
+        self.is_sharded() && self.relations.iter().any(calls_key)
     }
 
     /// Whether a relation is a request that names its shard, instead of having a key.

@@ -120,7 +120,7 @@ impl super::Printer<'_> {
     }
 
     pub(super) fn param(&self, param: &Param) -> Vec<Tok> {
-        let mut out = fixed(&format!("param {}:", param.name));
+        let mut out = fixed(&format!("{}param {}:", if param.agreed { "agreed " } else { "" }, param.name));
         out.extend(from_stream(&param.ty.0));
         out.extend(param.default.iter().flat_map(assigned));
         out
@@ -243,7 +243,9 @@ impl super::Printer<'_> {
     }
 
     fn machine(&self, machine: &Machine, feed: &Relation) -> Vec<Tok> {
-        let mut out = fixed(if machine.durable { "durable machine" } else { "machine" });
+        let words = [(machine.durable, "durable"), (machine.replicated, "replicated"), (true, "machine")];
+        let mut out =
+            Vec::from_iter(words.iter().filter(|(said, _)| *said).flat_map(|(_, word)| fixed(word)));
         out.extend(call(&machine.name, columns(&feed.columns)));
         out.extend(fixed("->"));
         // `done` repeats the slot before the state machine's output.

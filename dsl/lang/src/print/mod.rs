@@ -93,11 +93,13 @@ impl<'a> Printer<'a> {
         let communication = |r: &'a Relation| Some((&r.docs[..], self.communication(r)?));
         self.section(ir.relations.iter().filter_map(communication).collect());
         for (role, entries) in ir.roles.iter().zip(order::arrange(ir)) {
-            if entries.is_empty() {
+            let migrations = Vec::from_iter(ir.migrations.iter().filter(|m| m.role == role.name));
+            if entries.is_empty() && migrations.is_empty() {
                 continue;
             }
             self.statement(none, fixed(&format!("at {}", role.name)), "{");
             self.gap = false;
+            migrations.iter().for_each(|m| self.statement(none, fixed(&m.to_string()), ";"));
             self.entries(&entries);
             self.close();
             self.gap = true;

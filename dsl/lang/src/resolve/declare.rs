@@ -63,10 +63,16 @@ impl Resolver {
                     let named = |part: &str| mentions(*owner, &format!("{}.{part}", machine.name));
                     self.machine(*owner, machine, named, errors);
                 }
+                Item::Migration(migration) => {
+                    let role = self.protocol.role(self.protocol.family(*owner)).name.clone();
+                    self.protocol.migrations.push(crate::ir::Migration { role, ..migration.clone() });
+                }
                 _ => {}
             }
         }
         late.drain(..).for_each(|(owner, relation)| self.local(owner, relation, errors));
+        let roles = &self.names.roles;
+        self.protocol.migrations.sort_by_key(|migration| roles.get(&migration.role));
         // Declare `replaced()` only for the roles that mention it.
         for i in 0..self.protocol.roles.len() {
             let id = RoleId(i as u32);
@@ -466,6 +472,7 @@ impl Resolver {
             name: name.clone(),
             role,
             durable: ast.durable,
+            replicated: ast.replicated,
             implementation: Tokens(ast.implementation.stream()),
             feed: part("", RelationKind::MachineFeed(id), None, feed),
             done: part("done", RelationKind::MachineDone(id), None, done),

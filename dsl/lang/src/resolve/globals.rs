@@ -114,7 +114,7 @@ impl Resolver {
                         });
                     }
                 }
-                Item::Param(name, raw, default) => {
+                Item::Param(name, raw, default, agreed) => {
                     let first = self.names.declare(name, errors);
                     if first {
                         self.names.params.insert(name.to_string());
@@ -144,6 +144,7 @@ impl Resolver {
                                 name: name.to_string(),
                                 ty,
                                 default: default.clone(),
+                                agreed: *agreed,
                                 place: Place(name.span()),
                             });
                         }

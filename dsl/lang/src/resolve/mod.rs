@@ -78,6 +78,7 @@ impl Resolver {
                 requires: Vec::new(),
                 relations: Vec::new(),
                 machines: Vec::new(),
+                migrations: Vec::new(),
                 rules: Vec::new(),
                 invariants: Vec::new(),
                 place: Place(ast.name.span()),

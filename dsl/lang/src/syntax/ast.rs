@@ -27,8 +27,10 @@ pub enum Item {
     Alias(Ident, Raw),
     /// `role r;`
     Role(Role),
-    /// `param p: T = d;`
-    Param(Ident, Raw, Option<Constant>),
+    /// `param p: T = d;`, and whether it is `agreed`.
+    Param(Ident, Raw, Option<Constant>, bool),
+    /// `rename a to b;` or `drop a;`. The resolver fills in its role.
+    Migration(crate::ir::Migration),
     /// `require condition;`. Without a condition it is `sharded;`, which requires equal numbers of partitions.
     Require(Raw),
     /// Any declared relation.
@@ -164,6 +166,8 @@ pub struct Machine {
     pub name: Ident,
     /// `durable`.
     pub durable: bool,
+    /// `replicated`.
+    pub replicated: bool,
     /// The input columns: slot and command.
     pub feed: Vec<Column>,
     /// The output column.

@@ -92,6 +92,7 @@ pub(super) fn param(c: &mut Cursor, inside: bool) -> Result<Item, Diagnostic> {
     if inside {
         return Err(global("param", c.span()));
     }
+    let is_agreed = c.eat_word("agreed").is_some();
     c.bump();
     let name = c.ident("the parameter")?;
     if !c.eat(':') {
@@ -102,7 +103,7 @@ pub(super) fn param(c: &mut Cursor, inside: bool) -> Result<Item, Diagnostic> {
     if ty.is_empty() {
         return Err(c.expected("a type"));
     }
-    Ok(Item::Param(name.clone(), Raw::new(ty, name.span()), default))
+    Ok(Item::Param(name.clone(), Raw::new(ty, name.span()), default, is_agreed))
 }
 
 /// `Type = value`, where the value may be missing.

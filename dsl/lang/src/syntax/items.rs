@@ -2,11 +2,11 @@
 
 use super::ast::{Item, Protocol};
 use super::globals::{alias, communication, param, role, use_};
-use super::locals::local;
+use super::locals::{local, migration};
 use super::rules::{self, docs_of};
 use super::statements::{statements, whole};
 use crate::diag::Diagnostic;
-use crate::token::cursor::{Cursor, Raw};
+use crate::token::cursor::{Cursor, Raw, is_word};
 use proc_macro2::{Delimiter, Ident, Span, TokenTree};
 
 /// Parses a whole protocol. An error in one statement does not affect the others.
@@ -104,6 +104,14 @@ fn item(
         "type" if named => alias(&mut c, inside),
         "role" if named => role(docs, &mut c, inside),
         "param" if named => param(&mut c, inside),
+        "agreed" if is_word(c.look(1), "param") => param(&mut c, inside),
+        "rename" | "drop" if named => {
+            match migration(&mut c, inside) {
+                Ok(item) => out.push(item),
+                Err(error) => errors.push(error),
+            }
+            return;
+        }
         "sharded" if !inside && tokens.len() == 1 => Ok(Item::Require(Raw::new(&[], c.span()))),
         "require" if !inside => {
             c.bump();
@@ -197,6 +205,7 @@ fn declared_name(tokens: &[TokenTree]) -> Option<Ident> {
         "param",
         "type",
         "replicated",
+        "agreed",
         "sealed",
         "held",
         "call",

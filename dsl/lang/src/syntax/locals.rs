@@ -1,4 +1,4 @@
-//! Parses the declarations inside `at` blocks: tables, vars, events, views and state machines.
+//! Parses the declarations inside `at` blocks: tables, vars, events, views, state machines and migrations.
 
 use super::ast::{Column, Item, Kind, Machine, Relation};
 use super::items::reserved;
@@ -6,6 +6,7 @@ use super::routes::routing;
 use super::rules;
 use super::timers::timer;
 use crate::diag::Diagnostic;
+use crate::ir::{Migration, Place};
 use crate::token::cursor::{Cursor, Raw, find_fat_arrow, split_commas};
 use proc_macro2::{Delimiter, Group, Ident, Span, TokenTree};
 
@@ -49,15 +50,16 @@ pub(super) fn local(
             format!("only a `table`, `var` or `view` can be ghost, not {} `{what}`", article(&what)),
         ));
     }
-    if let (Some(span), false) = (replicated, matches!(what.as_str(), "table" | "var")) {
+    if let (Some(span), false) = (replicated, matches!(what.as_str(), "table" | "var" | "machine")) {
         return Err(Diagnostic::error(
             "syntax",
             span,
-            format!("only a `table` or `var` can be replicated, not {} `{what}`", article(&what)),
+            format!("only a `table`, `var` or `machine` can be replicated, not {} `{what}`", article(&what)),
         ));
     }
     if what == "machine" {
-        return machine(docs, c, start, durable.is_some(), name).map(|m| Item::Machine(Box::new(m)));
+        let machine = machine(docs, c, start, durable.is_some(), name)?;
+        return Ok(Item::Machine(Box::new(Machine { replicated: replicated.is_some(), ..machine })));
     }
     // The first rule may be the declaration.
     if matches!(what.as_str(), "event" | "view") && rules::find_op(c.rest()).is_some() {
@@ -151,6 +153,30 @@ pub(super) fn local(
     })))
 }
 
+/// Parses `rename a to b`, `rename t.a to b`, `drop a` or `drop t.a`.
+pub(super) fn migration(c: &mut Cursor, inside: bool) -> Result<Item, Diagnostic> {
+    let word = c.ident("`rename` or `drop`")?;
+    if !inside {
+        return Err(Diagnostic::error("syntax", word.span(), format!("`{word}` belongs to a role"))
+            .help("write it inside `at role { … }`"));
+    }
+    let relation = c.ident("a table")?;
+    let column = c.eat('.').then(|| c.ident("a column")).transpose()?;
+    let to = match word == "rename" {
+        true if c.eat_word("to").is_none() => return Err(c.expected("`to` and the new name")),
+        true => Some(c.ident("the new name")?.to_string()),
+        false => None,
+    };
+    c.finish("`;`")?;
+    Ok(Item::Migration(Migration {
+        role: String::new(),
+        relation: relation.to_string(),
+        column: column.map(|column| column.to_string()),
+        to,
+        place: Place(relation.span()),
+    }))
+}
+
 fn article(word: &str) -> &'static str {
     if word.starts_with(['a', 'e', 'i', 'o', 'u']) { "an" } else { "a" }
 }
@@ -183,6 +209,7 @@ fn machine(
     Ok(Machine {
         name,
         durable,
+        replicated: false,
         feed,
         done,
         span: crate::token::cursor::join(start, implementation.span),

@@ -2,7 +2,8 @@
 
 use crate::code::{PUT, log};
 use crate::data::{Bytes, Data};
-use crate::machine::{Image, Machine, PIECE};
+use crate::machine::{History, Image, Machine, NOT_IMPLEMENTED, PIECE};
+use crate::node::partition_of;
 use crate::wire::put_varint;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +22,34 @@ pub struct Runner<M: Machine> {
     /// Buffered commands beyond the window.
     early: BTreeMap<u64, M::Command>,
     coming: Option<Box<Coming<M>>>,
+    recorder: Option<Box<Recorder>>,
+}
+
+/// A shard's number, and the number of shards.
+type Shard = (u32, u32);
+
+fn is_in(key: &Option<Bytes>, (shard, shards): Shard) -> bool {
+    partition_of(key.route().into(), shards) == shard
+}
+
+/// Keeps the history of a replicated state machine.
+#[derive(Clone, Debug)]
+struct Recorder {
+    history: History,
+    shard: Shard,
+    scratch: Vec<u8>,
+}
+
+impl Recorder {
+    fn record<M: Machine>(&mut self, command: &M::Command, output: &M::Output) {
+        // After shards are cloned, replicas may still apply commands of other shards, to data that only some have.
+        if self.shard.1 == 1 || is_in(&M::key(command), self.shard) {
+            M::digest(command, output, &mut self.scratch);
+        }
+        self.history.push(&self.scratch);
+        self.scratch.clear();
+        self.scratch.shrink_to(1 << 20);
+    }
 }
 
 /// A row of `kv.part`, which is one chunk of a snapshot: the next slot after the snapshot, its total length, the
@@ -80,6 +109,24 @@ impl<M: Machine> Runner<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
+    /// Starts to keep a history of the commands of this shard.
+    pub fn record_history(&mut self, shard: Shard) {
+        self.recorder =
+            Some(Box::new(Recorder { history: History::new(self.next), shard, scratch: Vec::new() }));
+    }
+    /// The history, if one is kept.
+    pub fn history(&self) -> Option<&History> {
+        self.recorder.as_ref().map(|recorder| &recorder.history)
+    }
+    /// Removes the keys of other shards. Returns false if the state machine does not implement that.
+    pub fn retain(&mut self, shard: Shard) -> bool {
+        let is_implemented = std::cell::Cell::new(true);
+        self.machine.retain(|key| {
+            is_implemented.set(is_implemented.get() && !std::ptr::eq(key, &NOT_IMPLEMENTED[..]));
+            is_in(&Some(Bytes::copy_from_slice(key)), shard)
+        });
+        is_implemented.get()
+    }
     /// Buffers a command for `slot`.
     #[inline]
     pub fn feed(&mut self, slot: u64, command: M::Command) -> Result<(), Unfed> {
@@ -135,7 +182,11 @@ impl<M: Machine> Runner<M> {
                 self.advance();
             }
             let Some(Some(command)) = self.window.front() else { break };
-            done(self.next, self.machine.apply(self.next, command));
+            let output = self.machine.apply(self.next, command);
+            if let Some(recorder) = &mut self.recorder {
+                recorder.record::<M>(command, &output);
+            }
+            done(self.next, output);
             self.window.pop_front();
             self.next += 1;
         }
@@ -212,6 +263,7 @@ impl<M: Machine> Runner<M> {
         let passed = (next - self.next).min(self.window.len() as u64);
         self.window.drain(..passed as usize);
         self.next = next;
+        self.recorder.iter_mut().for_each(|recorder| recorder.history = History::new(next));
         self.early = self.early.split_off(&next);
         self.advance();
         true

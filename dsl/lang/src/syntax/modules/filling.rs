@@ -537,7 +537,8 @@ fn relations_in(tokens: &[TokenTree], literals: bool, variables: &BTreeSet<Strin
 
 /// The keyword of a declaration, and the tokens after it.
 fn declaration(statement: &[TokenTree]) -> Option<(String, &[TokenTree])> {
-    let modifier = |t: &&TokenTree| ["durable", "ghost", "replicated"].iter().any(|w| is_word(Some(t), w));
+    let modifier =
+        |t: &&TokenTree| ["durable", "ghost", "replicated", "agreed"].iter().any(|w| is_word(Some(t), w));
     let skipped = statement.iter().take_while(modifier).count();
     match &statement[skipped..] {
         [TokenTree::Ident(word), rest @ ..] if matches!(rest.first(), Some(TokenTree::Ident(_))) => {

@@ -1,0 +1,74 @@
+//! Declares which rows of durable tables a cloned shard keeps.
+//!
+//! A table gets `routed by` if a column has the key, and `routed to all` if it holds nothing from keyed requests. Other
+//! tables get no routing, and `rescale` then refuses to clone their rows unasked.
+
+use super::columns::holding;
+use super::key::plain;
+use anabranch_lang::ir::query::atoms;
+use anabranch_lang::ir::summary::mentions;
+use anabranch_lang::ir::{Expr, Head, Pattern, Protocol, RelId, RelationKind, Routing};
+use std::collections::BTreeSet;
+
+/// The routing of each table that has one. `keys` are the columns by which requests are routed. Without them, a state
+/// machine has the data, and the tables only order its commands.
+pub(super) fn routings(p: &Protocol, keys: &[(RelId, usize)]) -> Vec<(RelId, Routing)> {
+    let holding = holding(p, keys);
+    let fed = downstream(p, keys.iter().map(|(request, _)| *request).collect(), |_| true);
+    let key = keys.first().map(|(request, at)| &p.relation(*request).columns[*at]);
+    let tables =
+        (0..).map(RelId).zip(&p.relations).filter(|(_, r)| r.durable && r.kind == RelationKind::Table);
+    let routing = |(id, table): (RelId, &anabranch_lang::ir::Relation)| {
+        let Some(key) = key.filter(|_| fed.contains(&id)) else { return Some((id, Routing::All)) };
+        let width = table.key.unwrap_or(table.columns.len());
+        // Dropping rows by a value column would leave holes in a table that is numbered, such as a log.
+        let is_by_id = table.columns[..width].iter().any(|c| ["Req", "Id"].contains(&&*plain(p, &c.ty.0)));
+        let (_, column) = table.columns.iter().enumerate().find(|(at, column)| {
+            let is_named = column.name == key.name && plain(p, &column.ty.0) == plain(p, &key.ty.0);
+            match *at < width {
+                true => (is_named || holding.contains(&(id, *at))) && !is_read_across_keys(p, id, *at),
+                false => is_by_id && holding.contains(&(id, *at)),
+            }
+        })?;
+        Some((id, Routing::By(Expr::variable(&column.name, column.place))))
+    };
+    tables.filter_map(routing).collect()
+}
+
+/// Whether a rule ignores this column of a table, and the result is stored or sent to a node.
+fn is_read_across_keys(p: &Protocol, table: RelId, column: usize) -> bool {
+    let readers = p.rules.iter().filter(|rule| {
+        let ignores = |(atom, _): &(&anabranch_lang::ir::Atom, _)| {
+            atom.rel == table && matches!(atom.args.get(column), Some(Pattern::Wild(_)))
+        };
+        matches!(rule.head, Head::Now { .. } | Head::Next { .. } | Head::Send { .. })
+            && atoms(&rule.body).iter().any(ignores)
+    });
+    let is_derived = |rel: RelId| matches!(p.relation(rel).kind, RelationKind::View | RelationKind::Event);
+    let reached = downstream(p, readers.filter_map(|rule| rule.head.relation()).collect(), is_derived);
+    reached.into_iter().any(|rel| !is_derived(rel) && !p.relation(rel).ghost)
+}
+
+/// These relations, and all that are derived from them by way of relations that `passes`.
+fn downstream(p: &Protocol, mut found: BTreeSet<RelId>, passes: impl Fn(RelId) -> bool) -> BTreeSet<RelId> {
+    loop {
+        let is_source = |rel: RelId| found.contains(&rel) && passes(rel);
+        let derives = p.rules.iter().filter(|rule| {
+            matches!(rule.head, Head::Now { .. } | Head::Next { .. } | Head::Send { .. })
+                && mentions(rule).iter().any(|read| is_source(read.rel))
+        });
+        let implicit = (0..).map(RelId).zip(&p.relations).filter(|(id, relation)| match &relation.kind {
+            RelationKind::Timer(timer) => atoms(&timer.rows).iter().any(|(atom, _)| is_source(atom.rel)),
+            kind => match kind.machine() {
+                Some(machine) => p.machines[machine.index()].inputs().into_iter().any(is_source),
+                None => p.cause(*id).is_some_and(is_source),
+            },
+        });
+        let heads = derives.filter_map(|rule| rule.head.relation());
+        let (before, new) = (found.len(), Vec::from_iter(heads.chain(implicit.map(|(id, _)| id))));
+        found.extend(new);
+        if found.len() == before {
+            return found;
+        }
+    }
+}
