@@ -21,6 +21,8 @@ mod fmt;
 mod gateway;
 #[path = "graph/args.rs"]
 mod graph;
+#[path = "init/args.rs"]
+mod init;
 #[path = "inspect/args.rs"]
 mod inspect;
 #[cfg(feature = "protocols")]
@@ -69,6 +71,7 @@ pub use explain::Explain;
 pub use fmt::Fmt;
 pub(crate) use gateway::Gateway;
 pub use graph::{Graph, GraphFormat};
+pub use init::Init;
 pub use inspect::Inspect;
 #[cfg(feature = "protocols")]
 pub(crate) use kv::MoreKv;
@@ -131,6 +134,11 @@ pub enum Command {
     /// A development tool, which nodes do not need.
     #[command(flatten)]
     Tool(Tool),
+    /// Allow the first start of a deployment's nodes on this machine
+    ///
+    /// A node with durable state does not start empty by itself, since it may have lost its disk. Run this once on each
+    /// host. `deploy` does it by itself if it runs all nodes, and so do its targets at the first installation.
+    Init(Init),
     /// Run one node of a deployment, for example under a service manager
     Node(Node),
     /// Run and supervise the nodes of a deployment, on this machine or on others
@@ -181,7 +189,7 @@ pub enum Command {
     /// Run a replicated key-value store for Redis clients on this machine
     ///
     /// Runs until Ctrl-C or SIGTERM. Connect with `redis-cli`. The store tolerates the failure of a minority of each
-    /// role. With --dir, each node is a separate process and is restarted if it exits.
+    /// role. Each node is a separate process and is restarted if it exits.
     #[cfg(feature = "protocols")]
     Kv(Kv),
     /// Serve read-atomic transactions on top of non-transactional storage

@@ -1,13 +1,13 @@
 //! `anabranch deploy`: runs and supervises the nodes of a deployment as processes on this machine.
 
-mod warnings;
+pub(crate) mod warnings;
 
 use crate::Protocols;
 use crate::args::{Deploy, Format};
 use crate::deployment::{enter_environment, installation, load, nodes as find, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::target;
-use anabranch::core::node::NodeIndex;
+use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::deploy::{Deployment, Running};
 use anabranch::launch::{Event, LaunchOptions, Progress, Supervised};
 use anabranch::logs::{self, Stream};
@@ -34,6 +34,9 @@ pub(crate) fn this_program(verb: &str, log: Format) -> Result<LaunchOptions> {
 /// Runs the subcommand until SIGINT or SIGTERM.
 pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(&args.deployment, protocols)?;
+    if args.check {
+        return check(protocol, &deployment);
+    }
     if args.target.is_none() {
         enter_environment(&args.deployment)?;
     }
@@ -69,6 +72,25 @@ pub fn run(args: &Deploy, protocols: &Protocols) -> Result {
     };
     let nodes = nodes.map_err(|e| CommandError::usage(e.to_string()))?;
     keep_all(vec![(nodes, report)], &mut |_, _| {})
+}
+
+/// Fails if a node of this program would refuse its data directory. Says whether there is any, for the targets' scripts.
+fn check(protocol: &dyn Protocol, deployment: &Deployment) -> Result {
+    let (problems, data_dir) = (anabranch::preflight(protocol, deployment), deployment.data_dir.display());
+    let line = |(node, error): (Option<String>, _)| {
+        format!("{}{error}", node.map_or(String::new(), |node| node + ": "))
+    };
+    if !problems.is_empty() {
+        return Err(CommandError::failure(Vec::from_iter(problems.into_iter().map(line)).join("\n")));
+    }
+    match anabranch::founders(protocol, deployment)
+        .into_iter()
+        .any(|node| anabranch::has_run(deployment, node))
+    {
+        true => println!("the data in {data_dir} fits this program"),
+        false => println!("there is no data in {data_dir}"),
+    }
+    Ok(Exit::Ok)
 }
 
 /// Supervises nodes until SIGINT or SIGTERM. Calls `look` several times a second, which may add and remove nodes. The

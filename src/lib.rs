@@ -49,6 +49,7 @@ mod generated;
 mod graph;
 #[cfg(feature = "gateway")]
 mod http_flags;
+mod init;
 mod inspect;
 #[cfg(feature = "protocols")]
 mod kv;
@@ -182,6 +183,7 @@ fn exit_on_broken_pipe() {
 fn dispatch(command: Command, protocols: &Protocols, flags: &ArgMatches) -> Result {
     match command {
         Command::New(args) => new::run(&args),
+        Command::Init(args) => init::run(&args, protocols),
         Command::Node(args) => node::run(&args, protocols),
         Command::Deploy(args) => deploy::run(&args, protocols),
         #[cfg(feature = "tls")]

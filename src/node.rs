@@ -15,6 +15,11 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(file, protocols)?;
     let index = nodes(&deployment, Some(name))?[0];
     let seat = deployment.layout().seat(index).expect("an index of this layout");
+    // Kubernetes cannot run `init` on a volume before its pod, so its pods get this variable during the first installation.
+    if std::env::var_os("ANABRANCH_INIT").is_some() {
+        anabranch::found(protocol, &deployment, &[index])
+            .map_err(|error| CommandError::failure(error.to_string()))?;
+    }
     let exited = launch::run_node(shared(protocol), &deployment, seat, args.listen)
         .map_err(|error| CommandError::failure(error.to_string()));
     logs::flush();

@@ -19,7 +19,7 @@ pub fn run(args: &Rescale, more: &MoreRescale, protocols: &Protocols) -> Result 
         let served = anabranch::rescale::serve(protocol, &deployment);
         return served.map(|()| Exit::Ok).map_err(|error| CommandError::failure(error.to_string()));
     }
-    let Some(new) = &more.to else { return partitions::run(args, protocols) };
+    let Some(new) = &more.to else { return partitions::run(args, more.keep_foreign_rows, protocols) };
     let change = Change::read(&args.deployment, new, more.target, protocols)?;
     let task = Task { change: &change, flags: more, format: args.format };
     let Some(target) = more.target else {
@@ -31,6 +31,7 @@ pub fn run(args: &Rescale, more: &MoreRescale, protocols: &Protocols) -> Result 
         nodes: Vec::new(),
         target: more.target,
         out: more.out.clone(),
+        check: false,
         stop: false,
         ssh: more.ssh.clone(),
         image: more.image.clone(),
@@ -52,10 +53,10 @@ impl<'a> Task<'a> {
     pub fn perform(&self, hosts: Vec<Host<'a>>, service: &dyn Service) -> Result {
         let Change { protocol, deployment, from, .. } = self.change;
         let rescaling = Rescaling::new(*protocol, deployment, from, hosts)
-            .with_old_partitions(self.change.old_partitions());
+            .with_old_partitions(self.change.old_partitions())
+            .keep_foreign_rows(self.flags.keep_foreign_rows);
         if self.flags.check {
-            let warnings = rescaling.check().map_err(failed)?;
-            warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            rescaling.check().map_err(failed)?;
             self.say("checked", &format!("the data of `{from}` can be converted; nothing was changed"));
         } else if self.flags.undo {
             rescaling.undo(service).map_err(failed)?;

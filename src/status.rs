@@ -2,6 +2,7 @@
 
 use crate::Protocols;
 use crate::args::{Format, Status};
+use crate::deploy::warnings::without_durability;
 use crate::deployment::{file_of, has_program, nodes, running};
 use crate::exit::{CommandError, Exit, Result};
 use crate::inspect::columns;
@@ -112,6 +113,9 @@ pub fn run(args: &Status, protocols: &Protocols) -> Result {
             continue;
         }
         let troubles = with_nodes_of_instances(troubles, protocol, &deployment);
+        if let Some(warning) = without_durability(protocol, &deployment).filter(|_| !args.watch) {
+            eprintln!("warning: {warning}");
+        }
         let text = match args.format {
             Format::Json => rows.iter().map(|row| row.json(&troubles)).collect(),
             Format::Text => screen(protocol.name(), &rows, &troubles),

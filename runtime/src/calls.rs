@@ -40,7 +40,7 @@ use crate::metrics::CallStats;
 use crate::slow;
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::node::{
-    Batch, CallBounds, CallFuture, CallInfo, Equipped, Functions, NodePosition, Protocol,
+    Batch, CallBounds, CallFuture, CallInfo, Equipped, Functions, Node, NodePosition, Protocol,
 };
 use anabranch_core::wire::WireError;
 use std::any::{Any, TypeId};
@@ -82,6 +82,7 @@ pub struct Function {
     model: Option<Model>,
     bounds: CallBounds,
     inside: Vec<(String, Schema)>,
+    on_recovery: Option<Box<dyn Fn(&dyn Node) + Send + Sync>>,
 }
 
 struct Model {
@@ -120,6 +121,7 @@ impl Function {
             model: None,
             bounds: BOUNDS,
             inside: Vec::new(),
+            on_recovery: None,
         }
     }
 
@@ -142,6 +144,12 @@ impl Function {
     pub fn carries(mut self, name: String, schema: Schema) -> Function {
         self.inside.push((name, schema));
         self
+    }
+
+    /// Shows `look` the state of each node that starts in this process, before its first tick.
+    #[doc(hidden)]
+    pub fn on_recovery(self, look: impl Fn(&dyn Node) + Send + Sync + 'static) -> Function {
+        Function { on_recovery: Some(Box::new(look)), ..self }
     }
 
     /// Sets the timeout, after which a call is cancelled and fails. The default is 30 seconds.
@@ -218,6 +226,9 @@ impl Functions for Borrowed {
     fn inside(&self, name: &str) -> Option<Schema> {
         self.0.inside(name)
     }
+    fn recovered(&self, node: &dyn Node) {
+        self.0.recovered(node);
+    }
 }
 
 struct Registry(Vec<Function>);
@@ -229,6 +240,10 @@ impl Registry {
 }
 
 impl Functions for Registry {
+    fn recovered(&self, node: &dyn Node) {
+        self.0.iter().filter_map(|function| function.on_recovery.as_ref()).for_each(|look| look(node));
+    }
+
     fn check(&self, calls: &[CallInfo]) -> Vec<String> {
         let mut problems = Vec::new();
         for call in calls {

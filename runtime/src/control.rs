@@ -163,6 +163,13 @@ impl Control {
         self.read(table, "brief")
     }
 
+    /// Whether a table or view has rows.
+    pub fn has_rows(&mut self, table: &str) -> Result<bool, QueryError> {
+        let schema = self.tables.iter().find(|(name, _)| name == table).map(|(_, schema)| schema);
+        let question = format!("rows {table} 0 {:016x} brief", Schema::fingerprint("", schema));
+        Ok(!self.ask(&question)?.1.is_empty())
+    }
+
     fn read(&mut self, table: &str, how: &str) -> Result<Vec<Value>, QueryError> {
         let schema = self.tables.iter().find(|(name, _)| name == table).map(|(_, schema)| schema.clone());
         let mut rows = Vec::new();
@@ -192,6 +199,11 @@ impl Control {
         let (_, answer) = self.ask("directory")?;
         let text = String::from_utf8_lossy(&answer);
         text.parse().map_err(|error: InvalidEntry| QueryError::Malformed(error.to_string()))
+    }
+
+    /// The names of the nodes that this one has seen running with a data directory.
+    pub fn met(&mut self) -> Result<Vec<String>, QueryError> {
+        Ok(String::from_utf8_lossy(&self.ask("met")?.1).split_whitespace().map(String::from).collect())
     }
 
     /// Assigns a new address to `node`'s member slot, or empties the slot if `address` is `None`. Fails if the node

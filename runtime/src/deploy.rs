@@ -281,6 +281,19 @@ impl Deployment {
         hasher.finish() | 2
     }
 
+    /// The hash of the values of the `agreed` parameters, or 0 if there are none.
+    pub(crate) fn agreed_params(&self, protocol: &dyn Protocol) -> u64 {
+        let (names, mut hasher) =
+            (protocol.declarations().agreed_params, anabranch_core::data::StableHasher::new(7));
+        for param in protocol.params().into_iter().filter(|param| names.contains(&param.name)) {
+            self.params
+                .get(param.name)
+                .or(param.default.as_ref())
+                .inspect(|value| value.stable_hash(&mut hasher));
+        }
+        if names.is_empty() { 0 } else { hasher.finish() }
+    }
+
     /// The layout that nodes see.
     pub fn layout(&self) -> Arc<Layout> {
         let size = |r: &RoleDeployment| RoleLayout { instances: r.instances, partitions: r.partitions };

@@ -15,7 +15,7 @@ use crate::monitor::Board;
 use crate::observe::Telling;
 use crate::rescale::drain::Drain;
 use crate::slow;
-use crate::store::{Store, StoreError};
+use crate::store::{DIVERGED, ROUTING, Sampler, Store, StoreError};
 use crate::traces::{self, Traces};
 use crate::transport::Tcp;
 use crate::transport::channel::{Channel, Security};
@@ -197,6 +197,9 @@ impl Environment for World {
     fn met(&mut self, lives: &BTreeMap<u32, PeerIncarnation>) {
         self.store.iter_mut().for_each(|store| store.keep_met(lives));
     }
+    fn diverged(&mut self) {
+        self.store.iter_mut().for_each(|store| store.note(DIVERGED, String::new()));
+    }
     fn forgets(&self) -> bool {
         self.store.is_none()
     }
@@ -263,6 +266,7 @@ pub(crate) struct Setting {
     pub shares_process: bool,
     /// The store that the node was recovered from, if it is durable. Its waker must wake this event loop.
     pub store: Option<Store>,
+    pub sampler: Sampler,
     /// The receiver of durable events.
     pub telling: Option<Telling>,
     /// The receiver of trace spans.
@@ -282,6 +286,7 @@ pub(crate) struct Driver {
     accept_at: Option<Duration>,
     shared: Arc<Shared>,
     drain: Option<Drain>,
+    sampler: Sampler,
     board: Option<Arc<Board>>,
     publish_at: Duration,
     clock: slow::Clock,
@@ -353,6 +358,7 @@ impl Driver {
             accept_at: None,
             shared: Arc::new(shared),
             drain: setting.drain,
+            sampler: setting.sampler,
             board: None,
             publish_at: Duration::ZERO,
             clock: slow::Clock::start(),
@@ -386,6 +392,7 @@ impl Driver {
                 Ok(false) => {}
                 Ok(true) if self.shared.abort.load(Ordering::Acquire) => return Exit::Stopped,
                 Ok(true) => {
+                    self.keep_samples(None);
                     let settled = self.host.settled();
                     let closed = self.host.outside.store.map_or(Ok(()), |store| store.close(settled));
                     return closed.map_or_else(Exit::Store, |()| Exit::Stopped);
@@ -409,6 +416,12 @@ impl Driver {
                     return ended.map_or_else(Exit::Store, |()| exit);
                 }
             }
+        }
+    }
+
+    fn keep_samples(&mut self, now: Option<Duration>) {
+        if let (Some(text), Some(store)) = (self.sampler.poll(now), &mut self.host.outside.store) {
+            store.note(ROUTING, text);
         }
     }
 
@@ -467,7 +480,8 @@ impl Driver {
                 tracing::error!(node = %self.name, %error, "the response to a call cannot be decoded, and is lost");
             }
         }
-        self.host.round(now, clock_ms, &mut ())?;
+        self.host.round(now, clock_ms, &mut self.sampler)?;
+        self.keep_samples(Some(now));
         self.host.outside.calling.iter_mut().for_each(|calling| calling.watch(now, &self.name));
         if let Some(drain) = &mut self.drain {
             let is_draining = drain.poll(self.host.node(), now);

@@ -83,6 +83,7 @@ impl LocalCluster {
         }
         let mut deployment = deployment;
         deployment.set_addresses(&addresses);
+        crate::store::found_new_roles(&*protocol, &deployment);
         let nodes =
             (0..layout.nodes()).map(|_| Slot { incarnation: 0, running: None, why_ended: None }).collect();
         let mut cluster = LocalCluster { protocol, deployment, nodes, observers: Box::new(observers) };

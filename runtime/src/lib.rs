@@ -82,4 +82,6 @@ pub use anabranch_core::session::hello::Refusal;
 pub use driver::Exit;
 pub use start::StartError;
 pub use store::StoreError;
+#[doc(hidden)]
+pub use store::{found, found_new_roles, founders, has_run, preflight};
 pub use transport::channel::TlsError;

@@ -64,14 +64,16 @@ pub fn rescale(
     role: &str,
     partitions: u32,
 ) -> std::result::Result<Rescaled, RescaleError> {
-    Ok(rescale_roles(protocol, deployment, &[(role, partitions)])?.remove(0))
+    Ok(rescale_roles(protocol, deployment, &[(role, partitions)], false)?.remove(0))
 }
 
-/// Like [`rescale`], for several roles at once. Returns a result for each.
+/// Like [`rescale`], for several roles at once. Returns a result for each. With `keeps_foreign_rows`, shards may be
+/// cloned although the clones cannot remove each other's data.
 pub fn rescale_roles(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     roles: &[(&str, u32)],
+    keeps_foreign_rows: bool,
 ) -> std::result::Result<Vec<Rescaled>, RescaleError> {
     if let Err(error) = crate::start::check(protocol, deployment) {
         return refused(error.to_string());
@@ -97,7 +99,8 @@ pub fn rescale_roles(
     }
 
     let host = Host::local(protocol, &after, &after.data_dir, None);
-    let mut rescaling = Rescaling::new(protocol, &after, protocol.name(), vec![host]);
+    let mut rescaling =
+        Rescaling::new(protocol, &after, protocol.name(), vec![host]).keep_foreign_rows(keeps_foreign_rows);
     rescaling.reroute(roles.iter().map(|(role, _)| role.to_string()).collect());
     let converted = rescaling.run(&Stopped, &|| Ok(()))?.unwrap_or_default();
     let rescaled = |&(role, partitions): &(&str, u32)| {

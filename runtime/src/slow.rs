@@ -98,11 +98,22 @@ pub(crate) fn delay(took: Duration) -> Duration {
     took * (factor() - 1)
 }
 
+/// The time since an arbitrary origin. Unlike `Instant` on Linux, it includes suspension, so that a time of day that is
+/// derived from it stays right.
+#[inline]
+fn uptime() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = nix::time::ClockId::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    let clock = nix::time::ClockId::CLOCK_MONOTONIC;
+    clock.now().expect("every system has this clock").into()
+}
+
 /// A monotonic clock that can be slowed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     /// When the factor was set, and what the clock read then.
-    since: Instant,
+    since: Duration,
     base: Duration,
     factor: u32,
 }
@@ -110,19 +121,19 @@ pub(crate) struct Clock {
 impl Clock {
     /// A clock that starts at zero, and runs in real time.
     pub fn start() -> Clock {
-        Clock { since: Instant::now(), base: Duration::ZERO, factor: 1 }
+        Clock { since: uptime(), base: Duration::ZERO, factor: 1 }
     }
 
     #[inline]
     pub fn now(&self) -> Duration {
-        let real = self.since.elapsed();
+        let real = uptime().saturating_sub(self.since);
         self.base + if self.factor == 1 { real } else { real / self.factor }
     }
 
     #[inline]
     pub fn set_factor(&mut self, factor: u32) {
         if factor != self.factor {
-            *self = Clock { base: self.now(), since: Instant::now(), factor };
+            *self = Clock { base: self.now(), since: uptime(), factor };
         }
     }
 

@@ -5,10 +5,9 @@ use crate::deploy::names::Names;
 use crate::deploy::{Deployment, Durability, Syncs, directory};
 use crate::driver::{Driver, Exit, Remote, Setting};
 use crate::observe::{EventFile, Observer, Telling};
-use crate::store::{self, Store, StoreError};
+use crate::store::{self, Sampler, Store, StoreError};
 use crate::traces::Traces;
 use crate::transport::channel::{Security, TlsError};
-use anabranch_core::data::StableHasher;
 use anabranch_core::host::{Config, STRANGERS, SpeculationConfig};
 use anabranch_core::log::{Catalog, RebuildError};
 use anabranch_core::node::{Ids, Layout, Node, NodeIndex, NodePosition, Protocol, Setup};
@@ -221,24 +220,31 @@ pub(crate) fn driver(
         }
     };
     let incarnation = opened.as_ref().map_or(incarnation, |store| store.incarnation());
+    let salt = RandomState::new().hash_one(&name);
     let setup = Setup {
         layout: layout.clone(),
         seat,
         params: deployment.params.clone(),
         incarnation,
         replaced: opened.as_ref().is_some_and(Store::replaced),
-        ids: Ids::Counted { name: StableHasher::of_text(5, &name) as u16 },
+        ids: Ids::Counted { name: salt as u16 },
     };
     let mut node = protocol.node(setup);
-    let speculates = match &mut opened {
-        Some(store) => recover(protocol.as_ref(), deployment, seat, store, node.as_mut()).map_err(failed)?,
-        None => None,
-    };
+    // Half of the counter's 40 bits' range stays free.
+    node.skip_ids(salt >> 25);
     let own = deployment.speculates(protocol.as_ref())[layout.index(seat).0 as usize];
+    if !own {
+        node.record_histories();
+    }
+    let (speculates, sampler) = match &mut opened {
+        Some(store) => recover(protocol.as_ref(), deployment, seat, store, node.as_mut()).map_err(failed)?,
+        None => Default::default(),
+    };
     if opened.is_none() {
         node.without_log();
     }
     node.begin();
+    protocol.functions().inspect(|functions| functions.recovered(&*node));
     let observer = match (observer, &deployment.events_dir) {
         (None, Some(folder)) => Some(event_file(protocol.as_ref(), folder, &name, opened.as_mut())?),
         (observer, _) => observer,
@@ -249,10 +255,12 @@ pub(crate) fn driver(
     (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
-    config.deployment = deployment.id();
+    (config.deployment, config.agreed_params) =
+        (deployment.id(), deployment.agreed_params(protocol.as_ref()));
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());
+        config.has_diverged = store.has_diverged();
         config.stateless = Catalog::of(protocol.as_ref(), seat.role).is_empty();
     }
     config.directory = deployment.directory()?;
@@ -267,6 +275,7 @@ pub(crate) fn driver(
     };
     if let Some(store) = &mut opened {
         store.keep_program(&store::Program::of(protocol.as_ref(), seat.role)).map_err(failed)?;
+        store.mark_in_use().map_err(failed)?;
         store.keep_numbers(own).map_err(failed)?;
     }
     let setting = Setting {
@@ -280,6 +289,7 @@ pub(crate) fn driver(
         security,
         shares_process,
         store: opened,
+        sampler,
         calling: Calling::start(protocol, seat, deployment.id(), &name, {
             let to_wake = loop_to_wake.clone();
             move || to_wake.get().into_iter().for_each(Remote::wake)
@@ -310,33 +320,28 @@ fn event_file(
     Ok(Box::new(events))
 }
 
-/// Recovers `node` from its WAL. Returns the settings of speculation, if the node speculates.
+/// Recovers `node` from its WAL. Returns the settings of speculation, if the node speculates, and its sampler.
 fn recover(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     seat: NodePosition,
     store: &mut Store,
     node: &mut dyn Node,
-) -> Result<Option<SpeculationConfig>, StoreError> {
+) -> Result<(Option<SpeculationConfig>, Sampler), StoreError> {
     let (layout, nodes) = (deployment.layout(), deployment.speculates(protocol));
     let own = nodes[layout.index(seat).0 as usize];
     let recovered = store.recover(protocol, seat, node, own)?;
     let partitions = layout.roles[usize::from(seat.role)].partitions;
-    store.check_routing(protocol, seat, partitions, node)?;
+    let sampler = store.check_routing(protocol, seat, partitions, node)?;
     // Fail if a record depends on a node that no longer speculates, since that node cannot confirm it.
     let records = recovered.iter().flat_map(|(past, _)| &past.records);
     if records.flat_map(|(_, on)| on.iter()).any(|point| nodes.get(point.node as usize) == Some(&false)) {
         return Err(StoreError::Rebuild(RebuildError::Uncertain));
     }
     let Syncs { every, cut_off, .. } = deployment.syncs;
-    Ok(recovered.map(|(past, ends)| SpeculationConfig {
-        nodes,
-        ends,
-        past: Some(past),
-        every,
-        cut_off,
-        breach: None,
-    }))
+    let config =
+        |(past, ends)| SpeculationConfig { nodes, ends, past: Some(past), every, cut_off, breach: None };
+    Ok((recovered.map(config), sampler))
 }
 
 /// Raises this process's limit of open files to its maximum, and returns the limit.

@@ -5,10 +5,13 @@
 //! larger groups. Snapshots are written on another thread, and never delay a group.
 
 mod fs;
+pub(crate) mod in_use;
+mod unlocked;
 
 pub use anabranch_core::log::{Identity, LogError, OpenError, Recovered, TornTail};
 pub use fs::{FsDisk, sync_directories};
 pub(crate) use fs::{LOCK, fault};
+pub(crate) use unlocked::Unlocked;
 
 use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Batch, Log, LogOptions, Snapshot};
@@ -391,7 +394,7 @@ impl Server {
             };
             match job {
                 Job::Group(batch) => {
-                    let begun = Instant::now();
+                    let (begun, segment) = (Instant::now(), self.log.first());
                     let stable = self.log.commit(&batch);
                     if !self.delay.is_zero() {
                         std::thread::sleep(self.delay);
@@ -402,6 +405,12 @@ impl Server {
                     self.tell(News::Group { batch, stable, took: begun.elapsed() });
                     // Mark after reporting, since no output waits for the mark.
                     self.log.mark();
+                    if self.log.first() != segment
+                        && let Err(error) =
+                            self.log.beside().and_then(|mut disk| in_use::renew(&mut disk, true))
+                    {
+                        tracing::warn!("the file `{}` stays as it was: {error}", in_use::FILE);
+                    }
                 }
                 Job::Snapshot { record, tick, image, told } => {
                     let snapshot = self.log.begin_snapshot(record, tick);
@@ -432,12 +441,20 @@ impl Server {
                     // Release the directory only after the snapshot thread has stopped writing.
                     let _ = self.snapshot.take().map(JoinHandle::join);
                     let Server { mut log, report, waker, .. } = self;
-                    let ended = match end {
-                        End::Abrupt => return,
-                        End::Orderly => log.close(),
-                        End::Settled(record) => log.settle(record).and_then(|()| log.close()),
-                        End::At(record) => log.end_at(record),
-                    };
+                    if end == End::Abrupt {
+                        return;
+                    }
+                    let ended = log.beside().map_err(LogError::from).and_then(|mut disk| {
+                        match end {
+                            End::At(record) => {
+                                return in_use::renew(&mut disk, false).map(|()| log.end_at(record))?;
+                            }
+                            End::Settled(record) => log.settle(record)?,
+                            End::Abrupt | End::Orderly => {}
+                        }
+                        log.close()?;
+                        Ok(in_use::release(&mut disk)?)
+                    });
                     if report.send(News::Closed(ended)).is_ok() {
                         waker();
                     }

@@ -2,21 +2,27 @@
 
 mod checks;
 mod error;
+mod founding;
 mod nodes;
+mod preflight;
 mod program;
+mod routing;
 
 use crate::deploy::Deployment;
 use crate::storage::{End, Recovered, Wal, WalOptions};
-use crate::storage::{read_note, summed, write_note};
+use crate::storage::{in_use, read_note, summed, write_note};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{LogOptions, RebuildError, RecoveredHistory, is_settled};
 use anabranch_core::node::{Node, NodePosition, Protocol};
 use anabranch_core::session::extent::{Extent, PeerIncarnation};
 pub(crate) use checks::*;
 pub use error::StoreError;
+pub use founding::{found, found_new_roles, founders, has_run};
 pub(crate) use nodes::{Nodes, size_line};
+pub use preflight::preflight;
 use program::PROGRAM;
 pub(crate) use program::Program;
+pub(crate) use routing::{ROUTING, Sampler, Samples};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
@@ -52,6 +58,7 @@ pub(crate) struct Store {
     recovered: Option<Recovered>,
     incarnation: u64,
     replaced: bool,
+    may_lose: bool,
     rounds: u64,
     node: String,
     /// An open handle to the data directory, for writing [`SUPERSEDED`]: by then the path may name another directory.
@@ -99,7 +106,7 @@ impl Store {
         }
         follow_arbiter(&mut disk, arbiter)?;
         let mut notes = BTreeMap::new();
-        for name in [MET, ARBITER, VERSION, NUMBERS, PROGRAM] {
+        for name in [MET, ARBITER, VERSION, NUMBERS, PROGRAM, ROUTING, DIVERGED] {
             notes.extend(read_note(&mut disk, name)?.map(|text| (name, text)));
         }
         let met = notes.get(MET).map_or(Some(BTreeMap::new()), |file| lives(file, &names));
@@ -114,6 +121,7 @@ impl Store {
         let options = WalOptions { log, snapshot_bytes, incarnation, delay: deployment.syncs.delay };
         let identity = identity(protocol, deployment, seat);
         let mut folder = disk.beside()?;
+        in_use::renew(&mut folder, false)?;
         let (recovered, wal) = Wal::open(disk, &identity, options, Box::new(wake))?;
         // All nodes of a machine share the node list, so a full disk under it must not stop them.
         if !contested && let Err(error) = draw_origin(&mut folder, &deployment.data_dir, &identity.node) {
@@ -128,6 +136,7 @@ impl Store {
             wal,
             incarnation,
             replaced: recovered.replaced,
+            may_lose,
             extent: if may_lose { Extent::of(&recovered.ends) } else { Extent::default() },
             rounds,
             recovered: Some(recovered),
@@ -157,32 +166,38 @@ impl Store {
         self.note(MET, summed(&lives.iter().map(line).collect::<String>()));
     }
 
-    fn note(&mut self, name: &'static str, text: String) {
+    /// Queues the write of a small file.
+    pub fn note(&mut self, name: &'static str, text: String) {
         self.notes.insert(name, text.clone());
         self.wal.note(name, text);
     }
 
-    /// Fails if another version of the program routed the stored rows differently. Rows that this version wrote are
-    /// always where its rules look for them, whatever routing it declares.
+    /// Fails if this program would look for the stored data in other partitions. Returns the node's sampler.
     pub fn check_routing(
         &mut self,
         protocol: &dyn Protocol,
         seat: NodePosition,
         partitions: u32,
         node: &dyn Node,
-    ) -> Result<(), StoreError> {
-        let version = version(protocol);
+    ) -> Result<Sampler, StoreError> {
+        let (version, samples) =
+            (version(protocol), Samples::parse(self.notes.get(ROUTING).map(String::as_str)));
+        routing::check_routing(protocol, seat, partitions, node, &samples)?;
         if partitions > 1 && self.notes.get(VERSION) != Some(&version) {
-            if let Some(table) = crate::rescale::misplaced(protocol, seat, partitions, node) {
-                return Err(StoreError::Rerouted {
-                    table,
-                    role: protocol.roles()[usize::from(seat.role)],
-                    partitions,
-                });
-            }
             self.note(VERSION, version);
         }
-        Ok(())
+        Ok(Sampler::new(protocol, seat, partitions, &[samples]))
+    }
+
+    /// Whether a majority has contradicted the node's state machine.
+    pub fn has_diverged(&self) -> bool {
+        self.notes.contains_key(DIVERGED)
+    }
+
+    /// Records that a copy of the directory may be outdated, until the node stops gracefully.
+    pub fn mark_in_use(&mut self) -> Result<(), StoreError> {
+        let matters = self.may_lose && !self.contested;
+        Ok(if matters { in_use::mark(&mut self.folder, true) } else { in_use::release(&mut self.folder) }?)
     }
 
     pub fn extent(&self) -> Extent {
@@ -249,7 +264,7 @@ impl Store {
         .map_err(StoreError::Rebuild)?;
         if !dropped.is_empty() {
             for what in dropped {
-                tracing::warn!("another version of the program wrote this data directory: {what}");
+                tracing::info!("another version of the program wrote this data directory: {what}");
             }
             // The snapshot replaces what the other version wrote.
             self.wal.want_snapshot();

@@ -37,13 +37,16 @@ pub struct Deploy {
         required_if_eq_any = [("target", "systemd"), ("target", "compose"), ("target", "kubernetes")]
     )]
     pub out: Option<PathBuf>,
+    /// Only check that this program can start on the data in `data_dir`; running nodes are not disturbed
+    #[arg(long, conflicts_with_all = ["target", "nodes"])]
+    pub check: bool,
     /// With `--target ssh`: stop the nodes on all hosts
     #[arg(long, requires = "target")]
     pub stop: bool,
     /// With `--target ssh`: the SSH command and its options
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     pub ssh: String,
-    /// Name of the container image; by default the installation's name, tagged with a hash of the program
+    /// Name of the container image; by default the installation's. The tag ends in a hash of the program, unless it is given for Compose
     #[arg(long, value_name = "NAME", requires = "target")]
     pub image: Option<String>,
     /// Output format; json prints one event per line

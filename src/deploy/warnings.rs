@@ -3,7 +3,7 @@
 use crate::args::Target;
 use crate::target::{Instance, instances};
 use anabranch::core::node::{Protocol, fate_groups, votes};
-use anabranch::deploy::{Deployment, Installation, Resources};
+use anabranch::deploy::{Deployment, Durability, Installation, Resources};
 use anabranch::replace::{has_disk, replaced_together};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ pub(super) fn of(
     let mut present = instances(protocol, deployment);
     present.retain(|instance| !deployment.is_spare(instance.nodes[0]));
     let mut warnings = Vec::new();
+    warnings.extend(without_durability(protocol, deployment));
     // Containers get other addresses.
     if !matches!(target, Some(Target::Compose | Target::Kubernetes)) {
         warnings.extend(deployment.unresolved_hosts().iter().map(|host| {
@@ -37,6 +38,16 @@ pub(super) fn of(
         warnings.extend(shared_hosts(protocol, deployment, role, target));
     }
     warnings
+}
+
+/// A warning if the protocol has durable state, which the deployment does not store.
+pub(crate) fn without_durability(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
+    let first = protocol.logged().into_iter().next().filter(|_| deployment.durability == Durability::Off)?;
+    Some(format!(
+        "`durability` is off, so `{}` and all other durable state is lost when a node exits\n  \
+         help: remove `durability = \"off\"` from the deployment file",
+        first.name
+    ))
 }
 
 fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[Instance]) -> Option<String> {

@@ -38,12 +38,15 @@ pub(crate) struct MoreRescale {
     /// With `--target ssh`: the SSH command and its options
     #[arg(long, value_name = "COMMAND", default_value = "ssh")]
     pub ssh: String,
-    /// Name of the container image; by default the installation's name, tagged with a hash of the program
+    /// Name of the container image; by default the installation's. The tag ends in a hash of the program, unless it is given for Compose
     #[arg(long, value_name = "NAME", requires = "target")]
     pub image: Option<String>,
-    /// With `--target systemd` or `kubernetes`: a directory with a copy of each `data_dir`, as the printed steps say
+    /// With `--target systemd` or `kubernetes`: a directory with a copy of each `data_dir`, as `rescale.sh` makes it
     #[arg(long, value_name = "DIR", requires = "target")]
     pub volumes: Option<PathBuf>,
+    /// Add shards even if each clone must keep the data of the other shards, including data that is deleted later
+    #[arg(long)]
+    pub keep_foreign_rows: bool,
     /// Only check that the data can be converted; the nodes keep running
     #[arg(long, requires = "to", conflicts_with_all = ["undo", "partitions"])]
     pub check: bool,

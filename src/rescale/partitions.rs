@@ -12,7 +12,7 @@ use anabranch::rescale::{Rescaled, rescale_roles};
 use serde_json::json;
 use std::path::Path;
 
-pub(super) fn run(args: &Rescale, protocols: &Protocols) -> Result {
+pub(super) fn run(args: &Rescale, keeps_foreign_rows: bool, protocols: &Protocols) -> Result {
     let mut roles = Vec::new();
     for given in &args.partitions {
         let number = given.split_once('=').and_then(|(role, n)| Some((role.trim(), n.trim().parse().ok()?)));
@@ -23,7 +23,7 @@ pub(super) fn run(args: &Rescale, protocols: &Protocols) -> Result {
     let ((protocol, deployment), path) = (load(&args.deployment, protocols)?, &file_of(&args.deployment));
     // The file must have the new numbers before nodes restart, so check that it can be edited before any row moves.
     let edited = edited(path, protocol, &deployment, &roles)?;
-    let done = rescale_roles(protocol, &deployment, &roles).map_err(failed)?;
+    let done = rescale_roles(protocol, &deployment, &roles, keeps_foreign_rows).map_err(failed)?;
     if let Some(text) = edited {
         std::fs::write(path, text).map_err(|error| {
             let help = "set `partitions` of these roles yourself";

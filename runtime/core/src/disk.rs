@@ -43,6 +43,10 @@ pub trait Disk: Send {
     fn check(&mut self) -> Result<(), DiskError> {
         Ok(())
     }
+    /// A text that stays the same while a file exists, and that a copy of the file does not have. `None` if unknown.
+    fn identity(&mut self, _name: &str) -> Option<String> {
+        None
+    }
     /// Another handle to the same directory, for another thread.
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError>;
     /// A number that the node's clients and peers cannot guess.
@@ -79,6 +83,9 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
     }
     fn check(&mut self) -> Result<(), DiskError> {
         (**self).check()
+    }
+    fn identity(&mut self, name: &str) -> Option<String> {
+        (**self).identity(name)
     }
     fn beside(&self) -> Result<Box<dyn Disk>, DiskError> {
         (**self).beside()

@@ -202,6 +202,15 @@ impl<M: Machine> Machine for Sessions<M> {
         M::key(&command.as_ref()?.1)
     }
 
+    fn retain(&mut self, owns: impl Fn(&[u8]) -> bool) {
+        self.machine.retain(owns);
+    }
+
+    /// The output has the `Req`, which determines the command.
+    fn digest(_: &Self::Command, output: &Self::Output, out: &mut Vec<u8>) {
+        output.encode(out);
+    }
+
     fn knows(command: &Self::Command) -> bool {
         command.as_ref().is_none_or(|(_, command)| M::knows(command))
     }

@@ -53,6 +53,8 @@ enum Ask {
     Dropped,
     /// Ends all open calls now.
     Expire,
+    /// Reports the nodes' agreed time.
+    Time(oneshot::Sender<Option<u64>>),
     /// Reports, once it is known, whether all responses so far are committed.
     Barrier(oneshot::Sender<bool>),
     /// Adds these dependencies, and reports all of the session's dependencies.
@@ -176,6 +178,13 @@ impl Client {
     /// Adds `on` to the session's dependencies, as a response would, and returns all of them.
     pub(super) async fn rest_on(&self, on: Points) -> Result<Points, ConnectError> {
         self.ask(|answer| Ask::Rest(on, answer)).await
+    }
+
+    /// For a [service whose requests set its time](Protocol::request_time): the time that a majority of its nodes has
+    /// reached, in milliseconds since 1970. `None` until a node has told it.
+    #[doc(hidden)]
+    pub async fn agreed_time_ms(&self) -> Option<u64> {
+        self.ask(Ask::Time).await.ok()?
     }
 
     async fn ask<T>(&self, what: impl FnOnce(oneshot::Sender<T>) -> Ask) -> Result<T, ConnectError> {
@@ -433,6 +442,10 @@ impl Task {
                 Poll::Ready(Some(Ask::Speculate(answer))) => {
                     // The caller may be gone.
                     let _ = answer.send(self.core.speculative());
+                }
+                Poll::Ready(Some(Ask::Time(answer))) => {
+                    let _ =
+                        answer.send(self.core.client.agreed_epoch_ms().map(|ms| ms + now.as_millis() as u64));
                 }
                 Poll::Ready(Some(Ask::Rest(on, answer))) => {
                     let _ = answer.send(self.core.client.depend_on(&on));

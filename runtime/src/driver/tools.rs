@@ -30,6 +30,10 @@ impl Driver {
         let words: Vec<&str> = question.split(' ').collect();
         match words[..] {
             ["stats"] => tell(0, &serde_json::to_vec(&self.stats(now)).expect("counters are plain data")),
+            ["met"] => {
+                let met = self.peers.iter().filter(|peer| self.host.has_met(**peer));
+                tell(0, Vec::from_iter(met.map(|peer| self.host.peer(*peer, now).name)).join(" ").as_bytes())
+            }
             ["directory"] => tell(0, self.host.directory().to_string().as_bytes()),
             ["seat", _, _, stays]
                 if stays.parse().is_ok_and(|stays| self.host.next_directory().is_absent(stays)) =>
@@ -108,7 +112,10 @@ impl Driver {
             crowded: self.host.is_crowded(),
             in_doubt: self.host.is_in_doubt(),
             failing: self.host.outside.calling.iter().flat_map(Calling::failing).collect(),
-            alarms: self.barrier_alarm(now).map_or_else(|| self.said("alarm"), |alarm| vec![alarm]),
+            alarms: self
+                .barrier_alarm(now)
+                .or_else(|| self.host.divergence_alarm())
+                .map_or_else(|| self.said("alarm"), |alarm| vec![alarm]),
             warnings: (self.said("warning").into_iter())
                 .chain(self.host.warnings())
                 .chain(self.host.outside.security.warning())

@@ -69,7 +69,8 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
         handle: handle.clone(),
         number: spec.incarnation,
     };
-    let driver = node.start().map_err(|e| without_name(&e, &spec.seat))?;
+    // The supervisor reports why a node is down, so do not wait for long.
+    let driver = node.start_when_founded(Duration::from_secs(3)).map_err(|e| without_name(&e, &spec.seat))?;
     say("runs");
     // The end of standard input stops the node.
     let stopper = handle.clone();
@@ -131,7 +132,7 @@ pub fn run_node(
         handle: handle.clone(),
         number: clock_incarnation(),
     };
-    let driver = node.start()?;
+    let driver = node.start_when_founded(Duration::MAX)?;
     when_ready(handle, board, || tracing::info!("ready"));
     node.run(driver, || {})
 }

@@ -7,7 +7,7 @@ use crate::deploy::Deployment;
 use crate::driver::{Driver, Exit, Remote};
 use crate::monitor::Board;
 use crate::start::{self, StartError};
-use crate::store;
+use crate::store::{self, StoreError};
 use anabranch_core::node::{NodePosition, Protocol};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -72,8 +72,28 @@ pub(super) struct Incarnations<'a> {
 }
 
 impl Incarnations<'_> {
-    /// Recovers the node.
-    pub fn start(&self) -> Result<Driver, StartError> {
+    /// Recovers the node. If it is not founded, waits for that, for as long as `patience` allows.
+    pub fn start_when_founded(&self, patience: Duration) -> Result<Driver, StartError> {
+        let (began, mut warn_after) = (Instant::now(), Duration::from_secs(1));
+        loop {
+            match self.start() {
+                Err(StartError::Store { error: error @ StoreError::NotFounded { .. }, .. })
+                    if began.elapsed() < patience =>
+                {
+                    if patience == Duration::MAX && began.elapsed() >= warn_after {
+                        tracing::warn!("waiting: {error}");
+                        warn_after += Duration::from_secs(60);
+                    }
+                    std::thread::sleep(
+                        (began.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(500)),
+                    );
+                }
+                started => return started,
+            }
+        }
+    }
+
+    fn start(&self) -> Result<Driver, StartError> {
         let (listener, addresses) = (self.listener.try_clone()?, self.addresses.clone());
         let mut driver = start::driver(
             self.protocol,

@@ -3,7 +3,7 @@
 //! Between reading and importing, rows are only in memory. After a crash they are read again, which is safe because no
 //! node can start while the directory `rescaling` exists.
 
-use super::directories::{Directories, Unlocked, remove, sync};
+use super::directories::{Directories, remove, sync};
 use super::error::{RescaleError, Result, refused, unwritten};
 use super::export::{Chunk, export};
 use super::import::Target;
@@ -12,6 +12,7 @@ use super::plan::{Plan, positions};
 use super::read::{self, Inventory, OldNode};
 use super::{drain, in_parallel};
 use crate::deploy::Deployment;
+use crate::storage::Unlocked;
 use crate::store::{self, RESCALING};
 use anabranch_core::log::{self, Catalog, Contents};
 use anabranch_core::node::Protocol;
@@ -82,7 +83,6 @@ pub(super) struct Report {
     pub started: Option<String>,
     pub inventory: Inventory,
     pub nodes: Vec<OldNode>,
-    pub warnings: Vec<String>,
     /// By new node and table.
     pub rows: BTreeMap<String, BTreeMap<String, usize>>,
     /// By new role.
@@ -130,12 +130,11 @@ impl<'a> Agent<'a> {
                 for old in
                     std::mem::take(&mut self.old).into_iter().filter(|(old, _)| nodes.contains(&old.node))
                 {
-                    let (chunks, warnings) = export(protocol, deployment, &plan, &old)?;
-                    report.warnings.extend(warnings);
+                    let chunks = export(protocol, deployment, &plan, &old)?;
                     drop(old);
                     for (node, chunks) in by_target(chunks) {
                         let target = self.target(&node);
-                        target.try_out(target.assemble(chunks)?)?;
+                        target.try_out(target.assemble(&plan, chunks)?)?;
                     }
                 }
             }
@@ -145,10 +144,7 @@ impl<'a> Agent<'a> {
                 sources.retain(|(node, _)| old.contains(&node.node));
                 let exported =
                     in_parallel(THREADS, sources, |old| export(protocol, deployment, &plan, &old))?;
-                let (own, foreign) = exported
-                    .into_iter()
-                    .flat_map(|(chunks, _)| chunks)
-                    .partition(|c| new.contains(&c.target));
+                let (own, foreign) = exported.into_iter().flatten().partition(|c| new.contains(&c.target));
                 self.chunks = own;
                 return Ok((report, foreign));
             }
@@ -219,7 +215,7 @@ impl<'a> Agent<'a> {
         let work = members.iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
         let written = in_parallel(THREADS, work, |(node, chunks): (&String, Vec<Chunk>)| {
             let target = self.target(node);
-            let image = target.assemble(chunks)?;
+            let image = target.assemble(plan, chunks)?;
             target.write(&image, &directories.staged(node), plan.incarnation, plan.targets[node])?;
             Ok((node.clone(), image.rows))
         });

@@ -119,6 +119,7 @@ pub struct Rescaling<'a> {
     hosts: Vec<Host<'a>>,
     rerouted: Vec<String>,
     written: Option<BTreeMap<String, u32>>,
+    keeps_foreign_rows: bool,
 }
 
 impl<'a> Rescaling<'a> {
@@ -129,7 +130,15 @@ impl<'a> Rescaling<'a> {
         from: &str,
         hosts: Vec<Host<'a>>,
     ) -> Self {
-        Rescaling { protocol, deployment, from: from.into(), hosts, rerouted: Vec::new(), written: None }
+        Rescaling {
+            protocol,
+            deployment,
+            from: from.into(),
+            hosts,
+            rerouted: Vec::new(),
+            written: None,
+            keeps_foreign_rows: false,
+        }
     }
 
     /// Routes the rows of these roles again, even if the same rescale has finished before or there is no data.
@@ -140,6 +149,11 @@ impl<'a> Rescaling<'a> {
     /// Gives the partitions of the roles in the old deployment file, for hosts without a node list.
     pub fn with_old_partitions(self, written: BTreeMap<String, u32>) -> Self {
         Rescaling { written: Some(written), ..self }
+    }
+
+    /// Sets whether shards may be cloned although the clones cannot remove each other's data.
+    pub fn keep_foreign_rows(self, keeps_foreign_rows: bool) -> Self {
+        Rescaling { keeps_foreign_rows, ..self }
     }
 
     fn id(&self) -> String {
@@ -172,18 +186,15 @@ impl<'a> Rescaling<'a> {
         Ok((journals, started))
     }
 
-    /// Checks that the data can be converted, without changing anything. Returns warnings.
-    pub fn check(&self) -> Result<Vec<String>> {
-        self.dry_run().map(|(_, warnings)| warnings)
+    /// Checks that the data can be converted, without changing anything.
+    pub fn check(&self) -> Result<()> {
+        self.dry_run().map(drop)
     }
 
-    fn dry_run(&self) -> Result<(Survey, Vec<String>)> {
+    fn dry_run(&self) -> Result<Survey> {
         let survey = self.survey(false)?;
-        let reports = self.each(|host| Step::Check(survey.plan.clone(), survey.sources[host].clone()))?;
-        let warnings =
-            reports.into_iter().flat_map(|report| report.warnings).chain(survey.plan.warnings.clone());
-        let warnings = BTreeSet::from_iter(warnings).into_iter().collect();
-        Ok((survey, warnings))
+        self.each(|host| Step::Check(survey.plan.clone(), survey.sources[host].clone()))?;
+        Ok(survey)
     }
 
     /// Rescales, or completes an interrupted run. Returns `None` if the data is already converted.
@@ -214,8 +225,7 @@ impl<'a> Rescaling<'a> {
             );
         } else if !is_switching && !is_finished {
             service.announce("checking");
-            let (survey, warnings) = self.dry_run()?;
-            warnings.iter().for_each(|warning| service.announce(&format!("warning: {warning}")));
+            let survey = self.dry_run()?;
             accepted()?;
             converted =
                 Some(self.convert(service, &survey).map_err(|error| self.after_undoing(error, service))?);
@@ -311,6 +321,7 @@ impl<'a> Rescaling<'a> {
             written: self.written.as_ref(),
             members: &members,
             nodes: &nodes,
+            keeps_foreign_rows: self.keeps_foreign_rows,
             is_stopped,
         }
         .plan()?;
@@ -324,7 +335,8 @@ impl<'a> Rescaling<'a> {
 
     /// Undoes a conversion that has failed, and returns the error to report.
     fn after_undoing(&self, error: RescaleError, service: &dyn Service) -> RescaleError {
-        match self.undo(service) {
+        // The first attempt may only find out that a link has broken.
+        match self.undo(service).or_else(|_| self.undo(service)) {
             Ok(()) => error,
             Err(other) => RescaleError::Write(
                 error.to_string(),

@@ -8,7 +8,7 @@ use super::{BEFORE, RescaleError};
 use crate::deploy::Deployment;
 use crate::storage::{self, FsDisk, LOCK, write_atomically};
 use crate::store::{self, Nodes, RESCALING, SUPERSEDED};
-use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
+use anabranch_core::disk::{Disk, DiskError};
 use anabranch_core::session::directory::Directory;
 use std::error::Error;
 use std::fs::{self, File};
@@ -56,7 +56,8 @@ impl Directories<'_> {
     fn stays_in_place(&self, node: &str) -> bool {
         let device = fs::metadata(self.data_dir).map(|data| data.dev()).ok();
         let found = self.data_dir.join(node).symlink_metadata();
-        self.deployment.storage.is_some() || found.is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device)
+        let is_elsewhere = found.is_ok_and(|it| it.is_symlink() || Some(it.dev()) != device);
+        self.deployment.storage.is_some() || is_elsewhere || is_bind_mount(&self.data_dir.join(node))
     }
 
     /// Renames the directory of an earlier rescale, so that [`BEFORE`] holds only the old directories of this one.
@@ -164,6 +165,19 @@ impl Directories<'_> {
     }
 }
 
+/// Whether a directory is a mount point, even of its parent's file system.
+#[cfg(target_os = "linux")]
+fn is_bind_mount(folder: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    let found = statx(CWD, folder, AtFlags::empty(), StatxFlags::empty());
+    found.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_bind_mount(_: &Path) -> bool {
+    false
+}
+
 pub(super) fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -199,7 +213,7 @@ fn clear(disk: &mut Box<dyn Disk>) -> Result<()> {
 fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()> {
     clear(to)?;
     let mut names = from.list()?;
-    names.retain(|name| name != LOCK && !name.ends_with(".tmp"));
+    names.retain(|name| name != LOCK && name != storage::in_use::FILE && !name.ends_with(".tmp"));
     for name in &names {
         to.create(name)?;
         for (index, block) in from.read(name)?.chunks(BLOCK).enumerate() {
@@ -212,52 +226,4 @@ fn replace_files(from: &mut Box<dyn Disk>, to: &mut Box<dyn Disk>) -> Result<()>
         to.remove(SUPERSEDED)?;
     }
     Ok(to.sync_dir()?)
-}
-
-/// A read-only view of a data directory that a running node may hold.
-pub(super) struct Unlocked(pub PathBuf);
-
-impl Unlocked {
-    fn refuse<T>(&self, op: &'static str) -> std::result::Result<T, DiskError> {
-        let kind = DiskErrorKind::Other("it is only being read".into());
-        Err(DiskError { op, name: self.0.display().to_string(), kind })
-    }
-}
-
-impl Disk for Unlocked {
-    fn list(&mut self) -> std::result::Result<Vec<String>, DiskError> {
-        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-        let names =
-            fs::read_dir(&self.0).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());
-        let mut names = names.map_err(|error| storage::fault("list", "the data directory", &error))?;
-        names.sort();
-        Ok(names)
-    }
-    fn read(&mut self, name: &str) -> std::result::Result<Vec<u8>, DiskError> {
-        fs::read(self.0.join(name)).map_err(|error| storage::fault("read", name, &error))
-    }
-    fn create(&mut self, _: &str) -> std::result::Result<(), DiskError> {
-        self.refuse("create a file in")
-    }
-    fn write(&mut self, _: &str, _: u64, _: &[u8]) -> std::result::Result<(), DiskError> {
-        self.refuse("write to")
-    }
-    fn sync(&mut self, _: &str) -> std::result::Result<(), DiskError> {
-        self.refuse("sync")
-    }
-    fn rename(&mut self, _: &str, _: &str) -> std::result::Result<(), DiskError> {
-        self.refuse("rename a file in")
-    }
-    fn remove(&mut self, _: &str) -> std::result::Result<(), DiskError> {
-        self.refuse("remove a file from")
-    }
-    fn sync_dir(&mut self) -> std::result::Result<(), DiskError> {
-        self.refuse("sync")
-    }
-    fn beside(&self) -> std::result::Result<Box<dyn Disk>, DiskError> {
-        Ok(Box::new(Unlocked(self.0.clone())))
-    }
-    fn nonce(&mut self) -> u64 {
-        0
-    }
 }

@@ -88,6 +88,14 @@ pub(super) fn refused<T>(problem: String) -> Result<T> {
     Err(RescaleError::Impossible(vec![problem]))
 }
 
+/// The refusal to clone data that each clone would keep whole.
+pub(super) fn foreign_rows<T>(problem: &str) -> Result<T> {
+    refused(format!(
+        "{problem}\n  help: with `--keep-foreign-rows`, each clone keeps the data of the other shards: it then \
+         frees no memory, and deleted data stays there"
+    ))
+}
+
 /// Converts the error of a write to `place`.
 pub(super) fn unwritten<E: fmt::Display>(place: impl fmt::Display) -> impl Fn(E) -> RescaleError {
     move |error| RescaleError::Write(place.to_string(), error.to_string())

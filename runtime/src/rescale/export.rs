@@ -34,35 +34,31 @@ struct Lane<'a> {
     by_key: Option<(RowRoute, Vec<Schema>)>,
 }
 
-/// The chunks of an old node, and a warning for each column that is dropped.
+/// The chunks of an old node.
 pub(super) fn export(
     protocol: &dyn Protocol,
     deployment: &Deployment,
     plan: &Plan,
     (node, contents): &(OldNode, Contents),
-) -> Result<(Vec<Chunk>, Vec<String>)> {
+) -> Result<Vec<Chunk>> {
     let unreadable = |error: WireError| RescaleError::Rebuild(node.node.clone(), error.into());
     let names = Vec::from_iter(contents.catalog.relation_names());
     let initial = InitialValues::of(protocol, deployment, node.name.instance);
     let mut lanes: Vec<Vec<Lane<'_>>> = names.iter().map(|_| Vec::new()).collect();
-    let (mut chunks, mut warnings) =
-        (Chunks { deployment, node, all: Vec::new(), index: BTreeMap::new() }, Vec::new());
+    let mut chunks = Chunks { deployment, node, all: Vec::new(), index: BTreeMap::new() };
     for route in plan.routes.get(&node.node).into_iter().flatten() {
         // A total without a row still counts.
         route.partitions.iter().flatten().for_each(|&partition| _ = chunks.slot(route, partition));
         let Some(relation) = names.iter().position(|name| *name == route.relation) else { continue };
         let lane = lane(protocol, &initial, &contents.catalog, route)
             .map_err(|problems| RescaleError::Rebuild(node.node.clone(), RebuildError::Changed(problems)))?;
-        for column in &lane.conversion.dropped {
-            let problem = format!("`{}` of `{}` has no column `{column}`", route.relation, protocol.name());
-            match plan.may_drop {
-                true => warnings.push(format!("{problem}, whose values are dropped")),
-                false => {
-                    return refused(format!(
-                        "{problem}\n  help: scale the version of the protocol that runs"
-                    ));
-                }
-            }
+        if let Some(column) = lane.conversion.dropped.first().filter(|_| node.rows(&route.relation) > 0) {
+            let (table, name) = (&route.relation, protocol.name());
+            return refused(format!(
+                "`{table}` of `{name}` has no column `{column}`, whose values would be lost\n  \
+                 help: scale the version of the protocol that runs; or write `rename {table}.{column} to NEW_NAME;` or \
+                 `drop {table}.{column};` in the role's `at` block"
+            ));
         }
         lanes[relation].push(lane);
     }
@@ -83,12 +79,16 @@ pub(super) fn export(
             let start = lane.conversion.convert(row, &mut entry)?;
             let mut receivers = &slots[..];
             if let Some((route, columns)) = &lane.by_key {
-                let partition = if slots.len() > 1 {
-                    partition(*route, columns, &entry[start..], slots.len())?
-                } else {
-                    0
+                let partitions = deployment.roles[usize::from(lane.route.role)].partitions;
+                let partition =
+                    if partitions > 1 { partition(*route, columns, &entry[start..], partitions)? } else { 0 };
+                // A shard that was cloned with foreign rows has only outdated versions of them.
+                let at = match &lane.route.partitions {
+                    Some(clones) => clones.iter().position(|clone| *clone == partition),
+                    None => Some(partition as usize),
                 };
-                receivers = &slots[partition as usize..][..1];
+                let Some(at) = at else { continue };
+                receivers = &slots[at..=at];
                 chunks[receivers[0]].moved += usize::from(partition != own);
             }
             for &slot in receivers {
@@ -106,7 +106,7 @@ pub(super) fn export(
         rows.try_for_each(|row| put(relation, row)).map_err(unreadable)?;
     }
     chunks.retain(|chunk| chunk.rows > 0 || matches!(chunk.section, Section::Total(..)));
-    Ok((chunks, warnings))
+    Ok(chunks)
 }
 
 fn lane<'a>(
@@ -122,12 +122,14 @@ fn lane<'a>(
         })?;
     let table =
         protocol.tables().into_iter().find(|table| table.role == route.role && table.name == route.relation);
-    let by_key = table.filter(|_| route.partitions.is_none()).and_then(|table| match table.routing {
-        TableRouting::By(route) => {
-            Some((route, table.columns.into_iter().map(|(_, schema)| schema).collect()))
-        }
-        _ => None,
-    });
+    let by_key = table
+        .filter(|_| route.partitions.is_none() || protocol.is_sharded() && route.role == route.holder)
+        .and_then(|table| match table.routing {
+            TableRouting::By(route) => {
+                Some((route, table.columns.into_iter().map(|(_, schema)| schema).collect()))
+            }
+            _ => None,
+        });
     Ok(Lane { route, conversion, by_key })
 }
 
@@ -136,13 +138,13 @@ fn partition(
     route: RowRoute,
     columns: &[Schema],
     row: &[u8],
-    partitions: usize,
+    partitions: u32,
 ) -> std::result::Result<u32, WireError> {
     let mut input = Reader::new(row);
     let values =
         columns.iter().map(|schema| schema.decode(&mut input)).collect::<std::result::Result<Vec<_>, _>>()?;
     let by = route(&Value::tuple(values)).ok_or(WireError::Invalid("row for its table's routing"))?;
-    Ok(partition_of(by, partitions as u32))
+    Ok(partition_of(by, partitions))
 }
 
 /// The chunks of one old node.

@@ -1,12 +1,12 @@
 //! Import: assembles a new node's snapshot from the chunks of the old nodes, and writes its data directory.
 
-use super::error::{RescaleError, Result, refused, unwritten};
+use super::error::{RescaleError, Result, foreign_rows, refused, unwritten};
 use super::export::Chunk;
-use super::plan::Section;
+use super::plan::{Plan, Section};
 use super::relations::{InitialValues, empty_node};
 use crate::deploy::Deployment;
 use crate::storage::{FsDisk, write_note};
-use crate::store::{self, Program};
+use crate::store::{self, Program, Sampler};
 use anabranch_core::code::{PUT, items, log, read_log};
 use anabranch_core::disk::Disk;
 use anabranch_core::log::{Log, LogOptions, claim};
@@ -26,8 +26,10 @@ pub(super) struct Target<'a> {
 /// The durable state of a new node.
 #[derive(Default)]
 pub(super) struct Image {
-    /// Whole WAL entries, which together are a snapshot.
+    /// The pieces of a snapshot.
     pieces: Vec<Vec<u8>>,
+    /// The text of its routing samples.
+    samples: Option<String>,
     /// The number of rows of each table.
     pub rows: BTreeMap<String, usize>,
 }
@@ -46,7 +48,7 @@ impl Target<'_> {
         found.expect("the plan names relations of the new program")
     }
 
-    pub fn assemble(&self, chunks: Vec<Chunk>) -> Result<Image> {
+    pub fn assemble(&self, plan: &Plan, chunks: Vec<Chunk>) -> Result<Image> {
         let mut sections: BTreeMap<Section, Vec<Chunk>> = BTreeMap::new();
         chunks.into_iter().for_each(|chunk| sections.entry(chunk.section.clone()).or_default().push(chunk));
         let mut image = Image::default();
@@ -67,6 +69,26 @@ impl Target<'_> {
             };
             image.pieces.push(self.encode(&table, &rows)?);
             image.rows.insert(table, rows.len());
+        }
+        let partitions = self.deployment.roles[usize::from(self.seat.role)].partitions;
+        let mut sampler = Sampler::new(self.protocol, self.seat, partitions, &plan.samples);
+        image.pieces.iter().for_each(|piece| sampler.examine_entries(piece));
+        image.samples = sampler.text();
+        let mut machines = self.protocol.declarations().machines.iter();
+        // A snapshot would omit durable events, but shards that have them are never cloned.
+        if let Some(machine) = machines.find(|machine| machine.is_sharded && machine.role == self.seat.role)
+            && partitions > 1
+            && self.protocol.events().is_empty()
+        {
+            let mut node = empty_node(self.protocol, self.deployment, self.seat);
+            node.restore(image.pieces.drain(..).collect()).map_err(|error| self.unreadable(error))?;
+            if !node.prune_machines() && plan.must_prune {
+                return foreign_rows(&format!(
+                    "the state machine `{}` cannot remove the keys of other shards\n  help: implement `Machine::retain`",
+                    machine.name
+                ));
+            }
+            node.snapshot(&mut |piece| image.pieces.push(piece.to_vec()));
         }
         image.pieces.retain(|piece| !piece.is_empty());
         Ok(image)
@@ -203,6 +225,7 @@ impl Target<'_> {
             let identity = store::identity(self.protocol, self.deployment, self.seat);
             claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
             write_note(&mut disk, store::VERSION, &store::version(self.protocol))?;
+            image.samples.iter().try_for_each(|text| write_note(&mut disk, store::ROUTING, text))?;
             Program::of(self.protocol, self.seat.role).write(&mut disk)?;
             let (_, mut log) =
                 Log::open(disk, &identity, LogOptions { reserve_bytes: 0, ..LogOptions::default() })?;

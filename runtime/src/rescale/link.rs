@@ -24,18 +24,25 @@ type Outcome = std::result::Result<Report, (bool, String)>;
 /// The connection to a process that runs [`serve`].
 pub struct Link {
     name: String,
+    command: Command,
     child: Child,
     output: BufReader<ChildStdout>,
     has_banner: bool,
+    is_broken: bool,
 }
 
 impl Link {
     /// Starts the process. `name` is for messages.
-    pub fn spawn(name: &str, command: &mut Command) -> Result<Link> {
+    pub fn spawn(name: &str, mut command: Command) -> Result<Link> {
+        let (child, output) = Link::start(name, &mut command)?;
+        Ok(Link { name: name.into(), command, child, output, has_banner: false, is_broken: false })
+    }
+
+    fn start(name: &str, command: &mut Command) -> Result<(Child, BufReader<ChildStdout>)> {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned.map_err(unwritten(format!("{name}: {:?}", command.get_program())))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        Ok(Link { name: name.into(), child, output, has_banner: false })
+        Ok((child, output))
     }
 
     /// Has the agent of a `data_dir` carry out a step. `None` is the `data_dir` of its deployment file.
@@ -45,6 +52,12 @@ impl Link {
         step: Step,
         chunks: Vec<Chunk>,
     ) -> Result<(Report, Vec<Chunk>)> {
+        // An undo begins with this step, and needs nothing that a dead process had in memory.
+        if self.is_broken && matches!(step, Step::State) {
+            _ = (self.child.kill(), self.child.wait());
+            (self.child, self.output) = Link::start(&self.name, &mut self.command)?;
+            (self.has_banner, self.is_broken) = (false, false);
+        }
         let exchange = || {
             let mut line = String::new();
             while !self.has_banner {
@@ -62,6 +75,7 @@ impl Link {
             Ok((Err((true, why)), _)) => Err(RescaleError::Impossible(vec![format!("{}: {why}", self.name)])),
             Ok((Err((false, why)), _)) => Err(RescaleError::Write(self.name.clone(), why)),
             Err(error) => {
+                self.is_broken = true;
                 Err(RescaleError::Write(self.name.clone(), format!("the connection has ended: {error}")))
             }
         }

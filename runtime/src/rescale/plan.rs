@@ -5,11 +5,12 @@
 mod roles;
 
 use super::drain::in_flight;
-use super::error::{RescaleError, Result, refused};
+use super::error::{RescaleError, Result, foreign_rows, refused};
 use super::members::{Members, partly_removed};
 use super::read::OldNode;
 use super::relations::Purpose;
 use crate::deploy::Deployment;
+use crate::store::Samples;
 use anabranch_core::log::Catalog;
 use anabranch_core::node::{CopyInfo, LoggedInfo, NodeIndex, NodePosition, Protocol, TableRouting, shards};
 use roles::OldRole;
@@ -37,7 +38,8 @@ pub(super) struct Route {
     pub holder: u16,
     /// The new role that receives them.
     pub role: u16,
-    /// The partitions that receive every row, or `None` if the table's routing decides.
+    /// The partitions that receive every row, or `None` if the table's routing decides. Of a shard's clones, only the
+    /// owner receives a routed row.
     pub partitions: Option<Vec<u32>>,
     pub section: Section,
 }
@@ -54,9 +56,10 @@ pub(super) struct Plan {
     pub incarnation: u64,
     /// The new membership directory.
     pub membership: String,
-    /// Whether relations and columns may be dropped, as in any upgrade of one protocol.
-    pub may_drop: bool,
-    pub warnings: Vec<String>,
+    /// The routing samples of all old nodes.
+    pub samples: Vec<Samples>,
+    /// Whether a state machine must be able to remove the keys of other shards.
+    pub must_prune: bool,
 }
 
 /// The positions of all nodes.
@@ -77,6 +80,8 @@ pub(super) struct Planner<'a> {
     pub written: Option<&'a BTreeMap<String, u32>>,
     pub members: &'a Members,
     pub nodes: &'a [OldNode],
+    /// Whether clones may keep the rows of other shards.
+    pub keeps_foreign_rows: bool,
     /// The nodes have stopped, so their state is final.
     pub is_stopped: bool,
 }
@@ -90,7 +95,8 @@ impl Planner<'_> {
         let mut plan = Plan {
             incarnation: incarnations.chain([self.members.least_incarnation(), 1]).max().unwrap_or(1),
             membership: directory.to_string(),
-            may_drop: self.from == self.protocol.name(),
+            samples: self.nodes.iter().map(|node| node.samples.clone()).collect(),
+            must_prune: self.must_prune(&roles),
             ..Plan::default()
         };
         let mut used = BTreeSet::new();
@@ -145,6 +151,12 @@ impl Planner<'_> {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Whether shards are cloned, and must then keep only their own data.
+    fn must_prune(&self, roles: &[OldRole<'_>]) -> bool {
+        let now = shards(self.protocol, &self.deployment.layout());
+        !self.keeps_foreign_rows && roles.iter().any(|old| old.shards() < now)
     }
 
     /// Whether the nodes of an old role keep their own rows.
@@ -227,6 +239,22 @@ impl Planner<'_> {
             None if is_table => Section::Table(name.into()),
             None => Section::Ordered,
         };
+        let is_unrouted = match self.routing(role, name) {
+            Some(routing) => relation.key > 0 && matches!(routing, TableRouting::Unsaid),
+            None => self
+                .protocol
+                .declarations()
+                .machines
+                .iter()
+                .any(|m| m.role == role && !m.is_sharded && name.split('.').next() == Some(m.name)),
+        };
+        if is_unrouted && self.must_prune(roles) && old.nodes.iter().any(|node| node.rows(name) > 0) {
+            return foreign_rows(&format!(
+                "`{name}` does not say which shard its data belongs to\n  \
+                 help: generate the sharded protocol again. If that leaves a table without a routing, declare it \
+                 `routed by` its column with the key, or `routed to all` if it holds no key's data"
+            ));
+        }
         add(old, name, role, section)
     }
 
@@ -391,20 +419,15 @@ impl Planner<'_> {
                 else {
                     continue;
                 };
-                let problem = format!(
-                    "`{}` has no durable `{name}` for the rows of {}",
+                let owner = name.split('.').next().unwrap_or(name);
+                return refused(format!(
+                    "`{}` has no durable `{name}` for the rows of {}\n  \
+                     help: scale the version of `{}` that runs; or write `rename {owner} to NEW_NAME;` or `drop {owner};` \
+                     in the role's `at` block",
                     self.protocol.name(),
-                    node.node
-                );
-                match plan.may_drop {
-                    true => plan.warnings.push(format!("{problem}, which are dropped")),
-                    false => {
-                        return refused(format!(
-                            "{problem}\n  help: scale the version of `{}` that runs, or first upgrade it to the one that was scaled",
-                            self.from
-                        ));
-                    }
-                }
+                    node.node,
+                    self.from
+                ));
             }
         }
         Ok(())

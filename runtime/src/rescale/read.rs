@@ -1,21 +1,17 @@
 //! Reads the old data directories of one host, and describes them for the plan.
 
-use super::directories::{Directories, Unlocked};
+use super::directories::Directories;
 use super::error::{RescaleError, Result, refused, unwritten};
 use super::relations::{InitialValues, Purpose};
-use crate::storage::read_note;
-use crate::store::{self, Nodes, Program, StoreError};
-use anabranch_core::disk::Disk;
-use anabranch_core::log::{self, Contents, Identity, OpenError, RebuildError, Recovered};
+use crate::storage::{Unlocked, read_note};
+use crate::store::{self, Nodes, Program, Samples, StoreError};
+use anabranch_core::log::{self, Contents, Identity, Migrations, RebuildError};
 use anabranch_core::node::Protocol;
 use anabranch_core::session::extent::Extent;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::path::PathBuf;
-
-/// How often the directory of a running node is read. A snapshot may remove files meanwhile.
-const ATTEMPTS: usize = 5;
 
 /// The name of a node, in its parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +44,7 @@ pub(super) struct OldNode {
     /// The incarnation of its next start.
     pub incarnation: u64,
     pub program: Program,
+    pub samples: Samples,
     /// Whether the new program was the last to route its rows.
     pub is_same_version: bool,
     /// All roles of the old protocol, if this one has durable state.
@@ -134,7 +131,12 @@ pub(super) fn read(
         node: node.into(),
         catalog: Vec::new(),
     };
-    let recovered = recover(&mut disk, &identity, is_stopped).map_err(|error| failed(error.into()))?;
+    let recovered = if is_stopped {
+        log::read(&mut disk, &identity)
+    } else {
+        Unlocked(folder.clone()).recover(&identity)
+    };
+    let recovered = recovered.map_err(|error| failed(error.into()))?;
     let list = Nodes::of(directories.data_dir).map_err(unwritten(directories.data_dir.display()))?;
     if is_stopped && recovered.is_uncertain() {
         return Err(RescaleError::Rebuild(node.into(), RebuildError::Uncertain));
@@ -144,7 +146,9 @@ pub(super) fn read(
 
     let (tables, initial) = (protocol.tables(), InitialValues::of(protocol, deployment, name.instance));
     let is_table = |relation: &str| tables.iter().any(|table| table.name == relation && table.durable);
-    let contents = recovered.contents(&is_table, &|relation, column, schema| {
+    let mut program = Program::read(&mut disk).map_err(|error| failed(error.into()))?;
+    let migrations = Migrations::of(protocol, program.wholes.get(&name.role).unwrap_or(&name.role));
+    let contents = recovered.contents(&migrations, &is_table, &|relation, column, schema| {
         initial.encoded(&name.role, relation, column, schema)
     });
     let contents = contents.map_err(|error| RescaleError::Rebuild(node.into(), error))?;
@@ -164,9 +168,10 @@ pub(super) fn read(
     });
     let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;
     let is_same_version = version == Some(store::version(protocol));
-    let mut program = Program::read(&mut disk).map_err(|error| failed(error.into()))?;
     program.is_sharded |= is_same_version && protocol.is_sharded();
+    let samples = Samples::read(&mut disk).map_err(|error| failed(error.into()))?;
     let old = OldNode {
+        samples,
         node: node.into(),
         host: 0,
         size: list.instances(&name.role).zip(list.partitions(&name.role)),
@@ -182,16 +187,4 @@ pub(super) fn read(
         folder,
     };
     Ok((old, contents))
-}
-
-fn recover(
-    disk: &mut Box<dyn Disk>,
-    identity: &Identity,
-    is_stopped: bool,
-) -> std::result::Result<Recovered, OpenError> {
-    let mut read = log::read(disk, identity);
-    for _ in (1..ATTEMPTS).filter(|_| !is_stopped) {
-        read = read.or_else(|_| log::read(disk, identity));
-    }
-    read
 }

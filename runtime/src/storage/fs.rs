@@ -242,6 +242,17 @@ impl Disk for FsDisk {
         let whole = self.current.as_ref().is_none_or(|file| is_there(&file.name, file.id, file.length));
         if whole && is_there(LOCK, self.lock_id, 0) { Ok(()) } else { Err(self.changed()) }
     }
+    /// The time of creation, where the file system records it. Inode numbers are reused, and not always stable.
+    fn identity(&mut self, name: &str) -> Option<String> {
+        let file = self.folder.open(name, OFlag::O_RDONLY).and_then(|file| file.metadata()).ok()?;
+        let created = file.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Some(
+            created.map_or_else(
+                || format!("inode {}", file.ino()),
+                |time| format!("created {}", time.as_nanos()),
+            ),
+        )
+    }
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         self.current = None;
         renameat(&self.folder.0, from, &self.folder.0, to)

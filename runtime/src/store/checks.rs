@@ -1,16 +1,16 @@
 //! Checks that a data directory is the node's own and latest one, before the node starts on it.
 //!
-//! If the directory and the [node list](super::nodes) are both lost, and the supervisor has not seen the node run, the node starts as if for the first
-//! time. Peers that remember another incarnation (in their file `met`) then reject it ([`Extent`]). They also reject a
-//! node that was restored from an old or partial copy. The rejected directory gets the file `superseded`, so that the
+//! A node that is [founded](super::founding) a second time, or restored from a copy that nothing here detects, is left to
+//! its peers. They reject it if they remember (in their file `met`) more than it has ([`Extent`]). The rejected directory gets the file `superseded`, so that the
 //! node cannot go on to join peers that remember nothing.
 
 use super::StoreError;
-use super::nodes::{Nodes, size};
+use super::founding::check_founded;
+use super::nodes::Nodes;
 use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, Identity};
 use crate::storage::{read_note, unsummed, write_note};
-use anabranch_core::disk::{Disk, DiskError};
+use anabranch_core::disk::{Disk, DiskError, DiskErrorKind};
 use anabranch_core::log::{Catalog, check_owner, claim, is_new, is_settled};
 use anabranch_core::node::{NodePosition, Protocol};
 use anabranch_core::session::directory::Directory;
@@ -26,6 +26,9 @@ pub(crate) const RESCALING: &str = "rescaling";
 
 /// File in a data directory: names the peer that knows an incarnation which the directory lacks.
 pub(crate) const SUPERSEDED: &str = "superseded";
+
+/// Marker in a data directory: a majority of replicas has contradicted the node's state machine.
+pub(crate) const DIVERGED: &str = "diverged";
 
 /// File in a data directory: the arbiter of the last incarnation, if it had one.
 pub(super) const ARBITER: &str = "arbiter";
@@ -77,6 +80,12 @@ pub(crate) fn check_final(
         return Err(StoreError::Unsettled(arbiter));
     }
     list.map_or(Ok(()), |list| check_origin(disk, list, node, folder))?;
+    if is_durable && storage::in_use::is_copy(disk)? {
+        return Err(StoreError::Copied { node: node.into(), folder: folder.into() });
+    }
+    if read_note(disk, DIVERGED)?.is_some() {
+        return Err(StoreError::Diverged(node.into()));
+    }
     match read_note(disk, SUPERSEDED)?.filter(|_| is_durable) {
         Some(by) => Err(superseded(node, by, folder)),
         None => Ok(()),
@@ -265,10 +274,7 @@ pub(crate) fn check_present(
     };
     // If the role was resized, the deployment file is wrong, and the node reports that error instead.
     let role = &deployment.roles[usize::from(seat.role)];
-    let is_resized = || {
-        Nodes::of(&deployment.data_dir)
-            .is_ok_and(|begun| begun.size(&role.name).is_some_and(|was| was != size(role)))
-    };
+    let is_resized = || Nodes::of(&deployment.data_dir).is_ok_and(|begun| begun.check_size(role).is_err());
     if gone && !is_resized() { Err(StoreError::Gone { node, folder }) } else { Ok(()) }
 }
 
@@ -283,17 +289,21 @@ pub(crate) fn folder(
     let data = |error| StoreError::Data(deployment.data_dir.clone(), error);
     let begun = Nodes::of(&deployment.data_dir).map_err(data)?;
     let (forgets, role) = (!may_lose(protocol, deployment, seat), &deployment.roles[usize::from(seat.role)]);
-    match begun.size(&role.name) {
-        _ if Catalog::of(protocol, seat.role).is_empty() => {}
-        None => begun.set_size(role).map_err(data)?,
-        Some(before) if before == size(role) => {}
-        Some(before) => {
-            let (role, before, now) = (role.name.clone(), before.to_string(), size(role));
-            return Err(StoreError::Resized { role, before, now, list: begun.path });
-        }
+    let is_durable = !Catalog::of(protocol, seat.role).is_empty();
+    if is_durable {
+        begun.check_size(role)?;
     }
     check_storage(deployment, &folder)?;
     check_present(protocol, deployment, seat, false)?;
+    let check_founded = || check_founded(protocol, deployment, deployment.layout().index(seat));
+    // A new directory would obstruct a restore, so look before opening. A dangling link has an error of its own.
+    let is_unused = match is_new(&mut storage::Unlocked(folder.clone())) {
+        Ok(is_new) => is_new && !folder.join(SUPERSEDED).exists(),
+        Err(error) => error.kind == DiskErrorKind::NotFound && !folder.is_symlink(),
+    };
+    if deployment.storage.is_none() && is_unused && !begun.has(&node) {
+        check_founded()?;
+    }
     let mut disk = match &deployment.storage {
         None => storage::open_disk(&folder)?,
         Some(logs) => storage::open_in_log(logs, &format!("{}/{node}", deployment.name), &folder)?,
@@ -304,6 +314,12 @@ pub(crate) fn folder(
         None => error.into(),
     })?;
     let (begun_before, new) = (begun.has(&node), is_new(&mut disk)?);
+    if deployment.storage.is_some() && new && !begun_before {
+        check_founded()?;
+    }
+    if is_durable && begun.size(&role.name).is_none() {
+        begun.set_size(role).map_err(data)?;
+    }
     if !begun_before {
         // Claim the directory first, so that every listed node has one.
         if new {
@@ -327,6 +343,7 @@ pub(crate) fn folder(
             claim(&mut disk, &identity, incarnation.saturating_sub(1), false)?;
             Ok((disk, incarnation))
         }
+        None if !forgets && storage::in_use::is_copy(&mut disk)? => Err(StoreError::Copied { node, folder }),
         None => Ok((disk, 0)),
     }
 }

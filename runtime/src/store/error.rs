@@ -25,6 +25,26 @@ pub enum StoreError {
         /// The data directory.
         folder: PathBuf,
     },
+    /// The node has no state, and nobody has said that this is its first start.
+    NotFounded {
+        /// The node's name.
+        node: String,
+        /// The deployment's `data_dir`.
+        data_dir: PathBuf,
+        /// A role that has data there, and that the protocol no longer has.
+        removed: Option<String>,
+    },
+    /// The data directory is a copy that was made while the node ran, or after it crashed.
+    Copied {
+        /// The node's name.
+        node: String,
+        /// The data directory.
+        folder: PathBuf,
+    },
+    /// The state machine of this node has diverged from those of the majority.
+    Diverged(String),
+    /// This program routes this request, table or state machine differently than the one that stored the data.
+    KeysChanged(&'static str),
     /// The node has run here, but this data directory was last used elsewhere.
     Foreign {
         /// The node's name.
@@ -95,9 +115,44 @@ impl fmt::Display for StoreError {
                  empty state may lose acknowledged writes\n  \
                  help: if the volume is not mounted, mount it. If the data directory is lost, run \
                  `anabranch replace DEPLOYMENT {node}`\n  \
-                 help: restore a copy only if it has the node's last write: an older copy is not always \
-                 detected. Copy it next to the data directory, then rename it into place",
+                 help: restore a copy only if it has the node's last write. Copy it next to the data \
+                 directory, then rename it into place",
                 folder.display()
+            ),
+            StoreError::NotFounded { node, data_dir, removed } => {
+                write!(
+                    f,
+                    "the node has no state in {}, and is not known to be new: if it had data before, starting \
+                     empty may lose acknowledged writes\n  \
+                     help: for the first start of a deployment or role, run `anabranch init DEPLOYMENT` on each host\n  \
+                     help: if the volume is not mounted, mount it. If the data is lost, run `anabranch replace \
+                     DEPLOYMENT {node}`. To add shards or partitions, run `anabranch rescale OLD --to NEW`",
+                    data_dir.display()
+                )?;
+                let renamed = "has data here, and this version has no such role: if it was renamed, give it its old name";
+                removed.iter().try_for_each(|role| write!(f, "\n  help: `{role}` {renamed}"))
+            }
+            StoreError::Copied { node, folder } => write!(
+                f,
+                "{} is a copy that was not made after a graceful stop, so it may lack acknowledged writes\n  \
+                 help: run `anabranch replace DEPLOYMENT {node}`, so that the node recovers from the others\n  \
+                 help: only if the node has not run since the copy was made, as when a directory is moved after a \
+                 crash, confirm that by removing the file `{}` from it",
+                folder.display(),
+                crate::storage::in_use::FILE
+            ),
+            StoreError::Diverged(node) => write!(
+                f,
+                "its state machine has diverged from those of the majority\n  \
+                 help: run `anabranch replace DEPLOYMENT {node}`, and let the node catch up"
+            ),
+            StoreError::KeysChanged(name) => write!(
+                f,
+                "this version routes `{name}` differently than the one that stored the data, which would no longer \
+                 be found: a `routed by`, a function that it calls, or `Machine::key` has changed\n  \
+                 help: return to the earlier routing. Only if no stored data is found by it, remove the file `{}` from \
+                 each data directory",
+                super::ROUTING
             ),
             StoreError::Original(folder) => write!(
                 f,
@@ -159,8 +214,8 @@ impl fmt::Display for StoreError {
                 f,
                 "`{role}` ran as {before}, and the deployment has {now}: stored rows would be looked up \
                  on the wrong nodes, and majorities would change\n  \
-                 help: put the old numbers back; `anabranch rescale DEPLOYMENT --partitions {role}=N` \
-                 then changes the partitions, unless the protocol is sharded. Only if it tolerates a different number of \
+                 help: put the old numbers back, and change partitions or shards with `anabranch rescale OLD --to NEW`. \
+                 Only if the protocol tolerates a different number of \
                  instances, remove the lines of `{role}` from {}\n  \
                  help: if the data belongs to another protocol, such as the original of this scaled \
                  protocol, give each protocol a `data_dir` of its own",

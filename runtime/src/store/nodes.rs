@@ -6,6 +6,7 @@
 //! - Each role's numbers of instances and partitions. With other numbers, rows would be looked up on the wrong nodes
 //!   and two majorities might not intersect, so a role with durable state must keep them ([`crate::rescale`] moves its
 //!   rows).
+//! - The nodes that may start for the first time ([`super::founding`]).
 //! - The *origin* of each start: a random number that is also written to the data directory. It detects a directory
 //!   that was last used in another deployment with the same name, or in a copy of this one.
 
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 const STARTS: u64 = 1000;
 
 /// A role's size, in the format of the node list.
-pub(super) fn size(role: &RoleDeployment) -> String {
+fn size(role: &RoleDeployment) -> String {
     format!("{} instances with {} partitions each", role.instances, role.partitions)
 }
 
@@ -77,6 +78,15 @@ impl Nodes {
 
     pub fn size(&self, role: &str) -> Option<&str> {
         self.names.lines().rev().find_map(|line| line.strip_prefix(role)?.strip_prefix(": "))
+    }
+
+    /// Fails if the role has run with other numbers of instances or partitions.
+    pub fn check_size(&self, role: &RoleDeployment) -> Result<(), StoreError> {
+        let Some(before) = self.size(&role.name).filter(|before| *before != size(role)) else {
+            return Ok(());
+        };
+        let (role, before, now) = (role.name.clone(), before.to_string(), size(role));
+        Err(StoreError::Resized { role, before, now, list: self.path.clone() })
     }
 
     pub fn text(&self) -> &str {

@@ -65,7 +65,7 @@ impl Minter {
         Id { route, node: self.node, serial }
     }
 
-    /// A busy node exhausts the serial's 40 counter bits within weeks. Higher bits are XORed into the name hash in
+    /// A busy node exhausts the serial's 40 counter bits within weeks. Higher bits are XORed into the random bits of
     /// `node`.
     #[inline]
     fn counted(&self, route: u32, count: u64) -> Id {

@@ -15,6 +15,7 @@ mod speculate;
 mod take;
 mod window;
 
+use super::clock::Lead;
 use super::conn::{Conn, Sock};
 use super::receive::ACK_BYTES;
 use super::{HEARD, LEFT, Pace};
@@ -94,6 +95,8 @@ struct Remote<S> {
     last_boot: Option<u64>,
     /// The node does not speculate: its responses are committed, and it accepts only requests without dependencies.
     certain: bool,
+    /// How far the time that the node reports is ahead of `now`.
+    clock: Lead,
 }
 
 impl<S> Remote<S> {
@@ -114,6 +117,7 @@ impl<S> Remote<S> {
             incarnation: 0,
             last_boot: None,
             certain: false,
+            clock: Lead::default(),
         }
     }
 
@@ -431,6 +435,14 @@ impl<S: Sock> Client<S> {
     /// use these numbers to expire idle sessions. Without this call, numbers count from 1.
     pub fn number_by_time(&mut self, epoch: Duration) {
         self.epoch = Some(epoch);
+    }
+
+    /// For a [service whose requests set its time](Protocol::request_time): the time in milliseconds at which `now` was
+    /// zero, by the most cautious of the connected nodes. No node refuses a request for claiming a time that follows.
+    pub fn agreed_epoch_ms(&self) -> Option<u64> {
+        let known =
+            |remote: &Remote<S>| Some((remote.phase != Phase::Up, u64::try_from(remote.clock.0?).ok()?));
+        self.remotes.iter().flatten().filter_map(known).min().map(|(_, epoch)| epoch)
     }
 
     /// The session's number. Further shards have [sessions of their own](shard_session).

@@ -1,7 +1,7 @@
 //! The settings of a host.
 
 use super::{SpeculationConfig, clock};
-use crate::node::{Layout, NodeIndex, NodePosition, Protocol, fate_of, votes};
+use crate::node::{Layout, NodeIndex, NodePosition, Protocol, RequestTime, fate_of, votes};
 use crate::session::directory::Directory;
 use crate::session::extent::{Extent, PeerIncarnation};
 use crate::session::hello::{self, Dialler};
@@ -62,6 +62,14 @@ pub struct Config {
     pub votes: Vec<bool>,
     /// This node's number.
     pub me: u32,
+    /// The partitions of each instance of this node's role.
+    pub partitions: u32,
+    /// The hash of the `agreed` parameters, or 0 if there are none. Nodes that differ in it refuse each other.
+    pub agreed_params: u64,
+    /// Whether a majority has contradicted the node's state machine in an earlier incarnation.
+    pub has_diverged: bool,
+    /// Reads the time that a request claims, if requests do.
+    pub request_time: Option<RequestTime>,
     /// The deployment's id, or 0 if it has none.
     pub deployment: u64,
     /// The program's version, and the versions that it is compatible with.
@@ -146,6 +154,10 @@ impl Config {
             roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
             votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
             me,
+            partitions: layout.roles[usize::from(seat.role)].partitions,
+            agreed_params: 0,
+            has_diverged: false,
+            request_time: protocol.request_time(),
             deployment: 0,
             version: Version::new(protocol, Dialler::Node(me)),
             layout: hello::layout_hash(layout),

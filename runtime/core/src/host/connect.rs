@@ -117,7 +117,8 @@ impl<O: Environment> Host<O> {
         };
         let link = self.net.links.get_mut(number).expect("the connection is open");
         link.handshake_sent(peer);
-        link.conn.push(Header::hello(&mut self.handshakes.sent), &hello.encode());
+        let header = Header { stable: self.config.agreed_params, ..Header::hello(&mut self.handshakes.sent) };
+        link.conn.push(header, &hello.encode());
         self.flush(number, now);
     }
 
@@ -139,7 +140,7 @@ impl<O: Environment> Host<O> {
         if self.last_handshake(&hello).is_some_and(|last| (1..=*last).contains(&header.ack)) {
             return Err(End::Closed);
         }
-        if let Err(why) = self.on_hello(link, &hello, now) {
+        if let Err(why) = self.on_hello(link, &hello, header.stable, now) {
             if why == Refusal::Layout && header.pressed {
                 self.offer_placement(link, &hello);
             }
@@ -175,7 +176,13 @@ impl<O: Environment> Host<O> {
         (boot == Some(hello.boot)).then_some(number)
     }
 
-    fn on_hello(&mut self, link: &mut Link<O::Sock>, hello: &Hello, now: Duration) -> Result<(), Refusal> {
+    fn on_hello(
+        &mut self,
+        link: &mut Link<O::Sock>,
+        hello: &Hello,
+        params: u64,
+        now: Duration,
+    ) -> Result<(), Refusal> {
         let config = &self.config;
         config.version.admits(&hello.version, hello.from)?;
         // With another layout the sender's number means another node, so its certificate is not to blame.
@@ -188,6 +195,9 @@ impl<O: Environment> Host<O> {
         }
         if hello.deployment != config.deployment {
             return Err(Refusal::Deployment);
+        }
+        if params != 0 && config.agreed_params != 0 && params != config.agreed_params {
+            return Err(Refusal::Params);
         }
         // Tools are always admitted, since they are how an operator finds out what is wrong.
         if self.shutdown.is_some() && hello.from != Dialler::Tool {
@@ -269,6 +279,12 @@ impl<O: Environment> Host<O> {
         if self.barrier.is_halted() {
             return Err(Refusal::Stopping);
         }
+        if !self.replicas.is_sound() {
+            return Err(Refusal::Diverged);
+        }
+        if self.config.numbers_tell_time && hello.at != 0 {
+            self.clock.check_client(hello.at)?;
+        }
         if self.is_crowded() {
             return Err(Refusal::Full);
         }
@@ -326,14 +342,19 @@ impl<O: Environment> Host<O> {
         if !changes.is_empty() && link.with() != With::Tool {
             link.conn.push(Header::side(Kind::Directory), changes.to_string().as_bytes());
         }
+        if let (With::Client(slot), Some(_), Some(ms)) =
+            (link.with(), self.config.request_time, self.clock.agreed_ms())
+        {
+            link.conn
+                .push(self.net.clients[slot].stream.beat(self.backpressure.is_pressed()), &ms.to_le_bytes());
+        }
         let Some(peer) = peer else { return };
         if let Some(speculation) = &self.speculation {
             speculation.send_positions(link, self.durability.durable());
         }
         let clock = self.config.numbers_tell_time.then(|| self.clock.wall_ms().to_le_bytes().to_vec());
-        for payload in
-            clock.into_iter().chain(self.barrier.confirmation(peer, &self.net.peers, &self.members))
-        {
+        let confirmation = self.barrier.confirmation(peer, &self.net.peers, &self.members);
+        for payload in [clock, confirmation, self.history_report(peer)].into_iter().flatten() {
             link.conn.push(self.net.peers[peer].stream.beat(self.backpressure.is_pressed()), &payload);
         }
     }
@@ -439,6 +460,7 @@ impl<O: Environment> Host<O> {
     fn connected(&mut self, link: &mut Link<O::Sock>, peer: u32, now: Duration) {
         self.net.links.identify(link, With::Node(peer));
         self.backpressure.connected(peer, now);
+        self.clock.reconnected(peer);
         self.members.connected(&self.net.peers, now);
         self.net.peers[peer].refusal = None;
         // The peer learns at once whether this node applies backpressure.
@@ -528,6 +550,11 @@ impl<O: Environment> Host<O> {
         }
     }
 
+    pub(super) fn close_clients(&mut self, now: Duration) {
+        let links = Vec::from_iter(self.net.clients.iter().filter_map(|client| client.link));
+        links.into_iter().for_each(|link| self.close(link, now));
+    }
+
     /// Closes a connection. The content of its stream waits for the next one.
     pub(super) fn close(&mut self, number: usize, now: Duration) {
         if let Some(link) = self.net.links.take(number) {
@@ -597,8 +624,10 @@ impl<O: Environment> Host<O> {
                     self.note_refusal(peer, format!("it is told: {refusal}"));
                 }
                 // A node that waits to join retries all the time.
-                let is_routine = matches!(refusal, Refusal::Stopping | Refusal::Absent | Refusal::Noted)
-                    || refusal == Refusal::Forgotten && self.is_waiting();
+                let is_routine = matches!(
+                    refusal,
+                    Refusal::Stopping | Refusal::Absent | Refusal::Noted | Refusal::Diverged
+                ) || refusal == Refusal::Forgotten && self.is_waiting();
                 if !is_routine && self.handshakes.refusal_warning.allows(now, REFUSALS_EVERY) {
                     let from = peer
                         .and_then(|peer| self.config.names.get(peer as usize))

@@ -116,8 +116,7 @@ impl<O: Environment> Host<O> {
         let must_halt =
             self.disconnected_members().any(|member| yields || policy.has_sequencer && is_overdue(member));
         if must_halt && self.barrier.halt(now) {
-            let links = Vec::from_iter(self.net.clients.iter().filter_map(|client| client.link));
-            links.into_iter().for_each(|link| self.close(link, now));
+            self.close_clients(now);
         } else if !must_halt && self.barrier.is_halted() {
             self.pass_barrier(now);
         }

@@ -40,6 +40,11 @@ impl<O: Environment> Host<O> {
                 self.evict(peer, now)?;
             }
         }
+        self.review_replicas(now);
+        if now >= self.gossip_at {
+            self.gossip_at = now + self.config.pace.beat;
+            self.gossip(now);
+        }
         self.net.links.numbers().for_each(|number| self.heartbeat(number, now));
         self.review_group(now);
         self.drop_clients(now);
@@ -61,11 +66,44 @@ impl<O: Environment> Host<O> {
             && self.outside.wants_snapshot(self.node.coming_bytes())
             && self.durability.prepare_snapshot()
             && !self.is_suspended()
+            // After a restart, only the WAL shows where replicas differ.
+            && self.replicas.is_sound()
         {
             self.outside.snapshot(&*self.node, self.durability.appended());
             self.counters.snapshots += 1;
         }
         Ok(())
+    }
+
+    /// Sends clocks and histories, to those who need them. This replaces their idle heartbeats.
+    fn gossip(&mut self, now: Duration) {
+        let keeps_time = self.config.request_time.is_some();
+        if !keeps_time && self.replicas.is_sound() && self.node.histories().is_empty() {
+            return;
+        }
+        let reading =
+            |time_ms: Option<u64>| time_ms.filter(|_| keeps_time).map(|ms| ms.to_le_bytes().to_vec());
+        for number in self.net.links.numbers() {
+            let with =
+                self.net.links.get_mut(number).filter(|link| !link.conn.blocked).map(|link| link.with());
+            let (payloads, stream) = match with {
+                Some(With::Node(peer)) => (
+                    [reading(Some(self.clock.wall_ms())), self.history_report(peer)],
+                    &mut self.net.peers[peer].stream,
+                ),
+                Some(With::Client(slot)) if let Some(client) = self.net.clients.get_mut(slot) => {
+                    ([reading(self.clock.agreed_ms()), None], &mut client.stream)
+                }
+                _ => continue,
+            };
+            let Some(link) = self.net.links.get_mut(number).filter(|_| payloads != [None, None]) else {
+                continue;
+            };
+            let beat =
+                Header { stable: self.durability.durable(), ..stream.beat(self.backpressure.is_pressed()) };
+            payloads.iter().flatten().for_each(|payload| link.conn.push(beat, payload));
+            self.flush(number, now);
+        }
     }
 
     fn save_incarnations(&mut self, now: Duration) {

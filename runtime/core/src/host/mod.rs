@@ -10,7 +10,7 @@
 //! `housekeeping.rs`.
 //!
 //! These steps coordinate components, each of which states its invariant: `links`, `peers`, `clients`, `backpressure`,
-//! `durability`, `membership`, `barrier`, `group`, `trace` and `speculation`.
+//! `durability`, `membership`, `barrier`, `group`, `replicas`, `trace` and `speculation`.
 //!
 //! Under light load a round finds the CPU caches cold, and its cost follows the amount of code that it runs through. So
 //! what few rounds need is kept out of line, with `#[cold]`.
@@ -36,6 +36,7 @@ mod outside;
 mod peers;
 mod quota;
 mod receive;
+mod replicas;
 mod send;
 mod speculation;
 mod step;
@@ -91,6 +92,7 @@ pub struct Host<O: Environment> {
     barrier: Barrier,
     backpressure: Backpressure,
     durability: Durability,
+    replicas: replicas::Replicas,
     tracer: trace::Tracer,
     speculation: Option<Box<Speculation>>,
 
@@ -100,6 +102,8 @@ pub struct Host<O: Environment> {
     shutdown: Option<housekeeping::Shutdown>,
     is_paused: bool,
     housekeeping_at: Duration,
+    /// When clocks and histories are sent next.
+    gossip_at: Duration,
 }
 
 impl<O: Environment> Host<O> {
@@ -137,6 +141,7 @@ impl<O: Environment> Host<O> {
             barrier: Barrier::new(&config),
             backpressure: Backpressure::new(nodes, now),
             durability: Durability::new(appended, config.stateless, accepted),
+            replicas: replicas::Replicas::new(config.has_diverged),
             tracer: trace::Tracer::default(),
             speculation,
             handshakes: connect::Handshakes::default(),
@@ -144,6 +149,7 @@ impl<O: Environment> Host<O> {
             shutdown: None,
             is_paused: false,
             housekeeping_at: now,
+            gossip_at: now,
             config,
         })
     }
@@ -239,7 +245,11 @@ impl<O: Environment> Host<O> {
 
     /// Whether the node runs no ticks, for now or for good.
     fn is_suspended(&self) -> bool {
-        self.members.is_retired() || self.barrier.is_closed() || self.is_in_doubt() || self.has_finished()
+        self.members.is_retired()
+            || self.barrier.is_closed()
+            || self.replicas.has_diverged()
+            || self.is_in_doubt()
+            || self.has_finished()
     }
 
     fn cluster(&self) -> Cluster<'_, O::Sock> {
@@ -370,6 +380,11 @@ impl<O: Environment> Host<O> {
     /// The other nodes of this node's shard.
     pub fn peers(&self) -> impl Iterator<Item = NodeIndex> {
         self.net.peers.numbers().filter(|&node| self.members.is_peer(node)).map(NodeIndex)
+    }
+
+    /// Whether this node, or an earlier incarnation, has met that one with a WAL.
+    pub fn has_met(&self, NodeIndex(node): NodeIndex) -> bool {
+        self.net.peers[node].life.stable.epoch > 0
     }
 
     /// The status of another node.

@@ -33,6 +33,9 @@ pub trait Environment {
     /// Saves the peers' last known incarnations for [`Config::met`](super::Config::met). Nothing waits for the write.
     fn met(&mut self, _incarnations: &BTreeMap<u32, PeerIncarnation>) {}
 
+    /// Records for [`Config::has_diverged`](super::Config::has_diverged) that a majority contradicts this replica.
+    fn diverged(&mut self) {}
+
     /// Whether the node runs without a WAL.
     fn forgets(&self) -> bool;
     /// Whether another incarnation may have taken over the storage unnoticed. Outputs that change nothing then still

@@ -31,6 +31,23 @@ pub(super) const ACK_BYTES: usize = 256 << 10;
 /// At a node with a WAL: the number of inputs after which a client's remaining frames wait for the next round.
 const REQUESTS_AT_ONCE: u64 = 256;
 
+/// Why no more requests are taken from a client.
+struct Rejected(End);
+
+impl From<WireError> for Rejected {
+    #[cold]
+    fn from(error: WireError) -> Rejected {
+        Rejected(End::Malformed(format!("request: {error}")))
+    }
+}
+
+impl From<Refusal> for Rejected {
+    #[cold]
+    fn from(refusal: Refusal) -> Rejected {
+        Rejected(End::Refused(None, refusal))
+    }
+}
+
 /// The next frame of a connection.
 struct Frame<'a, S> {
     conn: &'a Conn<S>,
@@ -128,6 +145,7 @@ impl<O: Environment> Host<O> {
             && !self.speculation.as_ref().is_some_and(|speculation| speculation.hides_a_loss())
             && self.shutdown.is_none()
             && !self.is_paused
+            && (self.config.request_time.is_none() || self.clock.agreed_ms().is_some())
             && self.backpressure.admits(&self.cluster(), now)
     }
 
@@ -249,6 +267,10 @@ impl<O: Environment> Host<O> {
                 (With::Node(peer), _) if self.members.has_news_of(peer) => return Ok(true),
                 // These messages are lost with this node, like those that arrive a moment later.
                 (With::Node(_), Kind::Messages) if self.has_finished() => {}
+                // Without acknowledgements, the senders would apply backpressure.
+                (With::Node(peer), Kind::Messages) if self.replicas.has_diverged() => {
+                    frame.accept(&mut self.net.peers[peer].stream)?;
+                }
                 (With::Node(peer), Kind::Messages) if self.barrier.is_closed() => self.barrier.skipped(peer),
                 (With::Node(peer), kind) => {
                     self.backpressure.heard(peer, header.pressed, header.ack, now);
@@ -365,8 +387,13 @@ impl<O: Environment> Host<O> {
         let responses = match (frame.header.kind, &mut self.speculation) {
             (Kind::Beat, _) => {
                 frame.acknowledge(&mut self.net.peers[peer].stream)?;
-                self.clock.on_heartbeat(peer, payload);
+                let had_time = self.clock.agreed_ms().is_some();
+                self.clock.on_heartbeat(peer, payload, &self.config, &self.members);
+                if self.config.request_time.is_some() && had_time != self.clock.agreed_ms().is_some() {
+                    (self.housekeeping_at, self.gossip_at) = (now, now);
+                }
                 self.barrier.on_heartbeat(peer, payload);
+                self.on_history_report(peer, payload, now);
                 Ok(Vec::new())
             }
             (Kind::Bye, speculation) => {
@@ -455,9 +482,9 @@ impl<O: Environment> Host<O> {
         match self.requests(slot, &payload, taken, frame.conn.own_frame(), &on, look) {
             Ok(0) => self.counters.frames_in += 1,
             Ok(left) => self.net.clients[slot].stream.pause(payload.len() - left, frame.used),
-            Err(error) => {
+            Err(Rejected(end)) => {
                 self.net.clients[slot].banned = true;
-                return Err(End::Malformed(format!("request: {error}")));
+                return Err(end);
             }
         }
         let count = self.counters.requests_in - before;
@@ -479,7 +506,7 @@ impl<O: Environment> Host<O> {
         frame: Option<&Bytes>,
         on: &Points,
         look: &mut L,
-    ) -> Result<usize, WireError> {
+    ) -> Result<usize, Rejected> {
         let latest = if self.config.numbers_tell_time { self.clock.latest_number() } else { u64::MAX };
         let client = &mut self.net.clients[slot];
         let mut input = Reader::new(payload);
@@ -496,7 +523,10 @@ impl<O: Environment> Host<O> {
                 continue;
             }
             if number > latest {
-                return Err(WireError::Invalid("number: the client's clock is minutes ahead of most nodes'"));
+                self.clock.check_client(number)?;
+            }
+            if let Some(request_time) = self.config.request_time {
+                self.clock.check_claim(request_time(tag, args))?;
             }
             let resend = *self.config.resend.get(usize::from(tag)).ok_or(WireError::UnknownTag(tag))?;
             // A tick takes a request once. Later ticks take it again, since the response may have been lost in a crash.

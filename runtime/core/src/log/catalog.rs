@@ -7,9 +7,12 @@
 
 mod convert;
 mod copies;
+mod migrations;
 
 pub use convert::{Defaults, RowConversion};
+pub use migrations::Migrations;
 
+use super::RebuildError;
 use crate::code::{PUT, log, read_log};
 use crate::data::Schema;
 use crate::node::Protocol;
@@ -40,10 +43,27 @@ impl Relation {
         self.name.ends_with("_kept") && has("era") && has("unit")
             || self.name.ends_with("_self_own") && has("what")
     }
+
+    /// Whether this is the receiver's record of which `logged` messages have arrived.
+    fn is_receipts(&self) -> bool {
+        let has = |column: &&str| self.columns.iter().any(|(name, _)| name == column);
+        (self.name.ends_with("_have") || self.name.ends_with("_below"))
+            && ["sender", "part", "era", "unit"].iter().all(has)
+    }
 }
 
-/// Rows that must not be dropped, but that the new program cannot hold: an error message and the encoded key of each.
-pub(super) type Missed = BTreeSet<(String, Vec<u8>)>;
+/// Rows that must not be dropped, but that the new program cannot hold: their encoded keys, by error message.
+#[derive(Default)]
+pub(super) struct Missed(BTreeMap<String, BTreeSet<Vec<u8>>>);
+
+impl Missed {
+    /// Fails if any such row exists.
+    pub fn check(self) -> Result<(), RebuildError> {
+        let problems =
+            Vec::from_iter(self.0.into_iter().filter(|(_, keys)| !keys.is_empty()).map(|(why, _)| why));
+        if problems.is_empty() { Ok(()) } else { Err(RebuildError::Changed(problems)) }
+    }
+}
 
 /// Given a relation and a column index, returns the encoded default for rows that were written without that column.
 pub(super) type Firsts<'a> = dyn Fn(&str, usize) -> Option<Vec<u8>> + 'a;
@@ -100,31 +120,38 @@ impl Catalog {
     }
 
     /// Builds the translation from this catalog to `other`, or lists all incompatibilities. `stranded` gives the
-    /// reason, if any, why a table must be empty.
+    /// reason, if any, why a table must be empty. `is_elsewhere` says whether another node has a table's rows too.
     pub(super) fn translation(
         &self,
         other: &Catalog,
+        migrations: &Migrations,
         firsts: &Firsts<'_>,
         stranded: &dyn Fn(&str) -> Option<String>,
+        is_elsewhere: &dyn Fn(&str) -> bool,
     ) -> Result<Translation, Vec<String>> {
         let (mut problems, mut dropped, mut relations) = (Vec::new(), Vec::new(), BTreeMap::new());
         for old in self.relations.iter().filter(|old| old.tag != copies::MARKER) {
-            let found = other.relations.iter().find(|new| new.name == old.name);
+            let (name, found) = (&old.name, other.relations.iter().find(|new| new.name == old.name));
+            let mut missed = found.is_none().then(|| other.misses(old)).flatten().or_else(|| stranded(name));
             if found.is_none() {
-                dropped.push(format!("`{}` is gone, and its rows with it", old.name));
+                dropped.push(format!("`{name}` is dropped"));
+                let may_drop = old.is_receipts() || migrations.drops(name, None) || is_elsewhere(name);
+                missed = missed.or_else(|| (!may_drop).then(|| migrations::undeclared(name, None)));
             }
-            let new = found.map(|new| {
-                for (name, _) in
-                    old.columns.iter().filter(|(name, _)| !new.columns.iter().any(|(n, _)| n == name))
-                {
-                    dropped
-                        .push(format!("column `{name}` of `{}` is gone, and its values with it", old.name));
-                }
-                self.relation(old, other, new, firsts, &mut problems)
-            });
+            let is_gone =
+                |column: &&String| found.is_some_and(|new| new.columns.iter().all(|(n, _)| n != *column));
+            let gone = Vec::from_iter(old.columns.iter().map(|(column, _)| column).filter(is_gone));
+            dropped.extend(gone.iter().map(|column| format!("`{name}.{column}` is dropped")));
+            let undeclared = gone.into_iter().find(|column| !migrations.drops(name, Some(column)));
+            let undeclared = undeclared.map(|column| migrations::undeclared(name, Some(column)));
+            let before = problems.len();
+            let new = found.map(|new| self.relation(old, other, new, firsts, &mut problems));
+            if problems.len() > before {
+                // A renamed column also looks new, and `rename` is then the remedy for both.
+                problems.splice(before..before, undeclared.clone());
+            }
             let columns = old.columns.iter().map(|(_, schema)| schema.clone()).collect();
-            let missed = new.is_none().then(|| other.misses(old)).flatten().or_else(|| stranded(&old.name));
-            relations.insert(old.tag, Old { columns, key: old.key, missed, new });
+            relations.insert(old.tag, Old { columns, key: old.key, missed: missed.or(undeclared), new });
         }
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }
     }
@@ -160,7 +187,7 @@ impl Catalog {
             match old.columns.iter().position(|(n, _)| n == name) {
                 Some(from) if self.fits(&old.columns[from].1, other, schema) => columns.push(Source::Kept(from)),
                 Some(from) => problems.push(format!(
-                    "column `{name}` of `{}` was `{}` and is `{schema}`: keep its type, or give the new column another name",
+                    "column `{name}` of `{}` was `{}` and is `{schema}`: keep its type, or add a column with another name",
                     new.name, old.columns[from].1
                 )),
                 None => match firsts(&new.name, at) {
@@ -179,7 +206,7 @@ impl Catalog {
         if columns.len() == new.columns.len() && !keys.into_iter().eq(0..old.key) {
             let names: Vec<&str> = old.columns[..old.key].iter().map(|(name, _)| name.as_str()).collect();
             problems.push(format!(
-                "the key of `{}` was ({}): keep these columns in it, and add only new ones, or give the table another name",
+                "the key of `{}` was ({}): keep these columns in it, and add only new ones, or add a table with the new key",
                 new.name,
                 names.join(", ")
             ));
@@ -273,8 +300,8 @@ impl Translation {
                 row.push(&before[..before.len() - input.rest().len()]);
             }
             if let Some(why) = &old.missed {
-                let row = (why.clone(), row[..old.key].concat());
-                _ = if operation == PUT { missed.insert(row) } else { certain && missed.remove(&row) };
+                let (keys, key) = (missed.0.entry(why.clone()).or_default(), row[..old.key].concat());
+                _ = if operation == PUT { keys.insert(key) } else { certain && keys.remove(&key) };
             }
             let Some(new) = &old.new else { continue };
             log(&mut out, new.tag, operation);

@@ -1,6 +1,6 @@
 //! Reads the rows of a data directory by its own catalog, without the program that wrote them.
 
-use super::catalog::{Catalog, Defaults, Missed};
+use super::catalog::{Catalog, Defaults, Migrations, Missed};
 use super::rebuild::{certain, parts};
 use super::{RebuildError, Recovered};
 use crate::code::{PUT, read_log};
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 /// The durable state of a node.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// The schema of all rows: the newest catalog that any data was written with.
+    /// The schema of all rows: the newest catalog that any data was written with, after the migrations.
     pub catalog: Catalog,
     /// The rows of each relation, in the order of [`Catalog::relation_names`].
     pub relations: Vec<Rows>,
@@ -52,6 +52,7 @@ impl Recovered {
     /// `defaults` fills the columns that older records lack. Changes that may still be rolled back are left out.
     pub fn contents(
         self,
+        migrations: &Migrations,
         is_table: &dyn Fn(&str) -> bool,
         defaults: &Defaults<'_>,
     ) -> Result<Contents, RebuildError> {
@@ -59,22 +60,26 @@ impl Recovered {
         let Some((_, newest)) = used.last().copied().or(self.catalogs.last()) else {
             return Ok(Contents::default());
         };
-        let catalog = Catalog::decode(newest)?;
-        let mut translations = Vec::new();
+        let renamed = |written: &[u8]| {
+            let mut catalog = Catalog::decode(written)?;
+            migrations.rename(&mut catalog);
+            Ok::<_, WireError>(catalog)
+        };
+        let catalog = migrations.without_dropped(renamed(newest)?);
+        let (mut translations, mut missed) = (Vec::new(), Missed::default());
         for (from, written) in used {
-            let translation = match written == newest {
-                true => None,
-                false => Some(catalog.upgrade_from(&Catalog::decode(written)?, defaults)?),
-            };
-            translations.push((*from, translation));
+            let written = renamed(written)?;
+            let translation =
+                (written != catalog).then(|| catalog.upgrade_from(&written, migrations, defaults));
+            translations.push((*from, translation.transpose()?));
         }
-        let translate = |at: Option<usize>, bytes: &[u8]| {
+        let mut translate = |at: Option<usize>, bytes: &[u8]| {
             let found = match at {
                 Some(at) => translations.iter().rfind(|(from, _)| *from <= at),
                 None => translations.first(),
             };
             let translation = found.and_then(|(_, translation)| translation.as_ref());
-            translation.map(|translation| translation.entries(bytes, true, &mut Missed::new())).transpose()
+            translation.map(|translation| translation.entries(bytes, true, &mut missed)).transpose()
         };
 
         let snapshot = self.snapshot.map(|chunks| chunks.whole()).unwrap_or_default();
@@ -86,6 +91,7 @@ impl Recovered {
                 wal.extend_from_slice(translate(Some(at), changes)?.as_deref().unwrap_or(changes));
             }
         }
+        missed.check()?;
         Ok(compact(catalog, &snapshot, &wal, is_table)?)
     }
 }

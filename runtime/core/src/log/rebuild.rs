@@ -1,7 +1,7 @@
 //! Rebuilds a node's state from its WAL, which another version of the program may have written.
 
 use super::Recovered;
-use super::catalog::{Catalog, Missed, Translation};
+use super::catalog::{Catalog, Migrations, Missed, Translation};
 use crate::code::items;
 use crate::data::Data;
 use crate::machine::PIECE;
@@ -188,7 +188,7 @@ impl Recovered {
     }
 
     /// Loads this state into a new node. Returns a message for each stored relation or column that this version of the
-    /// program drops.
+    /// program renames or drops. Fails if rows would be dropped without a `drop` statement.
     pub fn rebuild(
         self,
         protocol: &dyn Protocol,
@@ -237,20 +237,26 @@ impl Recovered {
             relation.columns[column].1.encode(first, &mut out).ok()?;
             Some(out)
         };
+        let (migrations, mut changes) =
+            (Migrations::of(protocol, protocol.roles()[usize::from(role)]), Vec::new());
         let mut translations: Vec<(usize, Option<Translation>)> = Vec::new();
         for (from, written) in self.used_catalogs() {
             let translation = match *written == same {
                 true => None,
                 false => {
-                    let written = Catalog::decode(written)?;
+                    let mut written = Catalog::decode(written)?;
+                    changes.extend(migrations.rename(&mut written));
                     let stranded = |table: &str| written.stranded(table, protocol, role);
-                    Some(written.translation(&catalog, &firsts, &stranded).map_err(RebuildError::Changed)?)
+                    let is_elsewhere = |table: &str| written.is_elsewhere(table, protocol, role);
+                    let translation =
+                        written.translation(&catalog, &migrations, &firsts, &stranded, &is_elsewhere);
+                    Some(translation.map_err(RebuildError::Changed)?)
                 }
             };
             translations.push((*from, translation));
         }
 
-        let mut missed = Missed::new();
+        let mut missed = Missed::default();
         if let Some(image) = self.snapshot {
             match translations.first() {
                 Some((_, Some(translation))) => {
@@ -292,13 +298,10 @@ impl Recovered {
                 past = Some(certainly(node));
             }
         }
-        if let Some((why, _)) = missed.pop_first() {
-            return Err(RebuildError::Changed(vec![why]));
-        }
-        let mut dropped: Vec<String> =
-            translations.into_iter().filter_map(|(_, t)| t).flat_map(|t| t.dropped).collect();
-        dropped.sort_unstable();
-        dropped.dedup();
-        Ok((dropped, past))
+        missed.check()?;
+        changes.extend(translations.into_iter().filter_map(|(_, t)| t).flat_map(|t| t.dropped));
+        changes.sort_unstable();
+        changes.dedup();
+        Ok((changes, past))
     }
 }

@@ -117,7 +117,7 @@ impl<D: Disk> Log<D> {
         self.since_snapshot
     }
     /// The first record of the newest segment.
-    pub(super) fn first(&self) -> u64 {
+    pub fn first(&self) -> u64 {
         self.first
     }
     /// Another handle to the data directory, for [`Snapshot::write`].

@@ -48,8 +48,8 @@ pub enum Kind {
     Welcome = 2,
     /// The accepting side refuses, and closes.
     Reject = 3,
-    /// A heartbeat, with the acknowledgement and the backpressure flag. Between nodes it may have a payload: a clock
-    /// reading, or a confirmation for the restart barrier.
+    /// A heartbeat, with the acknowledgement and the backpressure flag. A node's may have a payload: a clock
+    /// reading, a confirmation for the restart barrier, or hashes of its state machines.
     Beat = 4,
     /// A batch of messages between nodes. Sequenced.
     Messages = 5,
@@ -106,7 +106,8 @@ pub struct Header {
     /// The cumulative acknowledgement for the opposite direction. In a `Hello`, the
     /// [handshake number](Header::hello).
     pub ack: u64,
-    /// When the frame leaves, the sender's WAL is durable at least up to this record.
+    /// When the frame leaves, the sender's WAL is durable at least up to this record. In a `Hello`, the hash of a
+    /// node's `agreed` parameters, or 0.
     pub stable: u64,
 }
 

@@ -31,7 +31,8 @@ pub struct Hello {
     pub layout: u64,
     /// A node's [`Config::durability`](crate::host::Config::durability). 0 for clients and tools.
     pub durability: u64,
-    /// The [`address_hash`] of the address that a node believes it has. 0 for clients and tools.
+    /// The [`address_hash`] of the address that a node believes it has. For a client, its clock in microseconds
+    /// since 1970 if its request numbers are timestamps. Otherwise 0.
     pub at: u64,
     /// The directory entry of a node that has joined or moved. A peer that missed the change would refuse the node, or
     /// dial the wrong address.
@@ -128,6 +129,15 @@ pub enum Refusal {
     /// The two nodes share fate, and the other side has met an earlier incarnation of this one. The other side must
     /// restart.
     Outlived,
+    /// The client's clock is too far from that of most nodes.
+    Clock {
+        /// How far it is ahead; negative if it is behind.
+        ahead_ms: i64,
+    },
+    /// The two nodes have different values for an `agreed` parameter.
+    Params,
+    /// The node's state machine differs from that of another replica.
+    Diverged,
 }
 
 impl fmt::Display for Refusal {
@@ -163,6 +173,17 @@ impl fmt::Display for Refusal {
                  `anabranch replace` for it on its host, and start it",
             ),
             Refusal::Outlived => f.write_str("the two nodes share fate, and only one was restarted: the other must be restarted too"),
+            Refusal::Clock { ahead_ms } => write!(
+                f,
+                "the client's clock is {:.1} s {} that of most nodes: set the clocks right, and restart what had the wrong time",
+                ahead_ms.unsigned_abs() as f64 / 1000.0,
+                if *ahead_ms > 0 { "ahead of" } else { "behind" }
+            ),
+            Refusal::Params => f.write_str(
+                "the deployment files of the two nodes differ in an `agreed` parameter, such as `acceptors`: give all \
+                 nodes the `[params]` with which the deployment was first started",
+            ),
+            Refusal::Diverged => f.write_str("the node's state machine has diverged: see `anabranch status`"),
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping, or waits for the nodes that share its fate"),
             Refusal::Deployment => {
@@ -345,6 +366,9 @@ impl Refusal {
             Refusal::Noted => (17, 0, 0),
             Refusal::ReplacedAlone => (18, 0, 0),
             Refusal::Outlived => (19, 0, 0),
+            Refusal::Clock { ahead_ms } => (20, ahead_ms as u64, 0),
+            Refusal::Params => (21, 0, 0),
+            Refusal::Diverged => (22, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -376,6 +400,9 @@ impl Refusal {
             Some([17, ..]) => Refusal::Noted,
             Some([18, ..]) => Refusal::ReplacedAlone,
             Some([19, ..]) => Refusal::Outlived,
+            Some([20, ahead_ms, _]) => Refusal::Clock { ahead_ms: ahead_ms as i64 },
+            Some([21, ..]) => Refusal::Params,
+            Some([22, ..]) => Refusal::Diverged,
             Some([11, kind, who]) => Dialler::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

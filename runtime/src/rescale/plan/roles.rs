@@ -2,7 +2,7 @@
 
 use super::Planner;
 use crate::rescale::error::{RescaleError, Result, refused};
-use crate::rescale::read::OldNode;
+use crate::rescale::read::{Name, OldNode};
 use crate::rescale::relations::Purpose;
 use crate::store::StoreError;
 use anabranch_core::log::Catalog;
@@ -24,7 +24,7 @@ pub(super) struct OldRole<'a> {
 }
 
 impl OldNode {
-    pub(super) fn rows(&self, relation: &str) -> usize {
+    pub(in crate::rescale) fn rows(&self, relation: &str) -> usize {
         self.relations.get(relation).map_or(0, |relation| relation.rows)
     }
 }
@@ -128,9 +128,21 @@ impl Planner<'_> {
             let fits = found.iter().all(|node| node.name.partition.unwrap_or(0) < partitions);
             Some((instances.max()?, partitions)).filter(|_| fits)
         };
-        // Directories of earlier sizes may be left over, on hosts with an outdated node list.
-        let newest = found.iter().filter(|node| node.size.is_some()).max_by_key(|node| node.incarnation);
-        let Some((instances, partitions)) = newest.and_then(|node| node.size).or_else(in_file) else {
+        let sized = Vec::from_iter(found.iter().filter_map(|node| Some((node, node.size?))));
+        if let Some(pair) = sized.windows(2).find(|pair| pair[0].1 != pair[1].1) {
+            let [one, other] = [pair[0], pair[1]].map(|(node, (instances, partitions))| {
+                format!(
+                    "{} of host {} has run with {instances} instances of {partitions} partitions",
+                    node.node, node.host
+                )
+            });
+            return refused(format!(
+                "the data directories of `{name}` disagree: {one}, and {other}\n  \
+                 help: one of them was started with the wrong deployment file, or is left over. Stop its nodes, and \
+                 move its `data_dir` away; writes that only it has are not converted. Nothing was changed"
+            ));
+        }
+        let Some((instances, partitions)) = sized.first().map(|(_, size)| *size).or_else(in_file) else {
             let list = found[0].folder.with_file_name("nodes");
             return refused(format!("{} has no line about `{name}`{GATHER}", list.display()));
         };
@@ -159,6 +171,31 @@ impl Planner<'_> {
                 [latest, ..] => nodes.push(latest),
                 [] if is_waiting => {}
                 [] => return refused(format!("the deployment has no data directory of {node}{GATHER}")),
+            }
+        }
+        let is_inside = |node: &OldNode| {
+            let Name { instance, partition, .. } = node.name;
+            instance < instances
+                && partition.map_or(partitions == 1, |partition| partitions > 1 && partition < partitions)
+        };
+        // With the log service, a directory of an earlier layout is only a local copy.
+        let mut strays = found.iter().filter(|node| !is_inside(node) && self.deployment.storage.is_none());
+        if let Some(stray) = strays.find(|node| node.relations.values().any(|relation| relation.rows > 0)) {
+            return refused(format!(
+                "{} has rows, but `{name}` has run with {instances} instances of {partitions} partitions, which have \
+                 no such node\n  help: if its rows are not needed, move the directory away. Nothing was changed",
+                stray.folder.display()
+            ));
+        }
+        if let Some(role) = self.protocol.roles().iter().position(|role| *role == name) {
+            for node in nodes.iter().filter(|node| node.program.is_sharded == self.protocol.is_sharded()) {
+                let checked = node.samples.check(
+                    self.protocol,
+                    role as u16,
+                    node.name.partition.unwrap_or(0),
+                    partitions,
+                );
+                checked.map_err(|error| RescaleError::Open(node.node.clone(), Box::new(error)))?;
             }
         }
         Ok(OldRole { name, family, partitions, nodes })

@@ -29,7 +29,10 @@ impl<S: Sock> Client<S> {
                         version: self.version.clone(),
                         layout: self.layout_hash,
                         durability: 0,
-                        at: 0,
+                        at: self
+                            .epoch
+                            .filter(|_| self.numbers_tell_time)
+                            .map_or(0, |epoch| (epoch + now).as_micros() as u64),
                         seat: Default::default(),
                         extent: Default::default(),
                         from: Dialler::Client(session),
@@ -117,6 +120,15 @@ impl<S: Sock> Client<S> {
                         Refusal::Forgotten | Refusal::Malformed if remote.boot.is_some() => {
                             self.lost(node, now)
                         }
+                        // The node has ended the session. A retry would be refused too.
+                        Refusal::Clock { .. } if remote.phase == Phase::Up => {
+                            for ticket in self.tickets(self.window_of(node as u32)) {
+                                if self.pending_mut(ticket).is_some_and(|p| p.sent && p.node == node as u32) {
+                                    self.complete(ticket, Err(CallError::Unknown(problem.clone())));
+                                }
+                            }
+                            self.lost(node, now);
+                        }
                         refusal => remote.refusal = Some(refusal),
                     }
                     return Err(problem);
@@ -146,6 +158,7 @@ impl<S: Sock> Client<S> {
                     }
                 }
                 (Phase::Met | Phase::Up, Kind::Beat) => {
+                    remote.clock.read(payload, now.as_millis() as u64);
                     if !remote.stream.acked(header.ack) {
                         return Err("acknowledges what was not sent".into());
                     }
@@ -181,7 +194,7 @@ impl<S: Sock> Client<S> {
             return Err("malformed handshake".into());
         }
         remote.backoff = Duration::ZERO;
-        (remote.problem, remote.refusal) = (None, None);
+        (remote.problem, remote.refusal, remote.clock) = (None, None, Default::default());
         (remote.incarnation, remote.last_boot) = (welcome.incarnation, Some(welcome.boot));
         if self.thread.is_some() {
             return self.introduce(node, now);

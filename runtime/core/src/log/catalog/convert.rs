@@ -1,6 +1,6 @@
 //! Converts single rows between catalogs, for tools that move rows to other nodes.
 
-use super::{Catalog, New, Relation, Source, Translation};
+use super::{Catalog, Migrations, New, Relation, Source, Translation};
 use crate::code::{PUT, log};
 use crate::data::Schema;
 use crate::log::RebuildError;
@@ -90,17 +90,20 @@ impl Catalog {
     pub(in crate::log) fn upgrade_from(
         &self,
         earlier: &Catalog,
+        migrations: &Migrations,
         defaults: &Defaults<'_>,
     ) -> Result<Translation, RebuildError> {
         let firsts = |name: &str, column: usize| self.default_of(name, column, defaults);
-        earlier.translation(self, &firsts, &|_| None).map_err(RebuildError::Changed)
+        let is_copy =
+            |table: &str| earlier.relation_names().any(|name| name.starts_with(&format!("{table}_to_")));
+        earlier.translation(self, migrations, &firsts, &|_| None, &is_copy).map_err(RebuildError::Changed)
     }
 
     pub(in crate::log) fn relations(&self) -> &[Relation] {
         &self.relations
     }
 
-    fn find(&self, name: &str) -> Option<&Relation> {
+    pub(super) fn find(&self, name: &str) -> Option<&Relation> {
         self.relations.iter().find(|relation| relation.name == name)
     }
 

@@ -62,24 +62,33 @@ impl Catalog {
     /// A table that the new version keeps only in another part would start empty there, unless that part already has
     /// the original or a copy.
     fn moved(&self, table: &str, protocol: &dyn Protocol, role: u16) -> Option<String> {
-        let (names, infos) = (protocol.roles(), protocol.role_infos());
-        let family = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
-        let tables = protocol.tables().into_iter().filter(|info| info.durable && info.name == table);
-        let holders: Vec<u16> =
-            tables.map(|info| info.role).filter(|holder| family(*holder) == family(role)).collect();
-        let name = |role: u16| names[usize::from(role)];
-        let holder = name(*holders.first().filter(|_| !holders.contains(&role))?);
-        let is_there = self.has(&format!("{table}_to_{}_log_have", name(role)))
-            || self.has(&format!("{table}_to_{holder}_log_kept"));
-        (!is_there).then(|| {
+        let holder = other_holder(table, protocol, role)?;
+        (!self.is_elsewhere(table, protocol, role)).then(|| {
             format!(
                 "this version moves `{table}` to the part `{holder}`, which would lack its rows. Go back to the earlier \
-                 version, whose data is unchanged, and keep `{table}` in this part; to discard the rows, rename the table"
+                 version, whose data is unchanged, and convert the data with `anabranch rescale --to`"
             )
         })
+    }
+
+    /// Whether a table is a copy from another part, or has been copied to the part that keeps it now.
+    pub(in crate::log) fn is_elsewhere(&self, table: &str, protocol: &dyn Protocol, role: u16) -> bool {
+        self.has(&format!("{table}_to_{}_log_have", protocol.roles()[usize::from(role)]))
+            || other_holder(table, protocol, role)
+                .is_some_and(|holder| self.has(&format!("{table}_to_{holder}_log_kept")))
     }
 
     fn has(&self, name: &str) -> bool {
         self.relations.iter().any(|relation| relation.name == name)
     }
+}
+
+/// The part that has a durable table, if `role` does not.
+fn other_holder(table: &str, protocol: &dyn Protocol, role: u16) -> Option<&'static str> {
+    let infos = protocol.role_infos();
+    let family = |role: u16| infos[usize::from(role)].whole.unwrap_or(role);
+    let tables = protocol.tables().into_iter().filter(|info| info.durable && info.name == table);
+    let holders =
+        Vec::from_iter(tables.map(|info| info.role).filter(|holder| family(*holder) == family(role)));
+    holders.first().filter(|_| !holders.contains(&role)).map(|holder| protocol.roles()[usize::from(*holder)])
 }

@@ -1,0 +1,48 @@
+//! Finds out whether this program could start on the data of nodes that still run another.
+
+use super::founding::check_sizes;
+use super::routing::{Samples, check_routing};
+use super::{StoreError, identity};
+use crate::deploy::{Deployment, Durability};
+use crate::storage::{OpenError, Unlocked};
+use anabranch_core::log::is_new;
+use anabranch_core::node::{NodePosition, Protocol, Setup};
+
+/// Why the deployment could not start in its `data_dir` on this machine: each error with its node, if it has one.
+/// Changes nothing.
+pub fn preflight(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<(Option<String>, StoreError)> {
+    if deployment.durability == Durability::Off {
+        return Vec::new();
+    }
+    if let Err(error) = check_sizes(protocol, deployment) {
+        return vec![(None, error)];
+    }
+    let layout = deployment.layout();
+    let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));
+    seats
+        .filter_map(|seat| {
+            Some((Some(deployment.seat_name(seat)), recover(protocol, deployment, seat).err()?))
+        })
+        .collect()
+}
+
+fn recover(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Result<(), StoreError> {
+    let mut disk = Unlocked(deployment.node_dir(seat));
+    if !disk.0.exists() || is_new(&mut disk)? {
+        return Ok(());
+    }
+    let recovered = match disk.recover(&identity(protocol, deployment, seat)) {
+        // No version could start on it, and it must not prevent the upgrade of the other nodes.
+        Err(OpenError::Corrupt { .. }) => return Ok(()),
+        recovered => recovered?,
+    };
+    let setup = Setup { params: deployment.params.clone(), ..Setup::first(deployment.layout(), seat) };
+    let mut node = protocol.node(setup);
+    match recovered.is_uncertain() {
+        true => recovered.rebuild_past(protocol, seat.role, &mut *node).map(drop),
+        false => recovered.rebuild(protocol, seat.role, &mut *node).map(drop),
+    }
+    .map_err(StoreError::Rebuild)?;
+    let partitions = deployment.roles[usize::from(seat.role)].partitions;
+    check_routing(protocol, seat, partitions, &*node, &Samples::read(&mut (Box::new(disk) as _))?)
+}

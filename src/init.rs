@@ -1,0 +1,75 @@
+//! `anabranch init`: allows the first start of a deployment's nodes on this machine.
+
+use crate::Protocols;
+use crate::args::Init;
+use crate::deployment::{load, nodes};
+use crate::exit::{CommandError, Exit, Result};
+use anabranch::Refusal;
+use anabranch::client::ConnectError;
+use anabranch::control::{Control, QueryError};
+use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::deploy::Deployment;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+/// Runs the subcommand.
+pub fn run(args: &Init, protocols: &Protocols) -> Result {
+    let (protocol, deployment) = load(&args.deployment, protocols)?;
+    let named =
+        args.nodes.iter().map(|name| nodes(&deployment, Some(name))).collect::<Result<Vec<_>>>()?.concat();
+    let addresses = deployment.addresses();
+    let is_here = |node: &NodeIndex| match &addresses {
+        _ if !named.is_empty() => named.contains(node),
+        Some(all) => UdpSocket::bind((all[node.0 as usize].ip(), 0)).is_ok(),
+        None => true,
+    };
+    if !deployment.present_nodes().iter().chain(&named).any(is_here) {
+        return Err(CommandError::usage(
+            "no node has an address of this machine\n  help: name the nodes that will run here",
+        ));
+    }
+    let new = Vec::from_iter(anabranch::founders(protocol, &deployment).into_iter().filter(is_here));
+    let names = Vec::from_iter(new.iter().map(|node| deployment.node_name(*node)));
+    let here = new.iter().find(|node| anabranch::has_run(&deployment, **node));
+    let here = here.map(|node| {
+        format!("{} has already run in {}", deployment.node_name(*node), deployment.data_dir.display())
+    });
+    if let Some(why) = here.or_else(|| objection(protocol, &deployment, &names)) {
+        return Err(CommandError::failure(format!(
+            "{why}; nothing was changed\n  \
+             help: `init` is only for a first start. For a node that has lost its data, run `anabranch replace`; for \
+             more shards or partitions, `anabranch rescale`; for a new role, name only its nodes"
+        )));
+    }
+    anabranch::found(protocol, &deployment, &new)
+        .map_err(|error| CommandError::failure(error.to_string()))?;
+    match names.is_empty() {
+        true => println!("no node of this machine needs `init`"),
+        false => println!("{} may start with empty state", names.join(", ")),
+    }
+    Ok(Exit::Ok)
+}
+
+/// What a running node knows against these nodes being new.
+fn objection(protocol: &dyn Protocol, deployment: &Deployment, new: &[String]) -> Option<String> {
+    let ask = |peer: NodeIndex| {
+        let name = deployment.node_name(peer);
+        match Control::connect_within(protocol, deployment, peer, Duration::from_secs(1))
+            .and_then(|mut node| node.met())
+        {
+            Ok(met) => met
+                .iter()
+                .find(|node| new.contains(node))
+                .map(|node| format!("{name} has seen {node} run before")),
+            Err(QueryError::Connect(ConnectError::Refused { refusal: Refusal::Layout, .. })) => {
+                Some(format!("the node at the address of {name} runs with other numbers of nodes"))
+            }
+            Err(_) => None,
+        }
+    };
+    let peers = if new.is_empty() { Vec::new() } else { deployment.present_nodes() };
+    std::thread::scope(|scope| {
+        let asked = Vec::from_iter(peers.into_iter().map(|peer| scope.spawn(move || ask(peer))));
+        asked.into_iter().find_map(|answer| answer.join().ok()?)
+    })
+}
