@@ -46,14 +46,14 @@ pub fn write(args: &Deploy, target: Target, protocol: &dyn Protocol, deployment:
     }
     match target {
         Target::Ssh => ssh::run(&site)?,
-        Target::Systemd => systemd::write(&site)?,
+        Target::Systemd => drop(systemd::write(&site)?),
         Target::Compose => drop(compose::write(&site)?),
-        Target::Kubernetes => kubernetes::write(&site)?,
+        Target::Kubernetes => drop(kubernetes::write(&site)?),
     }
     Ok(Exit::Ok)
 }
 
-/// Rescales a deployment at a target, or prints the steps for that.
+/// Rescales a deployment at a target, or writes a script for that.
 pub fn rescale(args: &Deploy, target: Target, task: &Task<'_>) -> Result {
     let change = task.change;
     let mut site = Site::new(args, change.protocol, &change.deployment, &change.text)?;
@@ -167,6 +167,13 @@ impl<'a> Site<'a> {
         nodes.iter().map(|&node| self.deployment.node_name(node)).collect()
     }
 
+    /// The names of those of `nodes` that need `init`, as words of a command.
+    fn founders(&self, nodes: &[NodeIndex]) -> String {
+        let mut founders = anabranch::founders(self.protocol, self.deployment);
+        founders.retain(|node| nodes.contains(node));
+        self.node_names(&founders).join(" ")
+    }
+
     /// The limits of a role's nodes. A part inherits those of the role that it was split from.
     fn resources(&self, role: u16) -> Resources {
         let whole = self.protocol.role_infos()[usize::from(role)].whole;
@@ -261,7 +268,19 @@ impl<'a> Site<'a> {
             let text = std::fs::read_to_string(path).unwrap_or_default();
             hasher.write(text.split("PRIVATE KEY").next().unwrap_or_default().as_bytes());
         }
-        let image = self.args.image.clone().unwrap_or_else(|| format!("{}:{program:016x}", self.name()));
+        let image = match self.args.image.as_deref().unwrap_or(&self.name()) {
+            // A cluster keeps the image that it has pulled under a tag, so a new program needs a new tag.
+            given
+                if self.args.image.is_some()
+                    && (self.args.target != Some(Target::Kubernetes) || given.contains('@')) =>
+            {
+                given.into()
+            }
+            given if given.rsplit('/').next().is_some_and(|name| name.contains(':')) => {
+                format!("{given}-{program:016x}")
+            }
+            given => format!("{given}:{program:016x}"),
+        };
         Ok((image, format!("{:016x}", hasher.finish())))
     }
 

@@ -85,8 +85,16 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let ports = Vec::from_iter(ports.iter().map(ToString::to_string)).join(" ");
     let cpus = site.nodes().into_iter().filter_map(|node| site.resources(site.role_of(node)).millicpus).max();
     let cpus = (cpus.unwrap_or(0) as f64 / 1000.0).to_string();
-    let values =
-        [("image", &*shell_word(&tag)), ("keys", &keys), ("tls", tls), ("ports", &ports), ("cpus", &cpus)];
+    let mount = |(file, _): &(&str, _)| format!(r#"--volume "$PWD/{file}:/etc/anabranch/{file}:ro""#);
+    let values = [
+        ("image", &*shell_word(&tag)),
+        ("keys", &keys),
+        ("tls", tls),
+        ("ports", &ports),
+        ("cpus", &cpus),
+        ("files", &Vec::from_iter(bundle.texts.iter().map(mount)).join(" ")),
+        ("founders", &site.founders(&site.nodes())),
+    ];
     let step = |instance: &Instance| {
         let nodes = site.node_names(&instance.nodes).join(" ");
         let commands = ["stop", "up -d --no-build"].map(|verb| format!("docker compose {verb} {nodes}"));

@@ -23,7 +23,8 @@ struct Set {
     rolls: bool,
 }
 
-pub(super) fn write(site: &Site<'_>) -> Result<()> {
+/// Writes the files, and returns the shell functions of `update.sh`.
+pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let sets = sets(site)?;
     let pods: Vec<String> =
         sets.iter().flat_map(|set| (0..set.size).map(|i| format!("{}-{i}", set.name))).collect();
@@ -63,6 +64,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     site.put("kubernetes.yaml", &text)?;
     let values = [("image", &*quoted), ("resources", &least(8))];
     site.put("check.yaml", &site.fill(include_str!("kubernetes.check.yaml"), &values))?;
+    site.put("claim.yaml", &site.fill(include_str!("kubernetes.claim.yaml"), &values))?;
     let out = shell_word(&site.out().to_string_lossy());
     println!("docker build -t {} {out}    # then push it to the cluster's registry", shell_word(&image));
     put_script(site, &bundle, &sets, &pods)
@@ -83,7 +85,7 @@ fn roles<'s>(site: &'s Site<'_>) -> impl Iterator<Item = &'s [Instance]> {
     site.instances.chunk_by(|one, other| one.role == other.role)
 }
 
-fn object(site: &Site<'_>, words: &str) -> String {
+pub(super) fn object(site: &Site<'_>, words: &str) -> String {
     format!("{}-{}", site.name(), words.replace(['_', '.'], "-").to_lowercase())
 }
 
@@ -157,7 +159,7 @@ fn stateful_set(site: &Site<'_>, bundle: &Bundle, set: &Set, common: &[(&str, &s
     site.fill(include_str!("kubernetes.set.yaml"), &[common, &own].concat())
 }
 
-fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -> Result<()> {
+fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -> Result<String> {
     let pods_of =
         |nodes: &[NodeIndex]| Vec::from_iter(nodes.iter().map(|node| &*pods[node.0 as usize])).join(" ");
     let names = |keep: &dyn Fn(&Set) -> bool| {
@@ -179,6 +181,11 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
         site.nodes().into_iter().partition(|node| site.deployment.is_spare(*node));
     let values = [
         ("secrets", &*secrets),
+        ("roles", &site.protocol.roles().join("|").replace('_', "-").to_lowercase()),
+        (
+            "files",
+            &Vec::from_iter(bundle.texts.iter().map(|(file, _)| format!("--from-file={file}"))).join(" "),
+        ),
         ("pods", &pods_of(&present)),
         ("spare", &pods_of(&spare)),
         ("rolling", &names(&|set| set.rolls)),
@@ -193,5 +200,6 @@ fn put_script(site: &Site<'_>, bundle: &Bundle, sets: &[Set], pods: &[String]) -
             ),
         }
     }
-    update::put_script(site, bundle, &site.fill(include_str!("kubernetes.sh.in"), &values), &steps)
+    let functions = site.fill(include_str!("kubernetes.sh.in"), &values);
+    update::put_script(site, bundle, &functions, &steps).map(|()| functions)
 }

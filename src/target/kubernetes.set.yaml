@@ -69,6 +69,9 @@ spec:
             - secretRef:
                 name: {name}-environment
                 optional: true
+            - configMapRef:
+                name: {name}-init
+                optional: true
           env:
             - name: NUMBER
               valueFrom:

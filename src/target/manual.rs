@@ -1,9 +1,10 @@
-//! Rescaling for systemd and Kubernetes: the user stops the nodes and copies their data, and `--volumes` converts it.
+//! Rescaling for systemd and Kubernetes: a script stops the nodes and copies their data, and `--volumes` converts it.
 
-use super::{Site, kubernetes, shell_word, systemd};
+use super::{Site, kubernetes, shell_word, systemd, update};
 use crate::args::Target;
 use crate::exit::{CommandError, Exit, Result};
 use crate::rescale::Task;
+use anabranch::core::data::StableHasher;
 use anabranch::rescale::{Host, Stopped};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,66 +15,43 @@ pub(super) fn rescale(site: &Site<'_>, target: Target, task: &Task<'_>) -> Resul
     }
     if task.flags.check || task.flags.undo {
         return Err(CommandError::usage(
-            "this target needs `--volumes`\n  help: run the command alone to see the steps",
+            "this target needs `--volumes`\n  help: run the command alone; it writes a script that checks first, and undoes a failed conversion",
         ));
     }
-    let name = match target {
-        Target::Systemd => systemd::write(site).map(|()| "systemd")?,
-        _ => kubernetes::write(site).map(|()| "kubernetes")?,
+    let (name, functions, steps) = match target {
+        Target::Systemd => {
+            let hosts =
+                Vec::from_iter(site.hosts_with_old(&task.change.old)?.into_iter().map(|host| host.name));
+            let steps =
+                site.fill(include_str!("systemd.rescale.sh.in"), &[("hosts", &shell_word(&hosts.join(" ")))]);
+            ("systemd", systemd::write(site)?, steps)
+        }
+        _ => ("kubernetes", kubernetes::write(site)?, kubernetes_steps(site)),
     };
-    let word = |path: &Path| shell_word(&path.to_string_lossy());
-    let (old, new, out) = (word(&task.change.old_file), word(&task.change.file), word(site.out()));
-    let convert = format!(
-        "{} rescale {old} --to {new} --target {name} --out {out} --volumes volumes",
-        word(&site.program)
-    );
-    println!("\n# To rescale, take these steps. Only 2 to 5 interrupt the service.");
-    let [fetch, drain, put] = match target {
-        Target::Systemd => systemd_steps(site, task)?,
-        _ => kubernetes_steps(site),
-    };
-    println!("# 1. Copy the data here, and check it.\n{fetch}\n{convert} --check");
-    println!("# 2. Make the nodes finish the messages in flight.\n{drain}\nsleep 3");
+    let word = |path: &Path| shell_word(&std::path::absolute(path).unwrap_or(path.into()).to_string_lossy());
+    let id = format!("{:016x}", StableHasher::of_text(0, &update::stamp(site)));
+    let values = [
+        ("functions", &*functions),
+        ("steps", &steps),
+        ("program", &shell_word(&site.program_name())),
+        ("old", &word(&task.change.old_file)),
+        ("new", &word(&task.change.file)),
+        ("target", name),
+        ("flags", if task.flags.keep_foreign_rows { "--keep-foreign-rows " } else { "" }),
+        ("id", &id),
+    ];
+    site.put("rescale.sh", &site.fill(include_str!("rescale.sh.in"), &values))?;
+    println!("sh {}", shell_word(&site.out().join("rescale.sh").to_string_lossy()));
     println!(
-        "# 3. Stop all nodes, and copy their final data as in step 1.\nsh {out}/update.sh stop\n{fetch}"
+        "# That checks the data, stops all nodes, converts a copy of their data here, and starts the new nodes."
     );
-    println!(
-        "# 4. Convert it. If that is refused, remove each `rescaling` directory, and run the old update.sh.\n{convert}"
-    );
-    println!("# 5. Copy the data back, and start the new nodes.\n{put}\nsh {out}/update.sh restart");
     Ok(Exit::Ok)
 }
 
-fn systemd_steps(site: &Site<'_>, task: &Task<'_>) -> Result<[String; 3]> {
-    let (data, hosts) =
-        (format!("/var/lib/anabranch/{}", site.name()), site.hosts_with_old(&task.change.old)?);
-    let each = |line: &dyn Fn(&str) -> String| {
-        Vec::from_iter(hosts.iter().map(|host| line(&shell_word(&host.name)))).join("\n")
-    };
-    let rsync = "rsync -a --delete -e \"$SSH\" --rsync-path \"$SUDO rsync\"";
-    let fetch = each(&|host| {
-        format!(
-            "$SSH {host} $SUDO mkdir -p {data} && {rsync} --mkpath --exclude /rescaling {host}:{data}/ volumes/{host}/"
-        )
-    });
-    Ok([
-        format!("export SSH=\"${{SSH:-ssh -l root}}\" SUDO='$(test $(id -u) = 0 || echo sudo -n)'\n{fetch}"),
-        each(&|host| format!("$SSH {host} $SUDO install -d -m 777 {data}/rescaling")),
-        each(&|host| format!("{rsync} --chown anabranch:anabranch volumes/{host}/ {host}:{data}/")),
-    ])
-}
-
-fn kubernetes_steps(site: &Site<'_>) -> [String; 3] {
-    let ours = format!("app.kubernetes.io/part-of={}", site.name());
-    [
-        "#   Copy the claim `data-POD` of each old node to `volumes/NODE`, without `rescaling`: with `kubectl cp` from a\n\
-         #   pod that mounts it."
-            .into(),
-        format!("for pod in $(kubectl get pods -l {ours} -o name); do kubectl exec \"$pod\" -- mkdir -p /data/rescaling; done"),
-        "#   Create the claims `data-POD` of the new nodes. Replace the contents of every old and new claim by\n\
-         #   `volumes/NODE`, owned by user 10001."
-            .into(),
-    ]
+fn kubernetes_steps(site: &Site<'_>) -> String {
+    let pair = |node: &String| format!("data-{}={node}", kubernetes::object(site, node));
+    let new = Vec::from_iter(site.node_names(&site.nodes()).iter().map(pair)).join(" ");
+    site.fill(include_str!("kubernetes.rescale.sh.in"), &[("claims", &new)])
 }
 
 /// Converts the directories in `volumes`: one for each host under systemd, or one for each node.

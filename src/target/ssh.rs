@@ -33,11 +33,18 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     write_for_clients(site, &bundle)?;
     let mut unreachable = Vec::new();
     hosts.retain(|host| host.reach().map_err(|error| unreachable.push(error.message)).is_ok());
-    // Nothing is stopped before every host has the new files, and has run the new program.
+    // Nothing is stopped before every host has the new files, and the new program has accepted its data.
+    hosts.iter_mut().try_for_each(Remote::lock)?;
     hosts.iter_mut().try_for_each(|host| host.upload(&bundle, "rm -rf previous"))?;
+    hosts.iter().try_for_each(Remote::check_data)?;
     let is_compatible = hosts.iter().all(|host| runs_compatible_version(site, host));
+    let is_new = hosts.iter().all(|host| !host.is_used);
     if !unreachable.is_empty() {
-        return Err(start_stopped(if is_compatible { &hosts } else { &[] }, &chosen, &unreachable));
+        return Err(start_stopped(
+            if is_compatible && !is_new { &hosts } else { &[] },
+            &chosen,
+            &unreachable,
+        ));
     }
     if !is_compatible && !is_all {
         let help = "name no nodes, which restarts all of them, or use the running version";
@@ -48,6 +55,9 @@ pub(super) fn run(site: &Site<'_>) -> Result<()> {
     if !is_compatible {
         println!("the running version is not compatible with this one: stopping all nodes first");
         stop(site, &hosts, None)?;
+    }
+    if is_new && is_all {
+        hosts.iter().try_for_each(Remote::init)?;
     }
     // Restart the instances that are down first: that costs no availability, and the others may be waiting for them.
     let (up, down): (Vec<&Instance>, Vec<&Instance>) =

@@ -16,7 +16,8 @@ fn limits(Resources { millicpus, memory, .. }: Resources) -> String {
     cpus.into_iter().chain(memory).collect()
 }
 
-pub(super) fn write(site: &Site<'_>) -> Result<()> {
+/// Writes the files, and returns the shell functions of `update.sh`.
+pub(super) fn write(site: &Site<'_>) -> Result<String> {
     let (hosts, name, program) = (site.hosts()?, site.name(), site.program_name());
     let bundle = Bundle::for_hosts(site, &format!("/var/lib/anabranch/{name}"))?;
     bundle.write(site)?;
@@ -67,10 +68,15 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let by_hand = hosts.iter().filter(|_| !site.is_rescale);
     site.tell(&format!("by hand: as root, from a copy of {},", site.out().display()));
     for host in by_hand {
+        let init = Some(site.founders(&host.nodes)).filter(|nodes| !nodes.is_empty());
+        let init = init.map(|nodes| {
+            format!("\n  {path} init /etc/anabranch/{name}/deployment.toml {nodes}    # only the first time")
+        });
         println!(
-            "on {}:\n  sh install.sh {}\n  systemctl enable --now {}",
+            "on {}:\n  sh install.sh {}{}\n  systemctl enable --now {}",
             host.name,
             files(host),
+            init.unwrap_or_default(),
             all_units(host)
         );
     }
@@ -79,9 +85,16 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
     let each = |line: &dyn Fn(&Host, String) -> String, between: &str| {
         Vec::from_iter(hosts.iter().map(|host| line(host, shell_word(&host.name)))).join(between)
     };
+    let init = |host: &Host, name: String| match site.founders(&host.nodes) {
+        nodes if nodes.is_empty() => nodes,
+        nodes => format!("run_on {name} init deployment.toml {nodes}\n    "),
+    };
+    let init = each(&init, "");
     let values = [
         ("program", &*program),
-        ("hosts", &each(&|_, name| name, " ")),
+        ("hosts", &shell_word(&each(&|host, _| host.name.clone(), " "))),
+        ("texts", &Vec::from_iter(bundle.texts.iter().map(|(name, _)| *name)).join(" ")),
+        ("init", init.trim_end()),
         ("install", &each(&|host, name| format!("install_on {name} {}", files(host)), "\n    ")),
         (
             "enable",
@@ -106,5 +119,6 @@ pub(super) fn write(site: &Site<'_>) -> Result<()> {
         let command = |verb| format!("on {} systemctl {verb} {name}@gateway", shell_word(&host.name));
         steps.push(("the gateway".into(), ["enable", "restart"].map(command).into()));
     }
-    update::put_script(site, &bundle, &site.fill(include_str!("systemd.sh.in"), &values), &steps)
+    let functions = site.fill(include_str!("systemd.sh.in"), &values);
+    update::put_script(site, &bundle, &functions, &steps).map(|()| functions)
 }

@@ -68,7 +68,7 @@ fn agents<'a>(
         command.arg(format!("--volume={}:/etc/anabranch/{file}:ro", out.join(file).display()));
     }
     command.args([image, "rescale", "/etc/anabranch/deployment.toml", "--agent"]);
-    let link = Arc::new(Mutex::new(Link::spawn("docker", &mut command).map_err(|error| error.to_string())?));
+    let link = Arc::new(Mutex::new(Link::spawn("docker", command).map_err(|error| error.to_string())?));
     let host = |(node, path): (String, String)| {
         Host::remote(link.clone(), Some(path.into()), Vec::from_iter(new.contains(&node).then_some(node)))
     };

@@ -2,15 +2,15 @@
 //!
 //! The directory holds the program, the bundle and the nodes' data. Each instance with nodes on the host has a
 //! supervisor, `anabranch deploy FILE NODE…`, and the files `pid.INSTANCE` and `stamp.INSTANCE`. The gateway has
-//! `pid.gateway`. A host needs only a shell with the usual tools.
+//! `pid.gateway`. A host needs only a shell with the usual tools, and `flock`.
 
 use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, STORAGE_TLS};
 use crate::target::{Host, Instance, Site, gateway, update};
 use std::fs::File;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 /// Shell functions that take pid files. After a reboot, a pid may belong to another process.
 const FUNCTIONS: &str = r#"running() {
@@ -56,6 +56,10 @@ pub(super) struct Remote<'a> {
     pub stamps: Vec<String>,
     /// Whether a gateway ran at the upload.
     pub had_gateway: bool,
+    /// Whether anything was installed or had data at the upload.
+    pub is_used: bool,
+    /// The process that holds the directory's lock until its input ends.
+    lock: Option<Child>,
     /// The instances with nodes here that have not been restarted yet.
     outdated: Vec<&'a Instance>,
 }
@@ -71,6 +75,8 @@ impl<'a> Remote<'a> {
             directory: format!("anabranch/{name}"),
             stamps: Vec::new(),
             had_gateway: false,
+            is_used: false,
+            lock: None,
             outdated,
         }
     }
@@ -78,6 +84,51 @@ impl<'a> Remote<'a> {
     /// Fails if no command can be run on the host.
     pub fn reach(&self) -> Result<()> {
         self.run("sh", Input::Text("")).map(drop)
+    }
+
+    /// Locks the directory for as long as this value lives. Another command would overwrite the uploaded files.
+    pub fn lock(&mut self) -> Result<()> {
+        let (name, directory) = (&self.host.name, &self.directory);
+        let failed =
+            |error: std::io::Error| CommandError::failure(format!("{name}: the SSH command failed: {error}"));
+        let mut child =
+            self.command("sh")?.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
+        // The lock of an interrupted command is released a moment later.
+        let script = format!(
+            "cd; umask 077; mkdir -p {directory} && exec 9>{directory}/lock && for _ in 1 2 3 4 5; do \
+             if flock -n 9; then echo locked; exec cat; fi; sleep 1; done; echo busy; exit\n"
+        );
+        child.stdin.as_mut().expect("it is piped").write_all(script.as_bytes()).map_err(failed)?;
+        let mut lines =
+            BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(|line| line.ok());
+        let said = lines.find(|line| ["locked", "busy"].contains(&&**line));
+        self.lock = Some(child);
+        let why = match said.as_deref() {
+            Some("locked") => return Ok(()),
+            Some(_) => "another `deploy` or `rescale` is using it\n  help: wait until that has finished",
+            None => "see above",
+        };
+        Err(CommandError::failure(format!(
+            "{name}: {directory} cannot be locked, so nothing was changed: {why}"
+        )))
+    }
+
+    /// Fails if the uploaded program would not start on the data.
+    pub fn check_data(&self) -> Result<()> {
+        self.script("./program.new deploy deployment.toml.new --check").map(drop).map_err(|_| {
+            CommandError::failure(format!(
+                "the new version would not start on {}, so no node was stopped; see above",
+                self.host.name
+            ))
+        })
+    }
+
+    /// Allows the first start of the host's nodes.
+    pub fn init(&self) -> Result<()> {
+        match self.site.founders(&self.host.nodes) {
+            nodes if nodes.is_empty() => Ok(()),
+            nodes => self.script(&format!("./program.new init deployment.toml.new {nodes}")).map(drop),
+        }
     }
 
     /// Uploads the files under temporary names, checks that the program runs there, runs the script `then`, and reads
@@ -117,14 +168,20 @@ impl<'a> Remote<'a> {
             put(gateway::FILE, Input::Text(&own.text))?;
             own.secrets.iter().try_for_each(|(name, path)| put(name, Input::File(path)).map(drop))?;
         }
+        // On a new host, the uploaded deployment file cannot be read without the settings of the log service.
         let said = self.script(&format!(
             r#"{REFUSE_SINGLE_SUPERVISOR}
             {then}
+            for new in storage.toml.new {STORAGE_TLS}/*.new; do
+                if [ -e "$new" ] && [ ! -e "${{new%.new}}" ]; then cp -p "$new" "${{new%.new}}"; fi
+            done
+            for file in deployment.toml data/*/node; do if [ -e "$file" ]; then echo used; fi; done
             if running pid.gateway; then echo gateway; fi
             for file in pid.*.*; do
                 if running "$file"; then echo "stamp=$(cat "stamp${{file#pid}}" 2>/dev/null)"; fi
             done"#,
         ))?;
+        self.is_used = said.lines().any(|line| line == "used");
         self.had_gateway = said.lines().any(|line| line == "gateway");
         self.stamps = said.lines().filter_map(|line| line.strip_prefix("stamp=")).map(String::from).collect();
         Ok(())
@@ -215,6 +272,13 @@ impl<'a> Remote<'a> {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             false => Err(failed(format!("`{program}` failed with {}; see above", output.status))),
         }
+    }
+}
+
+impl Drop for Remote<'_> {
+    fn drop(&mut self) {
+        // Closes the input, and waits until the lock is released.
+        let _ = self.lock.as_mut().map(Child::wait);
     }
 }
 

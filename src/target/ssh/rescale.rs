@@ -6,7 +6,7 @@ use super::remote::Remote;
 use super::{READY_TIMEOUT, restart_gateway, stats, write_for_clients};
 use crate::exit::{CommandError, Result};
 use crate::rescale::Task;
-use crate::target::bundle::{Bundle, STORAGE_TLS};
+use crate::target::bundle::Bundle;
 use crate::target::{Instance, Site};
 use anabranch::rescale::{Host, Link, Service};
 use std::sync::{Arc, Mutex};
@@ -54,22 +54,16 @@ pub(in crate::target) fn rescale(site: &Site<'_>, task: &Task<'_>) -> Result {
         site.hosts_with_old(&task.change.old)?.into_iter().map(|host| Remote::new(site, host)),
     );
     let bundle = Bundle::for_hosts(site, "data")?;
+    hosts.iter_mut().try_for_each(Remote::lock)?;
     eprintln!("uploading");
-    // An agent on a new host needs the settings of the log service in place.
-    let adopt = format!(
-        r#"for new in storage.toml.new {STORAGE_TLS}/*.new; do
-            if [ -e "$new" ] && [ ! -e "${{new%.new}}" ]; then cp -p "$new" "${{new%.new}}"; fi
-        done"#
-    );
     std::thread::scope(|scope| {
-        let uploads =
-            Vec::from_iter(hosts.iter_mut().map(|host| scope.spawn(|| host.upload(&bundle, &adopt))));
+        let uploads = Vec::from_iter(hosts.iter_mut().map(|host| scope.spawn(|| host.upload(&bundle, ""))));
         uploads.into_iter().try_for_each(|upload| upload.join().expect("it does not panic"))
     })?;
     let agent = |remote: &Remote<'_>| {
         let command =
             format!("cd; cd {} && exec ./program.new rescale deployment.toml.new --agent", remote.directory);
-        let link = Link::spawn(&remote.host.name, &mut remote.command(&command)?);
+        let link = Link::spawn(&remote.host.name, remote.command(&command)?);
         let link = link.map_err(|error| CommandError::failure(error.to_string()))?;
         Ok(Host::remote(Arc::new(Mutex::new(link)), None, site.node_names(&remote.host.nodes)))
     };
