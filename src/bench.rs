@@ -7,8 +7,10 @@ use crate::deploy::this_program;
 use crate::deployment::{load as load_deployment, named, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::workload::{Scratch, read_workload};
+use anabranch::control::Control;
 use anabranch::core::count;
-use anabranch::core::node::Protocol;
+use anabranch::core::node::{LoggedInfo, Protocol};
+use anabranch::core::value::Value as CoreValue;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch_measure::interleave::measure;
 use anabranch_measure::load::mostly_failed;
@@ -54,6 +56,15 @@ pub fn run(args: &Bench, more: &MoreBench, protocols: &Protocols) -> Result {
             Some(file) => crate::deployment::running(file, protocols)?.1,
             None => deployment,
         };
+        if more.running
+            && !more.overwrite
+            && let Some(holder) = stored_data(protocol, &deployment)
+        {
+            return Err(CommandError::usage(format!(
+                "{holder}, and the benchmark's requests may overwrite it\n  \
+                 help: if this deployment is only for measurements, pass `--overwrite`"
+            )));
+        }
         running.push(start(args, more, workload.as_ref(), protocol, deployment)?);
     }
     let measured = load(args, &mut running).and_then(|report| {
@@ -363,4 +374,27 @@ fn load(args: &Bench, running: &mut [Deployed]) -> Result<Report> {
         BAR.get().map_or_else(tell, |bar| bar.suspend(tell));
     }
     Ok(report)
+}
+
+/// Says where a running deployment has durable rows or commands, or may have.
+fn stored_data(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
+    let (layout, logged) = (deployment.layout(), protocol.logged());
+    deployment.present_nodes().into_iter().find_map(|node| {
+        let role = layout.seat(node)?.role;
+        // Variables have a row from the start.
+        let is_machine =
+            |name: &str| protocol.declarations().machines.iter().any(|m| (m.role, m.name) == (role, name));
+        let mut own =
+            logged.iter().filter(|l| l.role == role && (l.key > 0 || is_machine(l.name))).peekable();
+        let name = own.peek().map(|_| deployment.node_name(node))?;
+        let Ok(mut control) = Control::connect(protocol, deployment, node) else {
+            return Some(format!("{name} cannot be asked whether it has data"));
+        };
+        let unused = [CoreValue::tuple([CoreValue::Int(0)])];
+        let is_used = |relation: &&LoggedInfo| match relation.key {
+            0 => control.rows(&format!("{}.next", relation.name)).map_or(true, |rows| rows != unused),
+            _ => control.has_rows(relation.name).unwrap_or(true),
+        };
+        own.find(is_used).map(|relation| format!("{name} has data in `{}`", relation.name))
+    })
 }

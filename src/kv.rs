@@ -9,7 +9,6 @@ use crate::deploy::{keep_all, until_stopped};
 use crate::deployment::{running, shared};
 use crate::exit::{CommandError, Exit, Result};
 use crate::node;
-use anabranch::client::ConnectError;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::{Deployment, Durability};
 use anabranch::embed::LocalCluster;
@@ -41,11 +40,19 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
                 of.file.display()
             )));
         }
-        Some(KvCommand::Backup { of, .. }) => return copy(of, "bytes written", Store::backup),
+        Some(KvCommand::Backup { of, .. }) => return copy(of, "bytes written", &Store::backup),
         Some(KvCommand::Replace { folder, force }) => {
             return replace(folder, *force, args.format, &protocols);
         }
-        Some(KvCommand::Restore(of)) => return copy(of, "keys restored", Store::restore),
+        Some(KvCommand::Restore { of, merge }) => {
+            return copy(of, "keys restored", &|store, file| match if *merge { 0 } else { store.keys()? } {
+                0 => store.restore(file),
+                keys => Err(io::Error::other(format!(
+                    "the store has {keys} keys, which may be newer than the backup's; nothing was restored\n  \
+                     help: restore into a new store, or pass `--merge` to overwrite the keys that both have"
+                ))),
+            });
+        }
         None => {}
     }
     node::start_logs(args.log)?;
@@ -53,6 +60,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         args.group.iter().for_each(|group| logs::name_deployment(group));
         node::launched(&protocols);
     }
+    let args = &Kv { dir: args.dir.clone().or_else(|| (!args.memory).then(|| "kv".into())), ..args.clone() };
     let protocol = anabranch_kv::protocol(args.scaled);
     let mut edge = Proxy {
         listener: listen(args.port)?,
@@ -60,6 +68,8 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         durable: args.dir.is_some(),
         password: password(args.password_file.as_ref())?.map(Arc::from),
         order: if more.order.as_deref() == Some("shard") { Order::Shard } else { Order::Connection },
+        // A store's own directory has its list of shards.
+        reassign: args.reassign || args.deployment.is_empty(),
         format: args.format,
     };
     if !args.deployment.is_empty() {
@@ -84,9 +94,6 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         return Ok(Exit::Ok);
     }
     let Some(dir) = &args.dir else {
-        if args.spare > 0 {
-            return Err(CommandError::usage("`--spare` needs `--dir`: nodes can join only a durable store"));
-        }
         // A node that restarted without its state would forget its promises, so all nodes run in this process and exit
         // together.
         let start = |deployment| LocalCluster::start(shared(protocol), deployment);
@@ -111,6 +118,7 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
     drop(chosen);
     let _ports = groups.iter().map(hold_ports).collect::<Result<Vec<_>>>()?;
     groups.iter().try_for_each(|group| check_not_running(protocol, group))?;
+    groups.iter().for_each(|group| anabranch::found_new_roles(protocol, group));
     // Write the `CLUSTER` file last: once it exists, a shard without node directories counts as lost.
     let file = dir.join(CLUSTER);
     let id = args.id.map_or(String::new(), |id| format!(" --id {id}"));
@@ -206,7 +214,7 @@ fn replace(folder: &Path, force: bool, format: Format, protocols: &Protocols) ->
 }
 
 /// Runs a backup or a restore, and prints the count that `run` returns, followed by `what`.
-fn copy(of: &KvFile, what: &str, run: fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
+fn copy(of: &KvFile, what: &str, run: &dyn Fn(&mut Store, &Path) -> io::Result<u64>) -> Result {
     let password = password(of.password_file.as_ref())?;
     let store = Store::connect((Ipv4Addr::LOCALHOST, of.port).into(), password.as_deref());
     let mut store = store.map_err(|error| {
@@ -250,6 +258,7 @@ struct Proxy {
     durable: bool,
     password: Option<Arc<[u8]>>,
     order: Order,
+    reassign: bool,
     format: Format,
 }
 
@@ -270,12 +279,17 @@ impl Proxy {
         thread.map(drop).map_err(failed)
     }
 
-    async fn serve(self, deployments: &[Deployment], port: u16) -> std::result::Result<(), ConnectError> {
+    async fn serve(
+        self,
+        deployments: &[Deployment],
+        port: u16,
+    ) -> std::result::Result<(), Box<dyn std::error::Error>> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let mut shards = Vec::new();
         for deployment in deployments {
             shards.push(edge::connect(self.protocol, deployment).await?);
         }
+        anabranch_kv::placement::settle(&mut shards, self.reassign).await?;
         // Queue this after the messages about the nodes. Clients are served even if it cannot be printed.
         match self.format {
             Format::Json => {

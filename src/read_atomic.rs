@@ -14,7 +14,7 @@ use anabranch_read_atomic::client::Client;
 use anabranch_read_atomic::curves::{allowed, measure as measure_curves};
 use anabranch_read_atomic::http;
 use anabranch_read_atomic::overhead::{METHODS, measure};
-use anabranch_read_atomic::service::{CACHE, Service, connect, processes};
+use anabranch_read_atomic::service::{CACHE, STORAGE, Service, connect, connect_lossy, processes};
 use anabranch_read_atomic::storage::{OWN, Retrying, Storage};
 use anabranch_read_atomic::versions::Versions;
 use clap::{Arg, ArgMatches, Command};
@@ -50,10 +50,14 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     if let Some(file) = &args.join {
         return runtime.block_on(join(args.http, &access, file));
     }
-    if let Some(path) = file_of(&args.storage).filter(|path| args.export && !Path::new(path).exists()) {
+    let url = &storage_url(args);
+    if let Some(path) = file_of(url).filter(|path| args.export && !Path::new(path).exists()) {
         return Err(CommandError::usage(format!("{path} does not exist, so there is nothing to export")));
     }
-    let storage = connect(&args.storage).map_err(|error| match error.kind() {
+    // The other modes acknowledge no client's commits.
+    let serves = !args.export && args.curves.is_none() && args.anomalies.is_none() && args.overhead.is_none();
+    let storage = if serves && !args.allow_lossy_storage { connect(url) } else { connect_lossy(url) };
+    let storage = storage.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => CommandError::usage(error.to_string()),
         _ => failure(error),
     })?;
@@ -86,6 +90,11 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
             why = replaced(storage.as_ref(), &me, true) => Err(failure(why)),
         }
     })
+}
+
+fn storage_url(args: &ReadAtomic) -> String {
+    let named = args.storage.clone().or_else(|| std::env::var(STORAGE).ok().filter(|url| !url.is_empty()));
+    named.unwrap_or_else(|| "file:read-atomic.redb".into())
 }
 
 /// How often a process checks whether another process serves its storage.
@@ -359,7 +368,7 @@ async fn compare(
             figures.kept,
             figures.superseded,
             memory() >> 20,
-            file(&args.storage) >> 20,
+            file(&storage_url(args)) >> 20,
         );
     }
     Ok(if wrong == 0 { Exit::Ok } else { Exit::Violation })

@@ -54,7 +54,10 @@ pub(crate) struct MoreBench {
     pub workload: Option<PathBuf>,
     /// Start no nodes: load the deployments that already run at the addresses of --deployment
     ///
-    /// The requests are real, and change the deployment's data. CPU times come from the nodes' metrics.
+    /// The requests are real, so a deployment that has stored data needs --overwrite. CPU times come from the nodes' metrics.
     #[arg(long, requires = "deployment", conflicts_with = "partitions")]
     pub running: bool,
+    /// With --running: allow the requests to change or overwrite stored data
+    #[arg(long, requires = "running")]
+    pub overwrite: bool,
 }

@@ -22,9 +22,15 @@ pub struct Kv {
     /// The nodes may be on other machines. Repeat the option for each shard, always in the same order.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "spare", "dir", "scaled", "shards"])]
     pub deployment: Vec<PathBuf>,
-    /// Data directory; without it, data is kept in memory and lost on exit
+    /// Data directory [default: kv]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
+    /// Keep the data only in memory; it is lost on exit
+    #[arg(long, conflicts_with_all = ["dir", "deployment", "spare"])]
+    pub memory: bool,
+    /// Record this list of shards as the store's, if their keys fit it: after a wrong first start, or a lost shard
+    #[arg(long, requires = "deployment")]
+    pub reassign: bool,
     /// Port for clients, on the loopback interface
     #[arg(long, value_name = "PORT", default_value_t = 6379)]
     pub port: u16,
@@ -75,8 +81,15 @@ pub enum KvCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Restore the keys of a backup, overwriting existing keys of the same name
-    Restore(KvFile),
+    /// Restore the keys of a backup into an empty store
+    Restore {
+        /// The backup file and the store to restore
+        #[command(flatten)]
+        of: KvFile,
+        /// Accept a store that has keys; those that the backup has too are overwritten, or deleted if they have expired
+        #[arg(long)]
+        merge: bool,
+    },
 }
 
 /// A backup file, and how to connect to its store

@@ -8,9 +8,12 @@ use std::path::PathBuf;
 /// `anabranch read-atomic`
 #[derive(Debug, Args)]
 pub struct ReadAtomic {
-    /// Storage backend: file:PATH, redis://HOST, postgres://…, s3://BUCKET
-    #[arg(long, value_name = "URL", default_value = "file:read-atomic.redb")]
-    pub storage: String,
+    /// Storage backend: file:PATH, redis://HOST, postgres://…, s3://BUCKET [default: $ANABRANCH_STORAGE, or file:read-atomic.redb]
+    #[arg(long, value_name = "URL")]
+    pub storage: Option<String>,
+    /// Serve even if the storage's settings can lose acknowledged commits
+    #[arg(long, conflicts_with_all = ["join", "status"])]
+    pub allow_lossy_storage: bool,
     /// Number of nodes that serve transactions, one thread each
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub nodes: u32,

@@ -6,7 +6,7 @@ use crate::machine::first_line;
 use crate::peers::programs::{build_member, output};
 use crate::peers::redis::start_redis;
 use anabranch_read_atomic::anomalies::{AccessPath, Counted, Load, count};
-use anabranch_read_atomic::service::{CACHE, Service, connect};
+use anabranch_read_atomic::service::{CACHE, Service, connect_lossy};
 use anabranch_read_atomic::storage::Retrying;
 use serde_json::json;
 use std::io::{Error, Result};
@@ -63,7 +63,7 @@ pub fn read_atomic(context: &mut Context<'_>) -> Result<()> {
 fn anomalies(context: &mut Context<'_>, name: &str, url: &str) -> Result<()> {
     context.progress.step(name);
     let transactions = (f64::from(Load::default().transactions) * context.options.effort.length) as u32;
-    let (load, storage) = (Load { transactions, ..Load::default() }, connect(url)?);
+    let (load, storage) = (Load { transactions, ..Load::default() }, connect_lossy(url)?);
     let service = Service::start(storage.clone(), 1, CACHE).map_err(Error::other)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let direct = AccessPath::Plain(Arc::new(Retrying::new(storage)));

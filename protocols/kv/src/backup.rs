@@ -12,7 +12,7 @@ use std::io::{self, BufRead, BufReader, Error, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// The header of a backup file. The file ends with the CRC-32 of everything after the header.
 const MARK: &[u8] = b"anabranch kv 2\n";
@@ -145,6 +145,23 @@ impl Store {
         }
     }
 
+    /// The number of keys in all shards.
+    pub fn keys(&mut self) -> io::Result<u64> {
+        let mut keys = 0;
+        for group in 0..number(&self.ask(&[b"SHARD"])?, ':')? {
+            self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
+            keys += number(&self.ask(&[b"DBSIZE"])?, ':')?;
+        }
+        Ok(keys)
+    }
+
+    /// The store's time, in milliseconds. By this machine's clock, keys that are still valid might look expired.
+    fn time(&mut self) -> io::Result<u64> {
+        self.ask(&[b"TIME"])?;
+        let mut part = || self.line().and_then(|_| number(&format!(":{}", self.line()?), ':'));
+        Ok(part()? * 1000 + part()? / 1000)
+    }
+
     /// Restores the keys of a backup. Each key atomically replaces the current key of that name. Returns the number of
     /// keys that have not expired since the backup.
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
@@ -163,7 +180,7 @@ impl Store {
             groups.push(group);
         }
         let all = || groups.iter().cloned().flat_map(rows).map(|row| row.map_err(|_| malformed()));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let now = self.time()?;
         // Validates every key before writing any.
         for row in all() {
             let row = row?;
@@ -177,7 +194,7 @@ impl Store {
         }
         self.put_back(all(), now).map_err(|error| {
             Error::other(format!(
-                "{error}\n  help: the file is intact, and some of its keys may already be restored: restore it again"
+                "{error}\n  help: the file is intact, and some of its keys may already be restored: restore it again, with `--merge`"
             ))
         })
     }
@@ -252,6 +269,7 @@ fn commands(
 ) -> io::Result<()> {
     let (key, due) = (&row.key[..], row.due.to_string());
     let parts: Box<dyn Iterator<Item = (Op, Vec<&[u8]>)>> = match &row.value {
+        Saved::Placement => return Ok(()),
         _ if (1..=now).contains(&row.due) => return give(Turn::Next, Op::Del, &[key]),
         Saved::Text(text) if text.len() <= AT_ONCE => {
             let args = [key, text, b"PXAT", due.as_bytes()];

@@ -34,6 +34,7 @@ commands! {
     Time 1, ExpireTime 2, PExpireTime 2, RenameNx 3, SUnionStore -3, SInterStore -3, SDiffStore -3,
     SubStr 4, SInterCard -3, IncrByFloat 3, HIncrByFloat 4, Say 0, SPop -2,
     BackupStart 2, BackupKeep 3, BackupRead 3,
+    Placement 0, Place 0, IncrByIfExists 0,
 }
 
 impl Op {
@@ -42,6 +43,20 @@ impl Op {
         let known =
             |(_, own, arity): &&(Op, &str, i8)| *arity != 0 && own.as_bytes().eq_ignore_ascii_case(name);
         ALL.iter().find(known).map(|known| known.0)
+    }
+    /// The command that does what an `EVAL` with these arguments does, given its key and argument. These are the two
+    /// scripts with which django-redis increments.
+    pub fn of_script(args: &[&[u8]]) -> Option<Op> {
+        const INCREMENT: &str = "returnredis.call('INCRBY',KEYS[1],ARGV[1])";
+        let [script, b"1", _, _] = args else { return None };
+        let script = String::from_iter(std::str::from_utf8(script).ok()?.split_whitespace());
+        match script.split_once(INCREMENT)? {
+            ("", "") => Some(Op::IncrBy),
+            ("localexists=redis.call('EXISTS',KEYS[1])if(exists==1)then", "elsereturnfalseend") => {
+                Some(Op::IncrByIfExists)
+            }
+            _ => None,
+        }
     }
     /// All commands that clients can call.
     pub fn all() -> impl Iterator<Item = Op> {
@@ -104,6 +119,7 @@ impl Op {
                 | Say
                 | SubStr
                 | SInterCard
+                | Placement
         )
     }
     /// Whether repeating the command can produce a long reply each time, so that the limit on reply size applies.
@@ -149,7 +165,7 @@ impl Op {
         use Op::*;
         match self {
             Exec | Say | Keys | Scan | RandomKey | DbSize | FlushDb | FlushAll | Backup | BackupStart
-            | BackupKeep | BackupRead | Time | SInterCard => (0, 1),
+            | BackupKeep | BackupRead | Time | SInterCard | Placement | Place => (0, 1),
             Versions | MGet | Del | Unlink | Exists | Touch | SUnion | SInter | SDiff | SUnionStore
             | SInterStore | SDiffStore => (usize::MAX, 1),
             MSet | MSetNx => (usize::MAX, 2),

@@ -8,6 +8,7 @@
 //! - Read-only units have separate lanes to the replicas, which respond without using a log slot.
 
 use crate::kv::{Command, Outcome, Unit};
+use crate::placement::Placement;
 use crate::resp::REQUEST_BYTES;
 use crate::session::{Ended, Next, Order, Session};
 use anabranch::Bytes;
@@ -61,6 +62,12 @@ const CLIENTS: usize = 10_000;
 pub trait Lane: Send + 'static {
     /// Submits an encoded [`Command`], and returns its outcome.
     fn submit(&mut self, command: Bytes) -> impl Future<Output = Result<Outcome, CallError<Bytes>>> + Send;
+    /// The time for the next batch, in milliseconds since 1970. By default, for a store without nodes, this machine's.
+    fn now(&mut self) -> impl Future<Output = Result<u64, CallError<Bytes>>> + Send {
+        std::future::ready(Ok(
+            SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+        ))
+    }
 }
 
 /// The lanes to one shard.
@@ -78,10 +85,32 @@ pub struct Remote {
     /// Number of replica slots that may be sent the same request. Zero for a log lane, where a resend would execute
     /// twice.
     replicas: u32,
+    /// The place that the shard must have, until it is known to have it.
+    pub(crate) unverified: Option<Placement>,
 }
 
 impl Lane for Remote {
     async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        if let Some(placement) = self.unverified {
+            placement.verify(self).await?;
+            self.unverified = None;
+        }
+        self.send(command).await
+    }
+
+    async fn now(&mut self) -> Result<u64, CallError<Bytes>> {
+        for _ in 0..500 {
+            if let Some(now) = self.client.agreed_time_ms().await {
+                return Ok(now);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Err(CallError::NotSent("no node has heard the time from a majority: see `anabranch status`".into()))
+    }
+}
+
+impl Remote {
+    pub(crate) async fn send(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
         let ask = async |client: &Client| {
             let answer = client.call_raw(self.request, command.clone(), None).await?;
             Outcome::decode(&mut Reader::shared(&answer))
@@ -119,7 +148,7 @@ pub async fn connect(
                     tracing::warn!("{error}; trying again")
                 }
                 Err(ConnectError::Unreachable { .. }) => {}
-                client => return client.map(|client| Remote { client, request, replicas }),
+                client => return client.map(|client| Remote { client, request, replicas, unverified: None }),
             }
         }
     };
@@ -420,8 +449,10 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
     loop {
         let jobs = queue.next(taken).await;
         taken = jobs.len();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let outcome = lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await;
+        let outcome = match lane.now().await {
+            Ok(now) => lane.submit(Command::encoded(now, jobs.iter().map(|job| &job.unit))).await,
+            Err(error) => Err(error),
+        };
         if let Err(CallError::Unknown(why) | CallError::NotSent(why)) = &outcome {
             if !queue.fails.swap(true, Relaxed) {
                 tracing::warn!(

@@ -3,7 +3,8 @@
 //! A log command is a batch of [`Unit`]s from several clients, so one log slot (a round of messages and a disk write)
 //! serves many Redis commands. The outcome holds the replies in RESP, which the RESP proxy only has to copy.
 //!
-//! Replicas never read a clock. Each batch carries its sender's time, and the store's time is the greatest seen so far.
+//! Replicas never read a clock. Each batch carries a time that a majority of nodes has reached: the proxy learns it
+//! from the nodes, and they refuse a later one. The store's time is the greatest seen so far.
 //! A key expires when the store's time reaches its deadline, so an idle store frees memory only at the next command.
 
 use crate::commands::{self, Op};
@@ -25,7 +26,7 @@ use std::iter::{from_fn, once};
 /// A batch of Redis commands, which takes one log slot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Data)]
 pub struct Command {
-    /// The sender's time, in milliseconds since 1970.
+    /// The nodes' time when the batch was sent, in milliseconds since 1970.
     pub now: u64,
     /// The encoded [`Unit`]s, concatenated.
     pub batch: Bytes,
@@ -159,6 +160,8 @@ pub struct KvStore {
     due: Sorted<()>,
     /// Collects the rows of `due` while a snapshot loads. Sorting once at the end is faster than inserting each.
     loaded_due: Vec<(u64, Bytes, ())>,
+    /// The shard's encoded [place in its store](crate::placement), or nothing.
+    placement: Bytes,
     /// RNG state, seeded with the slot number for each batch.
     rng: u64,
     /// Snapshots for backups in progress. They are not saved with the state, so commands in the log must not depend on
@@ -228,7 +231,7 @@ impl Machine for KvStore {
         let outcome = each(&command.batch, |op, args, out| {
             ahead.step(&self.keys);
             // Backups are exempt, because they record each key's expiry time.
-            reads &= op.reads() && (!is_due || matches!(op, Op::Backup | Op::BackupRead));
+            reads &= op.reads() && (!is_due || matches!(op, Op::Backup | Op::BackupRead | Op::Placement));
             if !reads {
                 return;
             }
@@ -264,7 +267,11 @@ impl Machine for KvStore {
     }
 
     fn pieces(&self) -> (usize, impl Pieces + use<>) {
-        let head = self.head();
+        let mut head = self.head();
+        if !self.placement.is_empty() {
+            Row { key: self.placement.clone(), value: Saved::Placement, due: 0, version: 0 }
+                .encode(&mut head);
+        }
         let mut length = Length(head.len());
         self.keys.iter().for_each(|((_, key), entry)| entry.write(key, &mut length));
         let (keys, mut from) = (self.keys.clone(), 0);
@@ -287,6 +294,12 @@ impl Machine for KvStore {
             let Ok(head) = Data::decode(&mut input) else { return 0 };
             (self.now, self.changes) = head;
         }
+        let mut after = input.clone();
+        if at + bytes.len() - input.rest().len() == self.head().len()
+            && let Ok(Row { key, value: Saved::Placement, .. }) = Row::decode(&mut after)
+        {
+            (self.placement, input) = (key, after);
+        }
         let mut left = input.rest().len();
         self.keys.extend(from_fn(|| {
             let Row { key, value, due, version } = Row::decode(&mut input).ok()?;
@@ -294,7 +307,7 @@ impl Machine for KvStore {
             if due != 0 {
                 self.loaded_due.push((due, key.clone(), ()));
             }
-            Some((place(&key).0, key, Entry { value: value.into_value(), due, version }))
+            Some((place(&key).0, key, Entry { value: value.into_value()?, due, version }))
         }));
         bytes.len() - left
     }
@@ -416,11 +429,13 @@ pub(crate) enum Saved {
     Text(Bytes),
     Hash(Vec<(Bytes, Bytes)>),
     Set(Vec<Bytes>),
+    /// Not a key, but the shard's placement. Only the first row of a snapshot may be one, and no row of a backup.
+    Placement,
 }
 
 impl Saved {
-    fn into_value(self) -> Value {
-        match self {
+    fn into_value(self) -> Option<Value> {
+        Some(match self {
             Saved::Text(text) => Value::Text(text),
             Saved::Hash(rows) => {
                 Value::Hash(rows.into_iter().map(|(field, value)| (place(&field).0, field, value)).collect())
@@ -428,7 +443,8 @@ impl Saved {
             Saved::Set(rows) => {
                 Value::Set(rows.into_iter().map(|member| (place(&member).0, member, ())).collect())
             }
-        }
+            Saved::Placement => return None,
+        })
     }
 }
 
@@ -1066,6 +1082,14 @@ impl KvStore {
                 self.due = Sorted::new();
                 out.ok();
             }
+            (Op::Place, [expected, new]) => {
+                if self.placement == *expected {
+                    self.placement = own(new);
+                }
+                self.read(Op::Placement, &[], out)?;
+            }
+            (Op::IncrByIfExists, [key, _]) if self.entry(key).is_none() => out.null(),
+            (Op::IncrByIfExists, _) => self.execute(Op::IncrBy, args, out)?,
             (Op::Time, []) => {
                 out.array(2);
                 out.bulk((self.now / 1000).to_string().as_bytes());
@@ -1243,6 +1267,10 @@ impl KvStore {
                 out.array(2);
                 out.int(if next == from { 0 } else { next as i64 });
                 out.bulk(&piece);
+            }
+            (Op::Placement, []) => {
+                let slots = self.keys.iter().take(1000).map(|((_, key), _)| crate::slot::slot(key) as u64);
+                (self.placement.clone(), Vec::from_iter(BTreeSet::from_iter(slots))).encode(&mut out.bytes);
             }
             (Op::DbSize, []) => out.count(self.keys.len()),
             (Op::HGet, [key, field]) => out.maybe(self.fields(key)?.get(place(field))),

@@ -16,6 +16,7 @@ pub mod edge;
 mod glob;
 pub mod kv;
 mod named;
+pub mod placement;
 #[doc(hidden)]
 pub mod resp;
 #[doc(hidden)]

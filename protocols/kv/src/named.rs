@@ -3,10 +3,11 @@
 
 use crate::multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
 use anabranch::core::node::{
-    CallInfo, Functions, Layout, Leaves, LoggedInfo, MessageInfo, Node, ParamInfo, Protocol, RequestInfo,
-    RoleInfo, Setup, TableInfo, TimerInfo,
+    CallInfo, Declarations, Functions, Layout, Leaves, LoggedInfo, MessageInfo, Node, ParamInfo, Protocol,
+    RequestInfo, RequestTime, RoleInfo, Setup, TableInfo, TimerInfo,
 };
 use anabranch::core::value::Value;
+use anabranch::core::wire::Reader;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -41,6 +42,16 @@ impl Protocol for Named {
     }
     fn copies(&self) -> &'static [anabranch::core::node::CopyInfo] {
         self.1.copies()
+    }
+    fn declarations(&self) -> Declarations {
+        self.1.declarations()
+    }
+    fn request_time(&self) -> Option<RequestTime> {
+        /// A command begins with its time. The other request, `membership`, begins with a short length.
+        fn time(_: u16, args: &[u8]) -> u64 {
+            Reader::new(args).varint().unwrap_or(0)
+        }
+        Some(time)
     }
     fn requests(&self) -> Vec<RequestInfo> {
         self.1.requests()

@@ -221,7 +221,15 @@ impl Session {
                 at += length;
                 continue;
             };
-            let op = Op::named(name).filter(|op| op.takes(args.len()) && !self.needs_auth());
+            let (op, args) = match Op::named(name).filter(|op| op.takes(args.len())) {
+                None if name.eq_ignore_ascii_case(b"EVAL")
+                    && let Some(op) = Op::of_script(args) =>
+                {
+                    (Some(op), &args[2..])
+                }
+                op => (op, args),
+            };
+            let op = op.filter(|_| !self.needs_auth());
             let next = match op {
                 Some(op) if self.transaction.is_none() => {
                     let shard = self.shard(op, args, false);
@@ -407,6 +415,10 @@ impl Session {
             (b"POST" | b"HOST:", _) => return Some(Next::Close),
             (upper, _) if self.needs_auth() && !matches!(upper, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") => {
                 self.out.error("NOAUTH Authentication required.");
+            }
+            // After an error, a library may fall back on `GET` and `SET`, and lose increments.
+            (b"EVAL", [script, ..]) if op.is_none() && script.windows(6).any(|word| word == b"INCRBY") => {
+                return Some(Next::Close);
             }
             (b"QUIT", _) => {
                 self.out.ok();

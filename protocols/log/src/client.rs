@@ -307,6 +307,11 @@ impl Tail {
     /// Waits for the next batch with records. After an error, such as when no store is reachable, call it again to
     /// continue from the same offset. Offsets that were trimmed are skipped with a warning; see [`Tail::trimmed`].
     pub async fn next(&mut self) -> Result<Batch, LogError> {
+        self.advance(true).await
+    }
+
+    /// Like [`Tail::next`]. Unless it `may_skip`, it fails at trimmed offsets.
+    pub(crate) async fn advance(&mut self, may_skip: bool) -> Result<Batch, LogError> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
                 return Ok(batch);
@@ -314,6 +319,12 @@ impl Tail {
             let page = self.logs.read(&self.log, self.next, true).await?;
             if page.first > self.next {
                 let (log, from, to) = (&self.log, self.next, page.first - 1);
+                if !may_skip {
+                    return Err(LogError::NotDone(format!(
+                        "offsets {from} to {to} of `{log}` were trimmed before this group consumed them: to go on \
+                         without them, join by `Consumer::join_at`"
+                    )));
+                }
                 tracing::warn!("offsets {from} to {to} of `{log}` were trimmed, and a reader skips them");
                 self.trimmed += page.first - self.next;
             }

@@ -22,6 +22,8 @@ pub struct Consumer {
     noted_at: u64,
     /// A later position and its batch, which may or may not have been appended.
     in_doubt: Option<(u64, Vec<Bytes>)>,
+    /// Whether trimmed offsets before the next batch are skipped.
+    may_skip: bool,
 }
 
 impl Consumer {
@@ -32,7 +34,7 @@ impl Consumer {
     }
 
     /// Like [`Consumer::join`], but starts at `offset` if the group has no position: it is new, or its log was trimmed
-    /// too far.
+    /// too far. Offsets before its first batch that were trimmed are skipped.
     pub async fn join_at(logs: &Logs, topic: &str, group: &str, offset: u64) -> Result<Consumer, LogError> {
         Consumer::join_or(logs, topic, group, Some(offset)).await
     }
@@ -62,12 +64,21 @@ impl Consumer {
                 )));
             }
         };
-        Ok(Consumer { events: logs.tail(topic, position), done, position, noted_at, in_doubt: None })
+        Ok(Consumer {
+            events: logs.tail(topic, position),
+            done,
+            position,
+            noted_at,
+            in_doubt: None,
+            may_skip: first.is_some(),
+        })
     }
 
     /// The next batch of events. Unless [`Consumer::done`] records it, the next consumer that joins gets it again.
+    ///
+    /// Fails if events were trimmed before the group got them. See [`Consumer::join_at`].
     pub async fn next(&mut self) -> Result<Batch, LogError> {
-        self.events.next().await
+        self.events.advance(self.may_skip).await.inspect(|_| self.may_skip = false)
     }
 
     /// The number of offsets that this consumer has skipped since it joined, because they were trimmed.

@@ -28,13 +28,24 @@ pub struct Service {
 }
 
 /// Opens the storage. The connection runs on its own thread, so that it does not depend on the caller's runtime.
+///
+/// Like [`storage::open`], it refuses settings that can lose commits.
 pub fn connect(url: &str) -> io::Result<Arc<dyn Storage>> {
+    connect_with(url, false)
+}
+
+/// Like [`connect`], but only warns of settings that can lose commits.
+pub fn connect_lossy(url: &str) -> io::Result<Arc<dyn Storage>> {
+    connect_with(url, true)
+}
+
+fn connect_with(url: &str, allows_loss: bool) -> io::Result<Arc<dyn Storage>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (tell, told) = channel();
     let url = url.to_string();
     std::thread::Builder::new().name("storage".into()).spawn(move || {
         runtime.block_on(async {
-            let opened = storage::open(&url).await;
+            let opened = storage::open_with(&url, allows_loss).await;
             let good = opened.is_ok();
             // The caller is blocked on the receiver, so the send cannot fail.
             let _ = tell.send(opened);

@@ -84,8 +84,19 @@ pub trait Storage: Send + Sync + 'static {
 /// The prefix of the service's own names. All other names belong to the user.
 pub const OWN: &str = "anabranch/";
 
-/// Opens the engine that `url` names. Logs a warning for each engine setting that can lose commits, or cannot be read.
+/// The environment variable that allows storage which can lose acknowledged commits.
+pub const ALLOW_LOSSY: &str = "ANABRANCH_ALLOW_LOSSY_STORAGE";
+
+/// How an engine's warning begins if a setting is unknown, and not known to be lossy.
+const UNREADABLE: &str = "cannot ";
+
+/// Opens the engine that `url` names. Fails if its settings can lose commits, unless [`ALLOW_LOSSY`] is `1`. Logs a
+/// warning for each setting that cannot be read.
 pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
+    open_with(url, false).await
+}
+
+pub(crate) async fn open_with(url: &str, allows_loss: bool) -> io::Result<Arc<dyn Storage>> {
     let wrong = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     let Some((scheme, rest)) = url.split_once(':') else {
         let said = "this is no URL of storage\n  help: file:PATH, redis://HOST, postgres://… or s3://BUCKET";
@@ -127,6 +138,15 @@ pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
             return Err(wrong(format!("this program knows no storage `{other}:`\n  help: {help}")));
         }
     };
+    let lossy = Vec::from_iter(
+        warnings.iter().map(String::as_str).filter(|warning| !warning.starts_with(UNREADABLE)),
+    );
+    if !lossy.is_empty() && !allows_loss && !std::env::var(ALLOW_LOSSY).is_ok_and(|value| value == "1") {
+        return Err(wrong(format!(
+            "{}\n  help: to accept that, pass `--allow-lossy-storage` to `read-atomic`, or set {ALLOW_LOSSY}=1",
+            lossy.join("\n")
+        )));
+    }
     for warning in warnings {
         tracing::warn!("{warning}");
     }

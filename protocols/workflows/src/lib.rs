@@ -39,6 +39,7 @@ mod ctx;
 mod elsewhere;
 mod failure;
 pub mod http;
+mod key_types;
 mod replay;
 #[path = "workflows.rs"]
 #[doc(hidden)]

@@ -159,13 +159,16 @@ pub fn with_rules(
     definitions: impl IntoIterator<Item = Definition>,
 ) -> &'static dyn Protocol {
     let worker = Arc::new(Worker::new(definitions));
-    let elsewhere = Arc::new(Elsewhere::default());
+    let (elsewhere, key_types) =
+        (Arc::new(Elsewhere::default()), Arc::new(crate::key_types::KeyTypes::default()));
     let at_once = if worker.signatures.are_remote() { REMOTE_AT_ONCE } else { AT_ONCE };
     let function = |name, may: bool| {
         let turn = move |(run, born, at, now, told): Advance| Turn { run, born, at, now, may, told };
         let (here, pure, elsewhere) = (worker.clone(), worker.clone(), elsewhere.clone());
+        let key_types = key_types.clone();
         let function = Function::new(name, move |_, args: Advance| {
             let (here, elsewhere, turn) = (here.clone(), elsewhere.clone(), turn(args));
+            let key_types = key_types.clone();
             async move {
                 let is_here = match &turn.told {
                     Told::All(function, ..) => here.signatures.get(function).is_some(),
@@ -174,7 +177,10 @@ pub fn with_rules(
                 let next =
                     if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await };
                 // A function's failure is returned as a value, because it says nothing about the node's health.
-                Ok::<_, String>(next.unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)))
+                Ok::<_, String>(
+                    next.and_then(|next| key_types.check(next))
+                        .unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)),
+                )
             }
         });
         function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(at_once)
@@ -183,7 +189,7 @@ pub fn with_rules(
     for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
         advance = advance.carries(name, shape.schema);
     }
-    let outside = function("outside", true);
+    let outside = function("outside", true).on_recovery(move |node| key_types.learn(node));
     let meet = Function::new("meet", move |_, (_, _, report): (u64, Req, Report)| {
         let elsewhere = elsewhere.clone();
         async move { Ok::<_, String>(elsewhere.meet(report).await) }

@@ -83,6 +83,14 @@ impl Apps {
             async move { (app, list(&endpoint).await) }
         };
         let mut asked = JoinSet::from_iter(self.endpoints.iter().enumerate().map(ask));
+        // Until all apps have been asked once, a name may have a second owner.
+        if round.is_none() {
+            std::mem::take(&mut asked)
+                .join_all()
+                .await
+                .into_iter()
+                .for_each(|(app, list)| self.learn(app, list));
+        }
         while let Some(Ok((app, list))) = asked.join_next().await {
             self.learn(app, list);
         }
@@ -108,12 +116,8 @@ impl Apps {
             let name = match known.functions.get_key_value(&*name) {
                 Some((_, (owner, _))) if *owner == app => continue,
                 Some((_, (owner, _))) if known.lists[owner].contains(&name) => {
-                    if is_changed {
-                        let owner = &self.endpoints[*owner];
-                        tracing::warn!(
-                            "the apps at {owner} and {endpoint} both have `{name}`; the former runs it"
-                        );
-                    }
+                    let contested = self.contested(&known, &name).filter(|_| is_changed);
+                    contested.inspect(|why| tracing::error!("{why}"));
                     continue;
                 }
                 Some((name, _)) => *name,
@@ -128,18 +132,38 @@ impl Apps {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Signature>> {
-        self.known().functions.get(name).map(|(_, signature)| signature.clone())
+        let known = self.known();
+        let (owner, signature) = known.functions.get(name)?;
+        let has_rival =
+            known.lists.iter().any(|(app, list)| app != owner && list.iter().any(|other| other == name));
+        (!has_rival).then(|| signature.clone())
+    }
+
+    /// Why a name is refused, if several apps have it.
+    fn contested(&self, known: &Known, name: &str) -> Option<String> {
+        let owners = known.lists.iter().filter(|(_, list)| list.iter().any(|other| other == name));
+        let owners = Vec::from_iter(owners.map(|(app, _)| self.endpoints[*app].to_string()));
+        (owners.len() > 1).then(|| {
+            format!(
+                "the apps at {} both have `{name}`, so neither runs it: remove or rename one",
+                owners.join(" and ")
+            )
+        })
     }
 
     pub(crate) fn names(&self) -> Vec<&'static str> {
-        self.known().functions.keys().copied().collect()
+        let names = Vec::from_iter(self.known().functions.keys().copied());
+        names.into_iter().filter(|name| self.get(name).is_some()).collect()
     }
 
     /// Why an app may have functions that are not known.
     pub(crate) fn error(&self) -> Option<String> {
         let known = self.known();
-        let (app, why) = known.errors.first_key_value()?;
-        Some(format!("the app at {} does not list its functions: {why}", self.endpoints[*app]))
+        let silent = |(app, why): (&usize, _)| {
+            format!("the app at {} does not list its functions: {why}", self.endpoints[*app])
+        };
+        let contested = known.functions.keys().find_map(|name| self.contested(&known, name));
+        contested.or_else(|| known.errors.first_key_value().map(silent))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
