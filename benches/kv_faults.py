@@ -100,6 +100,7 @@ class Store:
             self.nodes[name].folder.mkdir(parents=True)
             run("mount", "-t", "tmpfs", "-o", "size=400m", "kvf", self.nodes[name].folder)
         self.present = [name for name in names if not name.endswith(".3")]
+        run(program, "init", self.file, *self.present)
         for name in self.present:
             self.nodes[name].start()
         self.ports = [7001 + i for i in range(edges)]

@@ -72,7 +72,7 @@ def main():
             archive.extractall(folder, filter="data")
         source, wrong = pathlib.Path(folder, f"redis-{VERSION}"), 0
         for resp in [2, 3]:
-            theirs, ours = outcomes(source, ["redis-server", "--save", ""], resp), outcomes(source, [program, "kv"], resp)
+            theirs, ours = outcomes(source, ["redis-server", "--save", ""], resp), outcomes(source, [program, "kv", "--memory"], resp)
             counts = collections.Counter()
             for test in (test for test, why in theirs.items() if why is None):
                 why = ours.get(test, "it did not run")

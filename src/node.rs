@@ -6,6 +6,7 @@ use crate::deployment::{enter_environment, load, nodes, shared};
 use crate::exit::{CommandError, Exit, Result};
 use anabranch::launch;
 use anabranch::logs::{self, LogFormat};
+use std::time::UNIX_EPOCH;
 
 /// Runs the subcommand until SIGINT or SIGTERM, or until the node's supervisor releases it.
 pub fn run(args: &Node, protocols: &Protocols) -> Result {
@@ -15,8 +16,9 @@ pub fn run(args: &Node, protocols: &Protocols) -> Result {
     let (protocol, deployment) = load(file, protocols)?;
     let index = nodes(&deployment, Some(name))?[0];
     let seat = deployment.layout().seat(index).expect("an index of this layout");
-    // Kubernetes cannot run `init` on a volume before its pod, so its pods get this variable during the first installation.
-    if std::env::var_os("ANABRANCH_INIT").is_some() {
+    // Kubernetes cannot run `init` on a volume before its pod, so at the first installation its pods get a deadline.
+    let deadline = std::env::var("ANABRANCH_INIT_UNTIL").ok().and_then(|seconds| seconds.parse().ok());
+    if deadline.is_some_and(|seconds| UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() < seconds)) {
         anabranch::found(protocol, &deployment, &[index])
             .map_err(|error| CommandError::failure(error.to_string()))?;
     }

@@ -66,6 +66,12 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     if args.export {
         return runtime.block_on(export(storage));
     }
+    if !serves && runtime.block_on(is_served(storage.as_ref()))? {
+        return Err(failure(
+            "a service uses this storage, or has crashed on it, and a benchmark would delete versions that it reads\n  \
+             help: give the benchmark a storage of its own",
+        ));
+    }
     if let Some(file) = &args.curves {
         return runtime.block_on(curves(&storage, file));
     }
@@ -161,9 +167,13 @@ fn me() -> Bytes {
     format!("{} {}", std::process::id(), since.as_nanos()).into()
 }
 
+async fn is_served(storage: &dyn Storage) -> Result<bool> {
+    Ok(storage.read(vec![mark()]).await.map_err(failure)?.into_iter().flatten().next().is_some())
+}
+
 async fn export(storage: Arc<dyn Storage>) -> Result {
     let (me, versions) = (me(), Versions::new(storage.clone(), 0));
-    let served = storage.read(vec![mark()]).await.map_err(failure)?.into_iter().flatten().next().is_some();
+    let served = is_served(storage.as_ref()).await?;
     let exported = async {
         if served {
             // The serving process checks the marker only every `LOOK`, and may have commits in flight.

@@ -281,17 +281,15 @@ impl Deployment {
         hasher.finish() | 2
     }
 
-    /// The hash of the values of the `agreed` parameters, or 0 if there are none.
-    pub(crate) fn agreed_params(&self, protocol: &dyn Protocol) -> u64 {
-        let (names, mut hasher) =
-            (protocol.declarations().agreed_params, anabranch_core::data::StableHasher::new(7));
-        for param in protocol.params().into_iter().filter(|param| names.contains(&param.name)) {
-            self.params
-                .get(param.name)
-                .or(param.default.as_ref())
-                .inspect(|value| value.stable_hash(&mut hasher));
-        }
-        if names.is_empty() { 0 } else { hasher.finish() }
+    /// The names of the `agreed` parameters, and the hashes of their values.
+    pub(crate) fn agreed_params(&self, protocol: &dyn Protocol) -> Vec<(&'static str, u64)> {
+        let hashed = |param: anabranch_core::node::ParamInfo| {
+            let mut hasher = anabranch_core::data::StableHasher::new(7);
+            self.params.get(param.name).or(param.default.as_ref())?.stable_hash(&mut hasher);
+            Some((param.name, hasher.finish() | 1))
+        };
+        let names = protocol.declarations().agreed_params;
+        protocol.params().into_iter().filter(|param| names.contains(&param.name)).filter_map(hashed).collect()
     }
 
     /// The layout that nodes see.

@@ -255,8 +255,9 @@ pub(crate) fn driver(
     (config.limits, config.speculates, config.guests) = (deployment.limits, speculates, guests);
     config.durability = deployment.durability_hash(protocol.as_ref());
     config.version.compatible = deployment.compatible.clone();
-    (config.deployment, config.agreed_params) =
-        (deployment.id(), deployment.agreed_params(protocol.as_ref()));
+    config.deployment = deployment.id();
+    let agreed = deployment.agreed_params(protocol.as_ref()).into_iter();
+    config.agreed_params = agreed.fold(0, |all: u64, (_, hash)| all.rotate_left(7) ^ hash);
     config.address = Some(addresses[config.me as usize]);
     if let Some(store) = &opened {
         (config.replaced, config.met, config.extent) = (store.replaced(), store.met(), store.extent());

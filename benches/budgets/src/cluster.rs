@@ -56,6 +56,7 @@ fn start(
     let (params, ids) = (Default::default(), Ids::Counted { name: index as u16 + 1 });
     let mut node =
         protocol.node(Setup { layout: layout.clone(), seat, params, incarnation: 1, replaced: false, ids });
+    node.record_histories();
     let mut config = Config::new(protocol, layout, seat, names.clone(), 1, u64::from(index) + 1);
     let mut world = World::default();
     if durability == Durability::Off {

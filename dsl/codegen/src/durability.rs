@@ -10,6 +10,7 @@ use anabranch_lang::ir;
 use anabranch_lang::plan::{Class, PExpr, RelIx};
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
+use std::collections::BTreeSet;
 
 impl Cx<'_> {
     /// Durable tables.
@@ -82,7 +83,7 @@ impl Cx<'_> {
     fn remove_by_key(&self, rel: RelIx, row: TokenStream) -> TokenStream {
         let relation = self.rel(rel);
         let Shape::State { indexes, .. } = &self.store(rel).shape else { return quote!() };
-        let (first, del) = (&indexes[0], format_ident!("__del{}", rel.0));
+        let (first, delete) = (&indexes[0], self.delete_restored(rel, quote!(__old)));
         let storage = first.read();
         let key_of = |columns: &[usize]| {
             tuple(columns.iter().map(|&c| {
@@ -107,12 +108,37 @@ impl Cx<'_> {
                 quote! {
                     if let Some(__old) = #storage.get(&#key).cloned() {
                         let __old = #old;
-                        self.#del(&__old);
+                        #delete
                     }
                 }
             }
             _ => quote!(),
         }
+    }
+
+    /// Deletes a restored row. An insert-only recursive view would keep what it has derived from the row, so the WAL of
+    /// a version that could delete it is refused.
+    fn delete_restored(&self, rel: RelIx, row: TokenStream) -> TokenStream {
+        let units = self.plan.recursive.iter().filter(|unit| unit.insert_only);
+        let mut read =
+            BTreeSet::from_iter(units.flat_map(|unit| &unit.members).filter_map(|m| self.rel(*m).source));
+        let mut open = Vec::from_iter(read.clone());
+        while let Some(view) = open.pop() {
+            let rules = self.protocol.rules.iter().filter(|rule| rule.head.relation() == Some(view));
+            let new =
+                rules.flat_map(ir::summary::mentions).map(|mention| mention.rel).filter(|r| read.insert(*r));
+            open.extend(new.filter(|r| self.protocol.relation(*r).kind == ir::RelationKind::View));
+        }
+        let (relation, delete) = (self.rel(rel), format_ident!("__del{}", rel.0));
+        if !relation.source.is_some_and(|id| read.contains(&id)) {
+            return quote!(self.#delete(&#row););
+        }
+        let what = format!(
+            "deletion from `{}`, which feeds a recursive view: the earlier version deleted from it, so keep a rule \
+             that can delete from it",
+            relation.name
+        );
+        quote!(let _ = &#row; return Err(__core::wire::WireError::Invalid(#what));)
     }
 
     /// Whether a relation's rows are calls of external functions.
@@ -182,13 +208,13 @@ impl Cx<'_> {
             }
             let (row, put) = (self.decode_columns(rel, columns), self.restore_row(rel));
             let key = relation.key.unwrap_or(columns);
-            let (part, del) = (self.decode_columns(rel, key), format_ident!("__del{}", rel.0));
+            let (part, delete) = (self.decode_columns(rel, key), self.delete_restored(rel, quote!(__row)));
             let delete = if key < columns && indexes[0].kind != Kind::Set {
                 let remove = self.remove_by_key(rel, quote!(__row));
                 quote!(let __row = #part; let _ = &__row; #remove)
             } else {
                 let holds = self.holds(rel, &format_ident!("__row"));
-                quote!(let __row: #row_ty = #part; if #holds { self.#del(&__row); })
+                quote!(let __row: #row_ty = #part; if #holds { #delete })
             };
             entries.extend(quote! {
                 (#tag, __core::code::PUT) => { let __row: #row_ty = #row; #put }

@@ -107,7 +107,7 @@ anabranch::protocol! {
         leader(m) <= election_led(b), term(b), let m = b.1, if b.0 > 0;
         leader(me) <= leads(_);
 
-        durable table log(index: u64 => term: Term, entry: Entry);
+        durable table log(index: u64 => term: Term, entry: Entry) routed to all;
         log(0, Term::default(), None) <= start(_), !old log(..);
         view last(=> max((t, i))) <= log(i, t, _);
         view first(min(i)) <= log(i, ..);
@@ -115,7 +115,8 @@ anabranch::protocol! {
         term(t) <= install(t, ..);
         event begun(t) <= new leads(t);
 
-        durable machine kv(index: u64, entry: Entry) -> (done: Option<(Req, Outcome)>) = Sessions<Store>;
+        durable replicated machine kv(index: u64, entry: Entry)
+            -> (done: Option<(Req, Outcome)>) = Sessions<Store>;
         var commit(index: Max<u64>);
         event entry(e: Entry);
         entry(None) <= begun(_);

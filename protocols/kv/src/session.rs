@@ -718,7 +718,7 @@ fn warn_about_scripts(name: &[u8]) {
     WARNING.call_once(|| {
         tracing::warn!(
             "refused a client's {}, because the store runs no scripts. A library that falls back to GET and SET loses \
-             concurrent updates without an error, as `incr` of django-redis does. Use INCRBY or WATCH; see docs/kv.md",
+             concurrent updates without an error. Use INCRBY or WATCH; see docs/kv.md",
             command.to_ascii_uppercase()
         );
     });

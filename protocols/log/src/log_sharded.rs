@@ -16,6 +16,7 @@
 //!
 //! - Guarantees hold for each key. Nothing is atomic across keys, and stale reads of two keys may be of
 //!   different times.
+//! - Each shard raises its own alarms and warnings, and sees only its own rows: a limit applies to each.
 //! - Once a deployment has data, its number of shards can only be multiplied.
 
 anabranch::protocol! {
@@ -296,8 +297,8 @@ anabranch::protocol! {
     }
 
     at store {
-        durable table promised(log: String, ballot: Max<Ballot>);
-        durable table entry(log: String, offset: u64 => ballot: Ballot, value: Value);
+        durable table promised(log: String, ballot: Max<Ballot>) routed by log;
+        durable table entry(log: String, offset: u64 => ballot: Ballot, value: Value) routed by log;
         view newest(log => max(o)) <= entry(log, o, ..);
         view oldest(log => min(o)) <= entry(log, o, ..);
         pong(me) @ l <~ ping(l);
@@ -305,11 +306,11 @@ anabranch::protocol! {
         promised(log, b) <= prepare(b, log), !absent(_);
         promised(log, b) <= write(b, log, ..), !absent(_);
 
-        durable table epochs(log: String, epoch: Max<u64>);
-        durable table begun(log: String, since: Max<Since>);
-        durable table sure(log: String => upto: u64);
-        durable table floor(log: String, offset: Max<u64>);
-        durable table marks(log: String, by: store, upto: Max<u64>);
+        durable table epochs(log: String, epoch: Max<u64>) routed by log;
+        durable table begun(log: String, since: Max<Since>) routed by log;
+        durable table sure(log: String => upto: u64) routed by log;
+        durable table floor(log: String, offset: Max<u64>) routed by log;
+        durable table marks(log: String, by: store, upto: Max<u64>) routed by log;
         event late(log: String, ballot: Ballot);
         late(log, b) <= prepare(b, log);
         late(log, b) <= write(b, log, ..);
@@ -414,13 +415,13 @@ anabranch::protocol! {
         fetch(log, n, me) @ s <~ given(log, s, ..), reach(log, n), marks(log, s, m),
             if m > n && n > sure[log].unwrap_or(0);
 
-        durable table lives(of: store, life: Max<u64>);
-        durable table lost(life: u64);
+        durable table lives(of: store, life: Max<u64>) routed to all;
+        durable table lost(life: u64) routed to all;
         lost(n << 40) <= start(n), replaced();
         lives(me, life) <= lost(life);
         view losses(0 => collect((s, life))) <= lives(s, life);
 
-        durable table back(life: u64);
+        durable table back(life: u64) routed to all;
         view absent(life) <= lost(life), !back(life);
 
         view alarm(why: String);

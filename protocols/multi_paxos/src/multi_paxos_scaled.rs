@@ -67,8 +67,8 @@ anabranch::protocol! {
     param at_once: u64 = 1024;
     param piece_bytes: u64 = 500_000;
     param pieces_ahead: u64 = 7;
-    param acceptors: u64 = u64::MAX;
-    param replicas: u64 = u64::MAX;
+    agreed param acceptors: u64 = u64::MAX;
+    agreed param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;
 
     type Members = (u64, Vec<acceptor>, Vec<replica>);
@@ -507,7 +507,7 @@ anabranch::protocol! {
     }
 
     at replica {
-        durable machine kv(slot: u64, taken: Option<(Req, Command)>)
+        durable replicated machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         table log(slot: u64 => value: Value);
         durable table changes(slot: u64 => to: Members);

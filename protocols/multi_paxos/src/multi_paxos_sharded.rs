@@ -20,6 +20,7 @@
 //!   `read`.
 //! - These requests take the number of a shard as their last argument, and concern only that shard:
 //!   `membership`.
+//! - Each shard raises its own alarms and warnings, and sees only its own rows: a limit applies to each.
 //! - Once a deployment has data, its number of shards can only be multiplied.
 
 anabranch::protocol! {
@@ -42,8 +43,8 @@ anabranch::protocol! {
     param at_once: u64 = 1024;
     param piece_bytes: u64 = 500_000;
     param pieces_ahead: u64 = 7;
-    param acceptors: u64 = u64::MAX;
-    param replicas: u64 = u64::MAX;
+    agreed param acceptors: u64 = u64::MAX;
+    agreed param replicas: u64 = u64::MAX;
     param fewest: u64 = 2;
 
     type Members = (u64, Vec<acceptor>, Vec<replica>);
@@ -428,7 +429,7 @@ anabranch::protocol! {
         event raised(b) <= phase1a(b), promised(b), old promised(p), if p < b;
 
         durable var floor(slot: Max<u64>);
-        durable table voted(slot: u64 => ballot: Ballot, value: Value);
+        durable table voted(slot: u64 => ballot: Ballot, value: Value) routed to all;
         event report(b, slot, vb, v) <= raised(b), voted(slot, vb, v);
         event reports(b => count(slot)) <= report(b, slot, ..);
         old_vote(b, me, slot, vb, v) @ b.2 <~ report(b, slot, vb, v);
@@ -441,10 +442,10 @@ anabranch::protocol! {
 
         confirmed(q, b, n, me) @ r <~ confirm(b, n, r, q), promised(b);
 
-        durable table lost(life: Id);
+        durable table lost(life: Id) routed to all;
         lost(unique()) <= replaced();
 
-        durable table back(life: Id);
+        durable table back(life: Id) routed to all;
         view absent(life) <= lost(life), !back(life);
 
         view alarm(why: String);
@@ -474,10 +475,10 @@ anabranch::protocol! {
     }
 
     at replica {
-        durable machine kv(slot: u64, taken: Option<(Req, Command)>)
+        durable replicated machine kv(slot: u64, taken: Option<(Req, Command)>)
             -> (done: Option<(Req, Outcome)>) = Sessions<KvStore>;
         table log(slot: u64 => value: Value);
-        durable table changes(slot: u64 => to: Members);
+        durable table changes(slot: u64 => to: Members) routed to all;
         on chosen(slot, v), old kv.next(n), if slot >= n {
             log(slot, v) <=;
             changes(slot, to) <= let Err(Some(to)) = v;
@@ -505,7 +506,7 @@ anabranch::protocol! {
 
         durable var latest(members: Max<Members>);
         event changed(of: u64 => to: Members);
-        durable table lost(life: Id);
+        durable table lost(life: Id) routed to all;
         timer recall(life: Id) every 100ms..1s while lost(life);
         view alarm(why: String);
         table others(by: replica, upto: Max<u64>);

@@ -1,20 +1,20 @@
 //! Declares which rows of durable tables a cloned shard keeps.
 //!
-//! A table gets `routed by` if a column has the key, and `routed to all` if it holds nothing from keyed requests. Other
+//! A table gets `routed by` if a column has the key, and `routed to all` if it holds no value from keyed requests. Other
 //! tables get no routing, and `rescale` then refuses to clone their rows unasked.
 
 use super::columns::holding;
 use super::key::plain;
-use anabranch_lang::ir::query::atoms;
+use anabranch_lang::ir::query::{atoms, expr_vars, head_exprs, holes, nested_literals, vars};
 use anabranch_lang::ir::summary::mentions;
-use anabranch_lang::ir::{Expr, Head, Pattern, Protocol, RelId, RelationKind, Routing};
+use anabranch_lang::ir::{Expr, Head, Hole, Literal, Pattern, Protocol, RelId, RelationKind, Routing};
 use std::collections::BTreeSet;
 
 /// The routing of each table that has one. `keys` are the columns by which requests are routed. Without them, a state
 /// machine has the data, and the tables only order its commands.
 pub(super) fn routings(p: &Protocol, keys: &[(RelId, usize)]) -> Vec<(RelId, Routing)> {
     let holding = holding(p, keys);
-    let fed = downstream(p, keys.iter().map(|(request, _)| *request).collect(), |_| true);
+    let fed = BTreeSet::from_iter(with_request_data(p, keys).into_iter().map(|(rel, _)| rel));
     let key = keys.first().map(|(request, at)| &p.relation(*request).columns[*at]);
     let tables =
         (0..).map(RelId).zip(&p.relations).filter(|(_, r)| r.durable && r.kind == RelationKind::Table);
@@ -57,15 +57,63 @@ fn downstream(p: &Protocol, mut found: BTreeSet<RelId>, passes: impl Fn(RelId) -
             matches!(rule.head, Head::Now { .. } | Head::Next { .. } | Head::Send { .. })
                 && mentions(rule).iter().any(|read| is_source(read.rel))
         });
-        let implicit = (0..).map(RelId).zip(&p.relations).filter(|(id, relation)| match &relation.kind {
-            RelationKind::Timer(timer) => atoms(&timer.rows).iter().any(|(atom, _)| is_source(atom.rel)),
-            kind => match kind.machine() {
-                Some(machine) => p.machines[machine.index()].inputs().into_iter().any(is_source),
-                None => p.cause(*id).is_some_and(is_source),
-            },
-        });
         let heads = derives.filter_map(|rule| rule.head.relation());
-        let (before, new) = (found.len(), Vec::from_iter(heads.chain(implicit.map(|(id, _)| id))));
+        let (before, new) = (found.len(), Vec::from_iter(heads.chain(without_rules(p, is_source))));
+        found.extend(new);
+        if found.len() == before {
+            return found;
+        }
+    }
+}
+
+/// The timers, outputs of state machines and results of calls that come from a source.
+fn without_rules(p: &Protocol, is_source: impl Fn(RelId) -> bool + Copy) -> impl Iterator<Item = RelId> {
+    (0..p.relations.len() as u32).map(RelId).filter(move |id| match &p.relation(*id).kind {
+        RelationKind::Timer(timer) => atoms(&timer.rows).iter().any(|(atom, _)| is_source(atom.rel)),
+        kind => match kind.machine() {
+            Some(machine) => p.machines[machine.index()].inputs().into_iter().any(is_source),
+            None => p.cause(*id).is_some_and(is_source),
+        },
+    })
+}
+
+/// The columns whose values may be computed from those of keyed requests, or be generated ids.
+fn with_request_data(p: &Protocol, keys: &[(RelId, usize)]) -> BTreeSet<(RelId, usize)> {
+    let whole = |rel: RelId| (0..p.relation(rel).columns.len()).map(move |at| (rel, at));
+    let mut found = BTreeSet::from_iter(keys.iter().flat_map(|(request, _)| whole(*request)));
+    loop {
+        let has_any = |rel: RelId| whole(rel).any(|column| found.contains(&column));
+        let mut new = Vec::from_iter(without_rules(p, has_any).flat_map(whole));
+        for rule in &p.rules {
+            let (Head::Now { rel, .. } | Head::Next { rel, .. } | Head::Send { rel, .. }) = rule.head else {
+                continue;
+            };
+            let has_data = |e: &Expr, names: &[String]| {
+                expr_vars(e).iter().any(|name| names.contains(name))
+                    || holes(e).into_iter().any(|hole| match hole {
+                        Hole::Lookup { rel, .. } => has_any(*rel),
+                        other => matches!(other, Hole::Unique),
+                    })
+            };
+            let mut names = Vec::new();
+            for literal in nested_literals(&rule.body) {
+                match literal {
+                    Literal::Atom(atom) if !atom.negated => {
+                        let args =
+                            atom.args.iter().enumerate().filter(|(at, _)| found.contains(&(atom.rel, *at)));
+                        names.extend(args.flat_map(|(_, pattern)| vars(pattern)));
+                    }
+                    Literal::Let(pattern, e) | Literal::For(pattern, e) if has_data(e, &names) => {
+                        names.extend(vars(pattern));
+                    }
+                    _ => {}
+                }
+            }
+            new.extend(
+                whole(rel).zip(head_exprs(&rule.head)).filter(|(_, e)| has_data(e, &names)).map(|(to, _)| to),
+            );
+        }
+        let before = found.len();
         found.extend(new);
         if found.len() == before {
             return found;

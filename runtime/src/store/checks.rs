@@ -6,7 +6,7 @@
 
 use super::StoreError;
 use super::founding::check_founded;
-use super::nodes::Nodes;
+use super::nodes::{AGREED, Nodes};
 use crate::deploy::{Deployment, Durability};
 use crate::storage::{self, Identity};
 use crate::storage::{read_note, unsummed, write_note};
@@ -293,6 +293,7 @@ pub(crate) fn folder(
     if is_durable {
         begun.check_size(role)?;
     }
+    let new_params = begun.check_params(deployment.agreed_params(protocol))?;
     check_storage(deployment, &folder)?;
     check_present(protocol, deployment, seat, false)?;
     let check_founded = || check_founded(protocol, deployment, deployment.layout().index(seat));
@@ -319,6 +320,10 @@ pub(crate) fn folder(
     }
     if is_durable && begun.size(&role.name).is_none() {
         begun.set_size(role).map_err(data)?;
+    }
+    for (name, hash) in new_params {
+        // A full disk must not stop the node. The next start tries again.
+        let _ = begun.list(AGREED, name, hash);
     }
     if !begun_before {
         // Claim the directory first, so that every listed node has one.

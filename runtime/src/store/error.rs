@@ -34,6 +34,15 @@ pub enum StoreError {
         /// A role that has data there, and that the protocol no longer has.
         removed: Option<String>,
     },
+    /// This role has data, and the protocol no longer has it.
+    RoleRemoved(String),
+    /// An `agreed` parameter has another value than at the first start.
+    ParamChanged {
+        /// The parameter.
+        name: &'static str,
+        /// The node list.
+        list: PathBuf,
+    },
     /// The data directory is a copy that was made while the node ran, or after it crashed.
     Copied {
         /// The node's name.
@@ -132,6 +141,19 @@ impl fmt::Display for StoreError {
                 let renamed = "has data here, and this version has no such role: if it was renamed, give it its old name";
                 removed.iter().try_for_each(|role| write!(f, "\n  help: `{role}` {renamed}"))
             }
+            StoreError::RoleRemoved(role) => write!(
+                f,
+                "this version has no role `{role}`, whose data would be left behind\n  \
+                 help: if it was renamed, give it its old name. If it is removed on purpose, stop its nodes, and move \
+                 their directories out of `data_dir`"
+            ),
+            StoreError::ParamChanged { name, list } => write!(
+                f,
+                "the `agreed` parameter `{name}` has another value than the deployment has run with\n  \
+                 help: put the old value back. Only if the protocol tolerates the change, remove the lines \
+                 `agreed.{name}` from {} on each host",
+                list.display()
+            ),
             StoreError::Copied { node, folder } => write!(
                 f,
                 "{} is a copy that was not made after a graceful stop, so it may lack acknowledged writes\n  \

@@ -46,10 +46,11 @@ pub fn found(
     if lines.is_empty() { Ok(()) } else { list.add(&lines.join("\n"), 0).map_err(failed) }
 }
 
-/// Fails if a durable role has run with other numbers of instances or partitions.
+/// Fails if a durable role has run with other numbers of instances or partitions, or other `agreed` parameters.
 pub(super) fn check_sizes(protocol: &dyn Protocol, deployment: &Deployment) -> Result<(), StoreError> {
     let list = Nodes::of(&deployment.data_dir)
         .map_err(|error| StoreError::Data(deployment.data_dir.clone(), error))?;
+    list.check_params(deployment.agreed_params(protocol))?;
     let mut durable =
         (0..).zip(&deployment.roles).filter(|(role, _)| !Catalog::of(protocol, *role).is_empty());
     durable.try_for_each(|(_, role)| list.check_size(role))
@@ -67,7 +68,7 @@ pub fn found_new_roles(protocol: &dyn Protocol, deployment: &Deployment) {
 }
 
 /// A durable role that has a data directory here, and that the protocol no longer has. It may have been renamed.
-fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
+pub(super) fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> Option<String> {
     let list = Nodes::of(&deployment.data_dir).ok()?;
     std::fs::read_dir(&deployment.data_dir).ok()?.flatten().find_map(|entry| {
         let owner = owner(&mut Unlocked(entry.path())).ok()?;

@@ -6,6 +6,7 @@
 //! - Each role's numbers of instances and partitions. With other numbers, rows would be looked up on the wrong nodes
 //!   and two majorities might not intersect, so a role with durable state must keep them ([`crate::rescale`] moves its
 //!   rows).
+//! - The hash of each `agreed` parameter's value, which must not change either.
 //! - The nodes that may start for the first time ([`super::founding`]).
 //! - The *origin* of each start: a random number that is also written to the data directory. It detects a directory
 //!   that was last used in another deployment with the same name, or in a copy of this one.
@@ -19,6 +20,9 @@ use std::path::{Path, PathBuf};
 
 /// How much the lowest incarnation grows at each restart with empty state. Must exceed the number of starts in between.
 const STARTS: u64 = 1000;
+
+/// What the lines of parameters begin with.
+pub(super) const AGREED: &str = "agreed";
 
 /// A role's size, in the format of the node list.
 fn size(role: &RoleDeployment) -> String {
@@ -87,6 +91,18 @@ impl Nodes {
         };
         let (role, before, now) = (role.name.clone(), before.to_string(), size(role));
         Err(StoreError::Resized { role, before, now, list: self.path.clone() })
+    }
+
+    /// Fails if an `agreed` parameter had another value. Returns those that are not recorded yet.
+    pub fn check_params(
+        &self,
+        params: Vec<(&'static str, u64)>,
+    ) -> Result<Vec<(&'static str, u64)>, StoreError> {
+        let before = |name| self.listed(AGREED, name).pop();
+        match params.iter().find(|(name, hash)| before(name).is_some_and(|before| before != *hash)) {
+            Some((name, _)) => Err(StoreError::ParamChanged { name, list: self.path.clone() }),
+            None => Ok(params.into_iter().filter(|(name, _)| before(name).is_none()).collect()),
+        }
     }
 
     pub fn text(&self) -> &str {

@@ -1,6 +1,6 @@
 //! Finds out whether this program could start on the data of nodes that still run another.
 
-use super::founding::check_sizes;
+use super::founding::{check_sizes, removed_role};
 use super::routing::{Samples, check_routing};
 use super::{StoreError, identity};
 use crate::deploy::{Deployment, Durability};
@@ -16,6 +16,9 @@ pub fn preflight(protocol: &dyn Protocol, deployment: &Deployment) -> Vec<(Optio
     }
     if let Err(error) = check_sizes(protocol, deployment) {
         return vec![(None, error)];
+    }
+    if let Some(role) = removed_role(protocol, deployment) {
+        return vec![(None, StoreError::RoleRemoved(role))];
     }
     let layout = deployment.layout();
     let seats = deployment.present_nodes().into_iter().filter_map(|node| layout.seat(node));

@@ -156,7 +156,7 @@ impl Source {
         self.row.decode(&mut input).ok().filter(|_| input.is_empty())
     }
 
-    /// Overwrites each string and empties each list on which the route does not depend, so that a sample keeps no data.
+    /// Blanks each string, list and integer on which the route does not depend, so that a sample keeps no data.
     fn scrub(&self, mut row: Value, route: u64) -> Value {
         for leaf in 0.. {
             let mut left = Some(leaf);
@@ -174,13 +174,14 @@ impl Source {
     }
 }
 
-/// Blanks one string or list in `value`. `left` counts down to it, and is `None` from then on.
+/// Blanks one string, list or integer in `value`. `left` counts down to it, and is `None` from then on.
 fn blank(value: &Value, left: &mut Option<usize>) -> Value {
     let filler = |length: usize| "0".repeat(length.min(16));
     let blanked = match value {
         Value::Str(text) => Value::Str(filler(text.len()).as_str().into()),
         Value::Bytes(bytes) => Value::Bytes(filler(bytes.len()).into()),
         Value::List(_) => Value::List(Vec::new().into()),
+        Value::Int(_) => Value::Int(0),
         Value::Tuple(items) => return Value::Tuple(items.iter().map(|item| blank(item, left)).collect()),
         Value::Option(Some(item)) => return Value::Option(Some(Box::new(blank(item, left)))),
         Value::Variant(index, name, fields) => {
