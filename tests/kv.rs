@@ -73,7 +73,7 @@ fn connect(port: u16) -> TcpStream {
 fn refused_scripts_are_logged_once() {
     let log = tempfile::NamedTempFile::new().expect("a file");
     let mut child = Command::new(BIN)
-        .args(["kv", "--port", "0", "--nodes", "1", "--format", "json"])
+        .args(["kv", "--port", "0", "--nodes", "1", "--memory", "--format", "json"])
         .env_remove("RUST_LOG")
         .stdout(Stdio::piped())
         .stderr(log.reopen().expect("the same file"))
@@ -187,7 +187,9 @@ fn a_backup_is_restored() {
     run("backup");
     ask(&mut socket, "FLUSHALL\r\nSET a 2\r\nSET b 3\r\n", "+OK\r\n+OK\r\n+OK\r\n");
     assert!(!output("backup").status.success());
-    assert_eq!(run("restore"), "3 keys restored\n");
+    assert!(String::from_utf8_lossy(&output("restore").stderr).contains("the store has 2 keys"));
+    ask(&mut socket, "GET a\r\n", "$1\r\n2\r\n");
+    assert_eq!(run("restore --merge"), "3 keys restored\n");
     ask(
         &mut socket,
         "GET a\r\nGET b\r\nHGET h g\r\nSCARD s\r\nPERSIST a\r\n",
@@ -197,7 +199,7 @@ fn a_backup_is_restored() {
     let append = format!("*3\r\n$6\r\nAPPEND\r\n$4\r\nlong\r\n$3000000\r\n{}\r\n", "x".repeat(3_000_000));
     ask(&mut socket, &append.repeat(3), ":3000000\r\n:6000000\r\n:9000000\r\n");
     ask(&mut socket, "EXPIRE h 1000\r\n", ":1\r\n");
-    for verb in ["backup --force", "restore"] {
+    for verb in ["backup --force", "restore --merge"] {
         std::thread::scope(|threads| (0..3).for_each(|_| _ = threads.spawn(|| run(verb))));
     }
     ask(
@@ -208,7 +210,7 @@ fn a_backup_is_restored() {
     let mut damaged = std::fs::read(&file).expect("the backup");
     *damaged.iter_mut().rfind(|byte| **byte == b'w').expect("a value") = b'v';
     std::fs::write(&file, damaged).expect("written");
-    assert!(String::from_utf8_lossy(&output("restore").stderr).contains("damaged"));
+    assert!(String::from_utf8_lossy(&output("restore --merge").stderr).contains("damaged"));
 }
 
 #[test]

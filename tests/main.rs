@@ -3,6 +3,7 @@
 mod against;
 mod availability;
 mod cli;
+mod defaults;
 mod deploy;
 mod durability;
 mod exported;

@@ -142,6 +142,22 @@ fn nodes_run_on_their_hosts_and_are_replaced_one_after_the_other() {
     assert_eq!(incarnations(), [2, 2, 2]);
     assert_eq!(commit("pay again"), "committed = true\n");
 
+    // Another command holds the lock of a host.
+    let lock = std::fs::File::open(dir.join(other).join("anabranch/two_pc/lock")).expect("it was used");
+    lock.lock().expect("it is free");
+    let error = String::from_utf8(hosts.deploy(&[]).stderr).expect("text");
+    assert!(error.contains("another `deploy` or `rescale` is using it"), "{error}");
+    drop(lock);
+
+    // The data does not fit this file.
+    let text = std::fs::read_to_string(&file).expect("it was written");
+    let fewer = text.replace("instances = 2", "instances = 1").replace(&format!("\"{one}:7001\", "), "");
+    std::fs::write(&file, fewer).expect("a deployment file");
+    let error = String::from_utf8(hosts.deploy(&[]).stderr).expect("text");
+    assert!(error.contains("ran as 2 instances") && error.contains("no node was stopped"), "{error}");
+    std::fs::write(&file, text).expect("a deployment file");
+    assert_eq!(incarnations(), [2, 2, 2]);
+
     let stopped = said(&hosts.deploy(&["--stop"]));
     assert_eq!(stopped, ready.replace("ready", "stopped"));
     assert_eq!(run(&["call", &file, "commit", "late"]).status.code(), Some(3));

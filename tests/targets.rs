@@ -132,8 +132,8 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
     );
 
     // Stub programs record the order of the script's commands.
-    dir.write("bin/docker", "#!/bin/sh\ncase $* in ps*) cat ../installed ;; *status*) echo status ;; *--version) echo check ;; *) echo \"$@\" ;; esac\n");
-    dir.run("chmod +x bin/*");
+    dir.write("bin/docker", "#!/bin/sh\ncase $* in ps*) cat ../installed ;; volume*) cat ../volumes ;; *--check) cat ../fits ;; *find*) echo node ;; *status*) echo status ;; *--version) echo check ;; *) echo \"$@\" ;; esac\n");
+    dir.run("chmod +x bin/*; echo volume >volumes; touch fits");
     let update = |installed: &str| {
         dir.write("installed", installed);
         dir.attempt("sh out/update.sh").1
@@ -162,6 +162,13 @@ fn compose_builds_once_and_updates_one_instance_at_a_time() {
         );
     }
     assert!(update("=\n").trim_end().ends_with("`sh update.sh restart` otherwise."));
+    dir.run("rm fits");
+    for installed in [String::new(), format!("={stamp}\n")] {
+        let said = update(&installed);
+        assert!(said.ends_with("so no node was stopped.\n") && !said.contains("compose stop"), "{said}");
+    }
+    dir.write("volumes", "");
+    assert!(update("").contains("init /etc/anabranch/deployment.toml acceptor.0.0\n"));
     dir.run("rm out/tls/proxy.1.pem");
     let said = update("");
     assert!(said.starts_with("tls/proxy.1.pem is missing") && !said.contains("down"), "{said}");

@@ -44,6 +44,20 @@ def test_new_functions_are_found_without_a_restart(processes):
         assert client.result("parent", timeout=PATIENCE) == [1, "found"]
 
 
+def test_a_name_that_two_apps_have_is_refused(processes):
+    apps, ports = [App("t"), App("t")], [free_port(), free_port()]
+    for app in apps:
+
+        @app.function
+        def order(ctx, _):
+            return "ran"
+
+    with served(apps[0], ports[0]), served(apps[1], ports[1]):
+        service = processes.service("workflows", "serve", *(f"http://127.0.0.1:{port}/" for port in ports))
+        with pytest.raises(ServiceError, match="both have `t.order`"):
+            Client(f"http://127.0.0.1:{service.port}", retry_seconds=0).start("t.order", "one")
+
+
 def test_each_function_has_its_own_time_limit(serve):
     app, gate = App("t"), threading.Event()
 

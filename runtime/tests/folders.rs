@@ -51,6 +51,7 @@ mod second {
             lives(n) <= up(n);
         }
         at store {
+            drop seen;
             durable table lost(n: u64);
             durable var puts(n: u64, since: u64) = (0, 77);
             durable table stock(key: u64 => value: u64, note: String = String::from("from before"));
@@ -259,6 +260,12 @@ fn peers_reject_a_node_that_also_lost_the_node_list() {
     let (own, volume) = (folder.0.join("store.0"), folder.0.join("volume"));
     std::fs::rename(&own, &volume).expect("the disk is lost");
     std::fs::remove_file(folder.0.join("nodes")).expect("the list too");
+    let unfounded = cluster.restart(index).expect_err("nobody has said that it is new");
+    assert!(
+        matches!(unfounded, StartError::Store { error: StoreError::NotFounded { .. }, .. }),
+        "{unfounded}"
+    );
+    anabranch::found(protocol.as_ref(), cluster.deployment(), &[index]).expect("by mistake");
     cluster.restart(index).expect("it takes this for its first start");
     let until = Instant::now() + Duration::from_secs(20);
     while !cluster.ended(index) {
@@ -305,6 +312,9 @@ fn a_copy_that_lacks_writes_is_refused_however_often_it_is_tried() {
     let (front, store) = (NodeIndex(0), NodeIndex(1));
     cluster.stop_node(store);
     std::fs::rename(&own, &whole).and_then(|()| std::fs::rename(&copy, &own)).expect("restored");
+    let copied = cluster.restart(store).expect_err("the copy was made while it ran");
+    assert!(matches!(copied, StartError::Store { error: StoreError::Copied { .. }, .. }), "{copied}");
+    std::fs::remove_file(own.join("in-use")).expect("confirmed by mistake");
     for _ in 0..3 {
         cluster.restart(store).expect("nothing in its folder tells");
         let until = Instant::now() + Duration::from_secs(20);
@@ -477,4 +487,68 @@ fn a_rejected_version_does_not_prevent_a_downgrade() {
         let refused = LocalCluster::start(Arc::new(mistaken::shop::protocol()), deployment.clone());
         assert!(matches!(refused, Err(StartError::Store { .. })));
     }
+}
+
+fn copy(from: &std::path::Path, to: &std::path::Path) {
+    assert!(
+        std::process::Command::new("cp").arg("-a").args([from, to]).status().expect("it starts").success()
+    );
+}
+
+/// No peer knows better, and the whole `data_dir` is restored.
+#[test]
+fn only_a_copy_after_a_graceful_stop_starts_by_itself() {
+    let protocol: Arc<dyn Protocol> = Arc::new(parted::halves::protocol());
+    for is_graceful in [true, false] {
+        let folder = Folder::new("restored");
+        let [data, backup] = ["data", "backup"].map(|name| folder.0.join(name));
+        let deployment = Deployment::local(protocol.as_ref(), &[1]).durable_in(&data);
+        let start = || LocalCluster::start(protocol.clone(), deployment.clone());
+        let mut cluster = start().expect("starts");
+        _ = if is_graceful { cluster.stop_node(NodeIndex(0)) } else { cluster.crash(NodeIndex(0)) };
+        copy(&data, &backup);
+        drop(start().expect("the original starts, also after a crash"));
+        std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&backup, &data)).expect("restored");
+        if !is_graceful {
+            let error = start().map(drop).expect_err("it may lack writes").to_string();
+            assert!(error.contains("anabranch replace") && error.contains("`in-use`"), "{error}");
+            let node = deployment.node_dir(deployment.layout().seat(NodeIndex(0)).expect("a node"));
+            std::fs::remove_file(node.join("in-use")).expect("as the message says");
+        }
+        start().expect("starts");
+    }
+}
+
+mod numbered {
+    anabranch::protocol! {
+        protocol orders;
+        role shop;
+        request order(card: u64) -> (id: Id) at shop;
+        at shop {
+            durable table owed(id: Id => card: u64);
+            event asked(card, req) <= order(req, card);
+            event begin(id: Id, card: u64, req: Req);
+            begin(unique(), card, req) <= asked(card, req);
+            on begin(id, card, req) { owed(id, card) <=; reply order(req, id) <~; }
+        }
+    }
+}
+
+#[test]
+fn ids_differ_after_a_restore_and_in_another_deployment() {
+    let folder = Folder::new("ids");
+    let protocol = numbered::orders::protocol();
+    let [data, backup, other] = ["data", "backup", "other"].map(|name| folder.0.join(name));
+    let order = |data| {
+        let deployment = Deployment::local(protocol, &[1]).durable_in(data);
+        let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("starts");
+        runtime().block_on(async {
+            let client = numbered::orders::Client::connect(cluster.deployment()).await.expect("connect");
+            client.order(4111).await.expect("order")
+        })
+    };
+    let first = order(&data);
+    copy(&data, &backup);
+    let ids = std::collections::BTreeSet::from([first, order(&data), order(&backup), order(&other)]);
+    assert_eq!(ids.len(), 4, "{ids:?}");
 }

@@ -5,6 +5,8 @@ mod copies;
 mod costs;
 mod flood;
 mod folders;
+mod replicas;
 mod scaled;
 mod ui;
+mod upgrades;
 mod values;

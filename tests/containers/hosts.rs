@@ -227,4 +227,22 @@ pub fn systemd() {
     site.fails("./program status out/client.toml", "0 of 9 nodes ready");
     site.run(&format!("{update} start"));
     site.swap("third", "fourth");
+
+    // Two shards cannot replace the one, except by a rescale. That stops at a host that it cannot reach.
+    site.run(
+        r#"sed -e 's/multi_paxos/multi_paxos_sharded/; s/^instances = 3/&\npartitions = 2/' \
+               -e '/^addresses/s/"\(host.\):700\(.\)"/&, "\1:710\2"/g' shop.toml >two.toml
+           ./program certify two.toml"#,
+    );
+    let running = site.processes();
+    let more = "./program deploy two.toml --target systemd --out more; SSH=ssh sh more/update.sh restart";
+    site.fails(more, "so no node was stopped");
+    site.run("./program rescale shop.toml --to two.toml --target systemd --out more");
+    site.run(r#"echo 'case $* in host3*stop*) [ -e failed ] || { touch failed; exit 255; } ;; esac; exec ssh "$@"' >flaky"#);
+    assert_eq!(site.processes(), running);
+    site.fails("SSH='sh /work/flaky' sh more/rescale.sh", "the old nodes run again");
+    site.swap("fourth", "fifth");
+    site.run("SSH=ssh sh more/rescale.sh; cp more/client.toml out");
+    assert_eq!(site.processes().len(), 18);
+    site.swap("fifth", "sixth");
 }

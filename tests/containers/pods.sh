@@ -34,7 +34,7 @@ retry() {
 machine() {
     local program=${1:-target/debug/anabranch} conda=${ANABRANCH_CONDA-}
     work=$(mktemp -d) name=anabranch-test-pods-$$
-    trap 'docker rm -fv $name &>/dev/null || :; docker rmi $name:{node,pause} &>/dev/null || :; rm -rf "$work"' EXIT
+    trap 'docker rm -fv $name &>/dev/null || :; docker rmi ${image-} $name:pause &>/dev/null || :; rm -rf "$work"' EXIT
     strip -o "$work/anabranch" "$program"
     cp "$0" "$work/pods.sh"
     sh "$(dirname "$0")/images.sh"
@@ -56,11 +56,11 @@ roles.replica.instances = 3
 END
     { cat kv.toml; echo 'params.keep = 5000'; } >changed.toml
     quiet ./anabranch certify kv.toml
-    quiet ./anabranch deploy kv.toml --target kubernetes --out first --image $name:node
-    quiet ./anabranch deploy changed.toml --target kubernetes --out second --image $name:node
-    quiet docker build --force-rm --build-arg BASE=anabranch-test-base -t $name:node first
+    image=$(./anabranch deploy kv.toml --target kubernetes --out first --image $name | awk '/^docker build/ { print $4 }')
+    quiet ./anabranch deploy changed.toml --target kubernetes --out second --image $name
+    quiet docker build --force-rm --build-arg BASE=anabranch-test-base -t $image first
     quiet docker build --force-rm -t $name:pause - <<<$'FROM anabranch-test-base\nENTRYPOINT ["sleep", "infinity"]'
-    docker save -o images.tar $name:{node,pause}
+    docker save -o images.tar $image $name:pause
     say "built the image of $(./anabranch --version)"
 
     # Docker's default profiles forbid `pivot_root` and `mount`, which runc needs. containerd's overlay mounts need a

@@ -69,7 +69,7 @@ fn scaled_kv(release: &str) {
 
 fn kv_backup(release: &str) {
     let sample = Sample::format3(release, &["data/backup.kv"]);
-    let mut store = sample.start(&["kv", "--port", "0", "--format", "json"]);
+    let mut store = sample.start(&["kv", "--memory", "--port", "0", "--format", "json"]);
     let port = store.kv_port();
     sample.run(&["kv", "restore", "backup.kv", "--port", port.to_string().as_str()]);
     check_kv_contents(port);

@@ -19,13 +19,14 @@ macro_rules! tests {
     ($($test:ident),*) => { [$((concat!("convert::", stringify!($test)), $test)),*] };
 }
 
-pub const TESTS: [(&str, fn()); 9] = tests![
+pub const TESTS: [(&str, fn()); 10] = tests![
     totals_are_combined_and_divided,
     copies_of_tables_and_views_are_filled,
     pending_calls_keep_their_ids,
     undelivered_events_are_delivered,
     shards_are_cloned_and_not_merged,
     what_cannot_be_converted_changes_nothing,
+    a_bind_mount_stays_in_place,
     a_rescale_is_undone_until_a_node_starts,
     nodes_on_log_storage_are_rescaled,
     clients_follow_only_their_own_deployment
@@ -281,9 +282,31 @@ fn what_cannot_be_converted_changes_nothing() {
     site.file("scaled", "till_scaled", "roles.gate = { instances = 2, partitions = 2 }");
     fs::rename(site.path("data-original/gate.1"), site.path("elsewhere")).unwrap();
     site.refuses("original", "scaled", "no data directory of gate.1");
+    site.file("wide", "till_scaled", "roles.gate = { instances = 1, partitions = 3 }");
+    site.file("narrow", "till_scaled", "roles.gate = { instances = 1, partitions = 2 }");
+    ["wide", "narrow"].into_iter().for_each(|name| drop(site.start(name)));
+    fs::rename(site.path("data-wide/gate.0.2"), site.path("data-narrow/gate.0.2")).unwrap();
+    site.refuses("narrow", "wide", "has run with 1 instances of 3 partitions");
     site.file("unused", "till", "roles.gate.instances = 2");
     let said = site.attempt("unused", "scaled", &[]).unwrap_err();
     assert!(said.contains("has no data directory"), "{said}");
+}
+
+fn a_bind_mount_stays_in_place() {
+    let site = Site::new();
+    site.file("original", "till", "roles.gate.instances = 1");
+    site.file("scaled", "till_scaled", "roles.gate = { instances = 1, partitions = 2 }");
+    site.serve("original", async |client| drop(call(&client, "pay", &[1, 7]).await));
+    program(site.dir.path(), "till_scaled");
+    if let Err(why) = crate::sh("unshare --mount true") {
+        return eprintln!("SKIPPED: it takes root: {why}");
+    }
+    crate::must(&format!(
+        "cd '{}' && unshare --mount sh -ec 'mount --bind data-original/gate.0 data-original/gate.0
+         ./till_scaled rescale original.toml --to scaled.toml'",
+        site.dir.path().display()
+    ));
+    site.serve("scaled", async |client| assert_eq!(call(&client, "pay", &[1, 1]).await, [7]));
 }
 
 fn a_rescale_is_undone_until_a_node_starts() {

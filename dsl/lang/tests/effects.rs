@@ -68,6 +68,13 @@ fn a_guard_or_a_small_range_needs_no_warning() {
         "log(n * 2 + k % 7) <= pay(_, k, n), if n < 1000;",
         "log(k / n) <= pay(_, k, n), if n != 0;",
         "total(n + count(req)) <+ pay(req, ..), total(n);",
+        "log(k - n) <= pay(_, k, n), if !(k < n);",
+        "log(1 << n) <= pay(_, _, n), if n < 64;",
+        "} request close(k: u64) -> () at bank; at bank {
+         event claim(k: u64, req: Req); claim(k, req) <= pay(req, k, _); claim(k, req) <= close(req, k);
+         event winner(k => min(req)) <= claim(k, req); reply close(req) <~ close(req, _);
+         event may(k, n) <= pay(req, k, n), winner(k, req), if purse[k].unwrap_or(0) >= n;
+         log(purse[k].unwrap_or(0) - n) <= may(k, n);",
     ] {
         assert_eq!(judge(&format!("{rules} {REPLY}")), (true, String::new()), "{rules}");
     }

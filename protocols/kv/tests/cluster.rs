@@ -79,6 +79,82 @@ fn a_minority_of_each_role_may_die() {
     one.ask("MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:10\r\n$2\r\n10\r\n");
 }
 
+/// Adds a day to the time of each batch.
+struct Ahead(edge::Remote);
+
+impl Lane for Ahead {
+    async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
+        self.0.submit(command).await
+    }
+    async fn now(&mut self) -> Result<u64, CallError<Bytes>> {
+        Ok(self.0.now().await? + 86_400_000)
+    }
+}
+
+#[test]
+fn no_proxy_moves_the_time() {
+    let (cluster, address) = start(false, None);
+    let deployment = cluster.deployment().clone();
+    let ahead = serve(move |listener| async move {
+        let Lanes { log, reads } =
+            edge::connect(anabranch_kv::protocol(false), &deployment).await.expect("nodes answer");
+        let [log, reads] = [log, reads].map(|lanes| lanes.into_iter().map(Ahead).collect());
+        edge::serve(listener, vec![Lanes { log, reads }], false, None).await;
+    });
+    let mut right = Client::new(address);
+    right.ask("SET lock ada NX EX 3600\r\n", "+OK\r\n");
+    for request in ["GET lock\r\n", "SET lock bob NX\r\n"] {
+        let (mut wrong, mut first) = (Client::new(ahead), [b'-']);
+        wrong.0.write_all(request.as_bytes()).expect("the edge reads");
+        assert!(wrong.0.read(&mut first).is_ok() && first == [b'-'], "neither an error nor the end");
+    }
+    right.ask("GET lock\r\nSET code 1 PX 1\r\n", "$3\r\nada\r\n+OK\r\n");
+    std::thread::sleep(Duration::from_millis(1000));
+    right.ask("GET code\r\n", "$-1\r\n");
+}
+
+#[test]
+fn the_increments_of_django_redis_are_atomic() {
+    let (_cluster, address) = start(false, None);
+    let eval = |script: &str, key: &str| {
+        format!("*5\r\n$4\r\nEVAL\r\n${}\r\n{script}\r\n$1\r\n1\r\n$1\r\n{key}\r\n$1\r\n2\r\n", script.len())
+    };
+    let increment = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+    let if_exists = format!(
+        "local exists = redis.call('EXISTS', KEYS[1])\n if (exists == 1) then\n {increment}\n else return false end"
+    );
+    let mut client = Client::new(address);
+    client.ask(
+        &[eval(&if_exists, "a"), eval(increment, "a"), eval(&if_exists, "a")].concat(),
+        "$-1\r\n:2\r\n:4\r\n",
+    );
+    // An error would make the library fall back on `GET` and `SET`.
+    client.0.write_all(eval(&format!("{increment} + 0"), "a").as_bytes()).expect("the edge reads");
+    assert_eq!(client.0.read(&mut [0]).ok(), Some(0));
+}
+
+#[test]
+fn a_proxy_needs_the_shards_of_one_store_in_order() {
+    let protocol = anabranch_kv::protocol(false);
+    let clusters = [(); 3].map(|()| {
+        LocalCluster::start(Arc::new(protocol), anabranch_kv::deployment(protocol, "kv", 1, 0, None))
+            .expect("start")
+    });
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    let settle = |order: &[usize], reassign| {
+        let connect = |&at: &usize| runtime.block_on(edge::connect(protocol, clusters[at].deployment()));
+        let mut shards = order.iter().map(connect).collect::<Result<Vec<_>, _>>().expect("nodes answer");
+        runtime.block_on(anabranch_kv::placement::settle(&mut shards, reassign))
+    };
+    assert_eq!(settle(&[0, 1], false), Ok(()));
+    for (order, words) in [(&[1, 0][..], "is shard 1 of 2"), (&[0], "is shard 0 of 2"), (&[0, 2], "is new")] {
+        assert!(settle(order, false).is_err_and(|error| error.contains(words)), "{order:?}");
+    }
+    for (order, reassign) in [([0, 1], false), ([0, 2], true), ([0, 2], false)] {
+        assert_eq!(settle(&order, reassign), Ok(()));
+    }
+}
+
 #[test]
 fn the_scaled_protocol_gives_the_same_replies() {
     let (_cluster, address) = start(true, None);

@@ -179,6 +179,13 @@ fn a_group_is_done_with_each_batch_once() {
         assert!(Consumer::join(&logs, "t", "g").await.is_err(), "it would take all again");
         let mut consumer = Consumer::join_at(&logs, "t", "g", 2).await.expect("join");
         assert_eq!(*consumer.next().await.expect("events").records, record(2));
+
+        trim(&logs, "t", two.offset).await;
+        let mut late = Consumer::join(&logs, "t", "late").await.expect("join");
+        let error = late.next().await.expect_err("it would miss events").to_string();
+        assert!(error.contains("were trimmed before this group consumed them"), "{error}");
+        let mut late = Consumer::join_at(&logs, "t", "late", 0).await.expect("join");
+        assert_eq!(*late.next().await.expect("events").records, record(1));
     });
     cluster.stop();
     let _ = std::fs::remove_dir_all(&folder);

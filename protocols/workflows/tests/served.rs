@@ -164,6 +164,28 @@ fn rows_of_another_type_are_left_alone() {
     });
 }
 
+#[test]
+fn a_table_with_another_key_type_pauses_the_run() {
+    const NUMBERED: Table<u64, i64> = Table::new("seen");
+    const ADD: Workflow<(), i64> = Workflow::new("add");
+    let folder = Folder::new("key-types");
+    let by_name = |mut ctx: Ctx, _| async move { ctx.add(SEEN, "book", 1).await };
+    let by_number = |mut ctx: Ctx, _| async move { ctx.add(NUMBERED, 7u64, 1).await };
+    run(async {
+        let workflows = folder.open([ADD.is(by_name)]).await;
+        assert_eq!(workflows.run(ADD, "a", ()).await, Ok(1));
+        workflows.close();
+        let workflows = folder.open([ADD.is(by_number)]).await;
+        assert_eq!(workflows.start(ADD, "b", ()).await, Ok(()));
+        let why = trouble(&workflows, "b").await;
+        assert!(why.contains("have another key type"), "{why}");
+        workflows.close();
+        let workflows = folder.open([ADD.is(by_name)]).await;
+        assert_eq!(workflows.run(ADD, "b", ()).await, Ok(2));
+        workflows.close();
+    });
+}
+
 const PATIENT: Workflow<(), Option<String>> = Workflow::new("patient");
 const NEVER: Signal<String> = Signal::new("never");
 const PARENT: Workflow<(), Vec<i64>> = Workflow::new("parent");

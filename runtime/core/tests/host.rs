@@ -267,18 +267,20 @@ fn stale_handshakes_change_nothing() {
 
 /// State machines expire sessions by the time in request numbers, so no client may advance that time.
 #[test]
-fn a_client_whose_clock_is_far_ahead_is_refused() {
-    let mut town = echo(&[1, 1]);
-    let clients = [town.client(7), town.client(8)];
-    for (client, minutes) in clients.into_iter().zip([4, 6]) {
-        town.clients[client].number_by_time(Duration::from_secs(60 * minutes));
+fn a_client_whose_clock_is_far_off_is_told_so() {
+    let minutes = |n: u64| Duration::from_secs(60 * n);
+    for (clock, refusal) in [(56, None), (64, None), (66, Some("s ahead of")), (54, Some("s behind"))] {
+        let mut town = echo(&[1, 1]);
+        town.clocks = [(0, minutes(60)), (1, minutes(60))].into();
+        let client = town.client(7);
+        town.clients[client].number_by_time(minutes(clock));
+        town.pass(50);
+        let is_answered = town.ask(client, b"now?", 100).is_some_and(|(done, _)| done.outcome.is_ok());
+        assert_eq!(is_answered, refusal.is_none(), "at {clock}");
+        let problem =
+            town.clients[client].connected().err().map(|(_, why)| why.to_string()).unwrap_or_default();
+        assert!(refusal.is_none_or(|words| problem.contains(words)), "{problem}");
     }
-    town.pass(50);
-    let mut answered =
-        |client: usize| town.ask(client, b"now?", 100).is_some_and(|(done, _)| done.outcome.is_ok());
-    assert!(answered(clients[0]) && !answered(clients[1]));
-    let reason = town.hosts[0].1.counted().malformed_reason;
-    assert!(reason.contains("clock is minutes ahead"), "{reason}");
 }
 
 /// The clock of the node that receives requests is an hour behind the two others, or an hour ahead.

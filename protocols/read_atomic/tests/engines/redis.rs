@@ -3,7 +3,7 @@
 use super::servers::{Durable, Redis};
 use super::{assert_warnings, bytes, runtime};
 use anabranch::Bytes;
-use anabranch_read_atomic::service::connect;
+use anabranch_read_atomic::service::{connect, connect_lossy};
 use anabranch_read_atomic::storage;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ fn warnings(url: &str) -> Vec<String> {
 }
 
 #[test]
-fn unsafe_settings_are_reported() {
+fn unsafe_settings_are_refused() {
     let Some(server) = Redis::start("redis-settings") else { return };
     assert_warnings(&warnings(&server.url()), &[]);
     for (name, risky, safe) in [
@@ -22,6 +22,10 @@ fn unsafe_settings_are_reported() {
     ] {
         assert_eq!(server.cli(&["config", "set", name, risky]), "OK");
         assert_warnings(&warnings(&server.url()), &[&format!("set `{name} {safe}`")]);
+        assert!(
+            connect(&server.url()).is_err_and(|error| error.to_string().contains("--allow-lossy-storage"))
+        );
+        connect_lossy(&server.url()).expect("it is allowed");
         assert_eq!(server.cli(&["config", "set", name, safe]), "OK");
     }
 }
@@ -38,7 +42,9 @@ fn eviction_is_refused_or_reported_as_unknown() {
         "`appendfsync always`",
         "`no-appendfsync-on-rewrite no`",
     ];
-    assert_warnings(&warnings(&format!("redis://limited:pw@127.0.0.1:{}", server.port)), &unknown);
+    let limited = format!("redis://limited:pw@127.0.0.1:{}", server.port);
+    assert_warnings(&warnings(&limited), &unknown);
+    connect(&limited).expect("settings that cannot be read are not refused");
 }
 
 #[test]
@@ -48,14 +54,14 @@ fn a_server_that_loads_its_data_is_waited_for() {
     let options: Vec<&str> = options.split(' ').collect();
     let Some(mut server) = Redis::start_with("redis-loading", &options) else { return };
     let (url, value) = (server.url(), "x".repeat(1024));
-    let before = connect(&url).expect("connected");
+    let before = connect_lossy(&url).expect("connected");
     let pairs = (0..2000).map(|n| (n.to_string(), Bytes::from(value.clone()))).collect();
     runtime().block_on(before.write(pairs)).expect("written");
     assert_eq!(server.cli(&["save"]), "OK");
     server.kill();
     server.restart();
 
-    let opening = std::thread::spawn(move || connect(&url));
+    let opening = std::thread::spawn(move || connect_lossy(&url));
     let began = Instant::now();
     while !server.cli(&["info", "errorstats"]).contains("errorstat_LOADING") {
         assert!(began.elapsed() < Duration::from_secs(30), "no request was refused");

@@ -350,6 +350,20 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
+    fn keys_that_differ_only_in_high_bits_are_spread() {
+        for shift in [22, 40, 48, 52] {
+            let bucket = |n: u64| {
+                let mut near = Near::default();
+                near.word(n << shift);
+                near.hash() % 8192
+            };
+            // Keys that fell into buckets at random would fill 3,200 of them.
+            let filled = std::collections::BTreeSet::from_iter((0..4096).map(bucket)).len();
+            assert!(filled > 500, "{filled} with a shift of {shift}");
+        }
+    }
+
+    #[test]
     fn behaves_as_a_btree_map() {
         for (seed, keys, steps) in [(1, 50, 4000), (2, 40_000, 200_000)] {
             let mut rng = Rng(seed);
