@@ -2,10 +2,10 @@
 
 use crate::workdir::{Server, Workdir};
 
-/// A deployment file whose nodes listen on `127.79.HOST.1`.
+/// A deployment file whose nodes listen on `127.76.HOST.1`.
 fn file(protocol: &str, host: u8, roles: &[(&str, u16)], partitions: u16) -> String {
     let role = |(number, (name, instances)): (u16, &(&str, u16))| {
-        let address = |node| format!("127.79.{host}.1:{}", 7000 + 100 * number + node);
+        let address = |node| format!("127.76.{host}.1:{}", 7000 + 100 * number + node);
         let addresses = Vec::from_iter((0..instances * partitions).map(address));
         format!(
             "roles.{name} = {{ instances = {instances}, partitions = {partitions}, addresses = {addresses:?} }}\n"
@@ -56,7 +56,7 @@ fn two_emptied_hosts_do_not_serve_without_the_third() {
     );
     dir.fails(r#"anabranch call 0/d.toml submit 'Get("x")' --timeout 1s"#, "");
     let _third = host(&dir, 2);
-    dir.until("anabranch status 2/d.toml acceptor.2", "incarnation");
+    dir.until("anabranch inspect 2/d.toml acceptor.2", "acceptor.2: incarnation");
     dir.fails("anabranch init 0/d.toml acceptor.0", "has seen acceptor.0 run before");
 }
 
@@ -136,7 +136,7 @@ fn the_services_store_their_data_where_they_are_told() {
     let _kv = dir.serve("kv", "anabranch kv --port 0 --nodes 1");
     dir.until("ls kv", "replica.0");
     let _shim = dir
-        .serve("shim", "env ANABRANCH_STORAGE=file:named.redb anabranch read-atomic --http 127.79.7.1:7000");
+        .serve("shim", "env ANABRANCH_STORAGE=file:named.redb anabranch read-atomic --http 127.76.7.1:7000");
     dir.until("ls", "named.redb");
     assert!(!dir.path("read-atomic.redb").exists());
     dir.until("cat shim.log", "serving transactions");

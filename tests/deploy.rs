@@ -376,6 +376,7 @@ fn a_node_that_speculates_is_replaced_while_the_others_run() {
     std::fs::write(&file, text_of_file).unwrap();
     let replace = || run(&["replace", path, "coordinator.0"]);
     assert!(text(&replace().stderr).contains("participant.0 does not respond"));
+    assert!(run(&["init", path]).status.success());
     let _node = Running(Command::new(BIN).args(["node", path, "participant.0"]).spawn().unwrap());
     while text(&replace().stderr).contains("participant.0 does not respond") {}
 }
@@ -491,7 +492,8 @@ fn other_targets_get_files_from_the_same_deployment() {
     assert!(
         said.contains(
             "on 127.0.0.1:\n  sh install.sh deployment.toml tls/authority.pem tls/coordinator.0.pem tls/participant.0.pem\n  \
-             systemctl enable --now two-pc@coordinator.0 two-pc@participant.0\n"
+             /usr/local/bin/anabranch init /etc/anabranch/two-pc/deployment.toml coordinator.0 participant.0    \
+             # only the first time\n  systemctl enable --now two-pc@coordinator.0 two-pc@participant.0\n"
         ),
         "{said}"
     );

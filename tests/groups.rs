@@ -21,7 +21,12 @@ fn hosts(net: u8, settings: &str) -> Workdir {
     );
     let dir = Workdir::new();
     NODES.iter().chain(&["client"]).for_each(|host| dir.write(&format!("{host}/d.toml"), &text));
+    NODES.iter().for_each(|node| init(&dir, node));
     dir
+}
+
+fn init(dir: &Workdir, node: &str) {
+    dir.run(&format!("anabranch init {node}/d.toml {node}"));
 }
 
 fn start(dir: &Workdir, node: &str) -> Server {
@@ -30,7 +35,7 @@ fn start(dir: &Workdir, node: &str) -> Server {
 
 /// The process id and the incarnation of a node.
 fn process_and_incarnation(dir: &Workdir, node: &str) -> [u64; 2] {
-    let status = dir.run(&format!("{READY} --format json"));
+    let status = dir.run(&format!("{READY} --format json 2>/dev/null"));
     let mut rows = status.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     let row = rows.find(|row| row["stats"]["node"] == node).unwrap();
     ["pid", "incarnation"].map(|key| row["stats"][key].as_u64().unwrap())
@@ -162,6 +167,7 @@ fn paxos(net: u8) -> (Workdir, BTreeMap<String, Server>) {
         .map(|node| &**node)
         .chain(["client"])
         .for_each(|host| dir.write(&format!("{host}/d.toml"), &text));
+    nodes.iter().for_each(|node| init(&dir, node));
     let running = nodes.into_iter().map(|node| (node.clone(), start(&dir, &node))).collect();
     dir.run(&format!("{READY}; {PUT}"));
     (dir, running)

@@ -61,7 +61,7 @@ const RECOVERY: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
     // This binary is also the program of the protocol that `scale` wrote.
-    if std::env::args().nth(1).is_some_and(|word| ["node", "certify"].contains(&word.as_str())) {
+    if std::env::args().nth(1).is_some_and(|word| ["node", "certify", "init"].contains(&word.as_str())) {
         return anabranch_cli::run(&[written::two_pc_scaled::protocol()]);
     }
     network::unshare();
@@ -223,6 +223,8 @@ impl World {
                 file.display(),
                 dir.join("tls").display(),
             ));
+            let nodes = ROLES.map(|role| format!("{role}.{i}")).join(" ");
+            must(&format!("{} init {at}/kv.toml {nodes}", world.program.display()));
         }
         world
     }

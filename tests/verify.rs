@@ -1061,7 +1061,7 @@ fn limits_of_the_model_are_not_reported_as_violations() {
             "ids",
             "u64",
             [&rules, outside, ""],
-            "--nodes a=1 --ask go(2) --ask go(1) --ask go(2) --ask go(1)",
+            "--nodes a=1 --crashes 0 --together 1 --ask go(2) --ask go(1) --ask go(2) --ask go(1)",
             0,
         );
     }

@@ -260,12 +260,6 @@ fn peers_reject_a_node_that_also_lost_the_node_list() {
     let (own, volume) = (folder.0.join("store.0"), folder.0.join("volume"));
     std::fs::rename(&own, &volume).expect("the disk is lost");
     std::fs::remove_file(folder.0.join("nodes")).expect("the list too");
-    let unfounded = cluster.restart(index).expect_err("nobody has said that it is new");
-    assert!(
-        matches!(unfounded, StartError::Store { error: StoreError::NotFounded { .. }, .. }),
-        "{unfounded}"
-    );
-    anabranch::found(protocol.as_ref(), cluster.deployment(), &[index]).expect("by mistake");
     cluster.restart(index).expect("it takes this for its first start");
     let until = Instant::now() + Duration::from_secs(20);
     while !cluster.ended(index) {

@@ -61,6 +61,8 @@ mod later {
         request put(x: u64) -> () at taker;
         message job(x: u64) to worker;
         at taker {
+            drop took;
+            drop times;
             on put(req, x) { job(x) @ me <~; reply put(req) <~; }
         }
         at worker {

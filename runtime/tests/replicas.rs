@@ -1,12 +1,12 @@
 //! Replicas whose state machines have diverged do not serve.
 
+use anabranch::Bytes;
 use anabranch::control::Control;
 use anabranch::core::machine::Machine;
 use anabranch::core::node::NodeIndex;
 use anabranch::core::value::Value;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch::{Bytes, StartError, StoreError};
 use anabranch_test_support::TempDir;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,8 +51,8 @@ fn start(name: &str, replicas: u32) -> (TempDir, LocalCluster) {
 fn add(cluster: &LocalCluster, replica: u32, slot: u64, n: u64) -> Option<u64> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = anabranch::client::Client::connect_at(sums::protocol(), cluster.deployment(), replica);
-        let client = client.await.ok()?.with_timeout(Duration::from_secs(3));
+        let client = anabranch::client::Client::connect(sums::protocol(), cluster.deployment());
+        let client = client.await.ok()?.at(replica).with_timeout(Duration::from_secs(3));
         let reply = client.call("add", &[slot, n].map(|n| Value::Int(n.into()))).await.ok()?;
         anabranch::Data::from_value(&reply.columns()[0])
     })
@@ -88,8 +88,9 @@ fn a_replica_that_the_majority_contradicts_stops_for_good() {
         assert_eq!(add(&cluster, replica, 2, 1), Some(7));
     }
     cluster.stop_node(NodeIndex(2));
-    let error = cluster.restart(NodeIndex(2)).unwrap_err();
-    assert!(matches!(error, StartError::Store { error: StoreError::Diverged(_), .. }), "{error}");
+    cluster.restart(NodeIndex(2)).unwrap();
+    assert!(alarms(&cluster, 2).contains("anabranch replace"));
+    assert_eq!(add(&cluster, 2, 2, 1), None);
 }
 
 #[test]

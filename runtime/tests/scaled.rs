@@ -290,6 +290,7 @@ fn rows_move_when_the_number_of_partitions_changes() {
     std::fs::rename(&own, &volume).expect("it has run");
     // Rows are not moved from a data directory that peers know to be incomplete.
     std::fs::rename(&copy, &own).expect("restored");
+    std::fs::remove_file(own.join("in-use")).expect("confirmed by mistake");
     for role in ["worker", "counter"] {
         let error = rescale(works::protocol(), &after, role, 3).expect_err("an old copy");
         assert!(

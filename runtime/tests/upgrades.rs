@@ -14,74 +14,121 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// A version of the protocol `shop`, whose `put` stores a number under a key, and whose `get` returns it or 0.
-macro_rules! shop {
-    ($version:ident { $($rules:tt)* }) => {
-        mod $version {
-            anabranch::protocol! {
-                protocol shop;
-                role store, partitioned;
-                request put(key: u64, n: u64) -> () at store routed by key;
-                request get(key: u64) -> (n: u64) at store routed by key;
-                at store {
-                    reply put(req) <~ put(req, ..);
-                    $($rules)*
-                }
-            }
+// Versions of the protocol `shop`, whose `put` stores a number under a key, and whose `get` returns it or 0.
+
+mod first {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            durable table entries(key: u64 => n: u64, twice: u64) routed by key;
+            entries(key, max(n), max(n * 2)) <+ put(_, key, n), if n < 1000;
+            reply get(req, entries[key].map_or(0, |row| row.0)) <~ get(req, key);
+            reply put(req) <~ put(req, ..);
         }
-    };
+    }
 }
 
-shop!(first {
-    durable table entries(key: u64 => n: u64, twice: u64) routed by key;
-    entries(key, max(n), max(n * 2)) <+ put(_, key, n), if n < 1000;
-    reply get(req, entries[key].map_or(0, |row| row.0)) <~ get(req, key);
-});
+mod other_table {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            durable table orders(key: u64 => n: u64) routed by key;
+            orders(key, max(n)) <+ put(_, key, n);
+            reply get(req, orders[key].unwrap_or(0)) <~ get(req, key);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
-shop!(other_table {
-    durable table orders(key: u64 => n: u64) routed by key;
-    orders(key, max(n)) <+ put(_, key, n);
-    reply get(req, orders[key].unwrap_or(0)) <~ get(req, key);
-});
+mod fewer_columns {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            durable table entries(key: u64 => n: u64) routed by key;
+            entries(key, max(n)) <+ put(_, key, n);
+            reply get(req, entries[key].unwrap_or(0)) <~ get(req, key);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
-shop!(fewer_columns {
-    durable table entries(key: u64 => n: u64) routed by key;
-    entries(key, max(n)) <+ put(_, key, n);
-    reply get(req, entries[key].unwrap_or(0)) <~ get(req, key);
-});
+mod migrated {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            rename entries to orders;
+            rename orders.n to amount;
+            drop orders.twice;
+            durable table orders(key: u64 => amount: u64) routed by key;
+            orders(key, max(n)) <+ put(_, key, n);
+            reply get(req, orders[key].unwrap_or(0)) <~ get(req, key);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
-shop!(migrated {
-    rename entries to orders;
-    rename orders.n to amount;
-    drop orders.twice;
-    durable table orders(key: u64 => amount: u64) routed by key;
-    orders(key, max(n)) <+ put(_, key, n);
-    reply get(req, orders[key].unwrap_or(0)) <~ get(req, key);
-});
+mod dropped {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            drop entries;
+            reply get(req, 0) <~ get(req, _);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
-shop!(dropped {
-    drop entries;
-    reply get(req, 0) <~ get(req, _);
-});
+mod graph {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            durable table edge(from: u64, to: u64);
+            view path(from: u64, to: u64);
+            path(from, to) <= edge(from, to);
+            path(from, to) <= path(from, via), edge(via, to);
+            edge(key, n) <= put(_, key, n);
+            edge(key, to) <- get(_, key), edge(key, to);
+            reply get(req, count(to)) <~ get(req, key), path(key, to);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
-shop!(graph {
-    durable table edge(from: u64, to: u64);
-    view path(from: u64, to: u64);
-    path(from, to) <= edge(from, to);
-    path(from, to) <= path(from, via), edge(via, to);
-    edge(key, n) <= put(_, key, n);
-    edge(key, to) <- get(_, key), edge(key, to);
-    reply get(req, count(to)) <~ get(req, key), path(key, to);
-});
-
-shop!(growing_graph {
-    durable table edge(from: u64, to: u64);
-    view path(from: u64, to: u64);
-    path(from, to) <= edge(from, to);
-    path(from, to) <= path(from, via), edge(via, to);
-    edge(key, n) <= put(_, key, n);
-    reply get(req, count(to)) <~ get(req, key), path(key, to);
-});
+mod growing_graph {
+    anabranch::protocol! {
+        protocol shop;
+        role store, partitioned;
+        request put(key: u64, n: u64) -> () at store routed by key;
+        request get(key: u64) -> (n: u64) at store routed by key;
+        at store {
+            durable table edge(from: u64, to: u64);
+            view path(from: u64, to: u64);
+            path(from, to) <= edge(from, to);
+            path(from, to) <= path(from, via), edge(via, to);
+            edge(key, n) <= put(_, key, n);
+            reply get(req, count(to)) <~ get(req, key), path(key, to);
+            reply put(req) <~ put(req, ..);
+        }
+    }
+}
 
 const KEYS: u64 = 20;
 

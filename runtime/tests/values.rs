@@ -39,21 +39,21 @@ anabranch::protocol! {
         }
 
         table notes(what: String, n: u64);
-        notes(String::from("sum"), 1 + x + y) <= calculate(_, x, y, _);
-        notes(String::from("difference"), x - y) <= calculate(_, x, y, _);
-        notes(String::from("quotient"), x / y + x % y) <= calculate(_, x, y, _);
-        notes(String::from("shift"), x << y) <= calculate(_, x, y, _);
-        notes(String::from("power"), x.pow(n)) <= calculate(_, x, y, _), let Some(n) = u32::try_from(y).ok();
-        notes(String::from("place"), list[y as usize]) <= calculate(_, _, y, list);
-        notes(String::from("closure"), list.iter().map(|n| n - y).max().unwrap_or(0)) <=
+        notes(String::from("sum"), or_cancel!(1 + x + y)) <= calculate(_, x, y, _);
+        notes(String::from("difference"), or_cancel!(x - y)) <= calculate(_, x, y, _);
+        notes(String::from("quotient"), or_cancel!(x / y + x % y)) <= calculate(_, x, y, _);
+        notes(String::from("shift"), or_cancel!(x << y)) <= calculate(_, x, y, _);
+        notes(String::from("power"), or_cancel!(x.pow(n))) <= calculate(_, x, y, _), let Some(n) = u32::try_from(y).ok();
+        notes(String::from("place"), or_cancel!(list[y as usize])) <= calculate(_, _, y, list);
+        notes(String::from("closure"), or_cancel!(list.iter().map(|n| n - y).max().unwrap_or(0))) <=
             calculate(_, _, y, list);
-        notes(String::from("fold"), list.iter().fold(0, |sum, n| sum + n)) <= calculate(_, .., list);
-        notes(String::from("range"), z) <= calculate(_, x, y, _), for z in y - 1..x.min(3);
-        notes(String::from("minus"), (-s).unsigned_abs()) <= calculate(_, x, _, _),
+        notes(String::from("fold"), or_cancel!(list.iter().fold(0, |sum, n| sum + n))) <= calculate(_, .., list);
+        notes(String::from("range"), z) <= calculate(_, x, y, _), for z in or_cancel!(y - 1..x.min(3));
+        notes(String::from("minus"), or_cancel!((-s).unsigned_abs())) <= calculate(_, x, _, _),
             let Some(s) = i64::try_from(x).ok();
-        notes(String::from("own") + "!", (Cents(x) + Cents(y)).0) <= calculate(_, x, y, _);
-        notes(String::from("match"), 2 * 3) <= calculate(_, x, y, _), if matches!(x - y, 1 | 2);
-        notes(String::from("steps"), { let mut all = 0; for n in &list { all += n * 2; } all }) <=
+        notes(or_cancel!(String::from("own") + "!"), or_cancel!((Cents(x) + Cents(y)).0)) <= calculate(_, x, y, _);
+        notes(String::from("match"), or_cancel!(2 * 3)) <= calculate(_, x, y, _), if or_cancel!(matches!(x - y, 1 | 2));
+        notes(String::from("steps"), or_cancel!({ let mut all = 0; for n in &list { all += n * 2; } all })) <=
             calculate(_, .., list);
         view total(sum(n)) <= notes(_, n);
         reply calculate(req) <~ calculate(req, ..);

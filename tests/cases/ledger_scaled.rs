@@ -1,6 +1,6 @@
 //! `ledger_scaled`: ledger, scaled. Written by `anabranch rewrite`; change the plan, not this file.
 //!
-//! Original: `ledger`, checksum 31f1662c3416a397, in "ledger.rs"
+//! Original: `ledger`, checksum 07c6d59091d27988, in "ledger.rs"
 //!
 //! Steps, each with the preconditions that were checked:
 //!
@@ -54,10 +54,10 @@ anabranch::protocol! {
         claim(account, req) <= swap_now(req, a, b), for account in [a, b];
         event winner(account => min(req)) <= claim(account, req);
         moved(req, from, to, amount) <= transfer_now(req, from, to, amount), if from != to, winner(from, req),
-            winner(to, req), if funds[from].unwrap_or(100) >= amount;
+            winner(to, req), if amount >= 0, if funds[from].unwrap_or(100) >= amount;
         on moved(_, from, to, amount) {
-            funds(from, funds[from].unwrap_or(100) - amount) <+;
-            funds(to, funds[to].unwrap_or(100) + amount) <+;
+            funds(from, funds[from].unwrap_or(100).saturating_sub(amount)) <+;
+            funds(to, funds[to].unwrap_or(100).saturating_add(amount)) <+;
             used(from) <=;
         }
 

@@ -20,10 +20,6 @@
 //!    - machine: there is no state machine
 //!    - ordered: streams keep their order for every key
 //!
-//! Assumptions (not checked from the rules):
-//!
-//! - `total` does not overflow, in any partition or in total
-//!
 //! Not compared with the original protocol (`--check none`).
 
 anabranch::protocol! {

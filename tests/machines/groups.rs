@@ -148,6 +148,7 @@ impl<'a> Cluster<'a> {
             must(&format!(
                 "cd {at}; mkdir {name}; cp --parents d.toml tls/authority.pem tls/{name}.pem {name}"
             ));
+            must(&format!("{} init {at}/{name}/d.toml {name}", cluster.case.program.display()));
             let mut command = Command::new("nsenter");
             command.arg(format!("--net=/run/netns/{net}")).arg(&case.program).args([
                 "node",

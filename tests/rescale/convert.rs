@@ -282,8 +282,8 @@ fn what_cannot_be_converted_changes_nothing() {
     site.file("scaled", "till_scaled", "roles.gate = { instances = 2, partitions = 2 }");
     fs::rename(site.path("data-original/gate.1"), site.path("elsewhere")).unwrap();
     site.refuses("original", "scaled", "no data directory of gate.1");
-    site.file("wide", "till_scaled", "roles.gate = { instances = 1, partitions = 3 }");
-    site.file("narrow", "till_scaled", "roles.gate = { instances = 1, partitions = 2 }");
+    site.file("wide", "till_scaled", "name = 'd'\nroles.gate = { instances = 1, partitions = 3 }");
+    site.file("narrow", "till_scaled", "name = 'd'\nroles.gate = { instances = 1, partitions = 2 }");
     ["wide", "narrow"].into_iter().for_each(|name| drop(site.start(name)));
     fs::rename(site.path("data-wide/gate.0.2"), site.path("data-narrow/gate.0.2")).unwrap();
     site.refuses("narrow", "wide", "has run with 1 instances of 3 partitions");

@@ -100,6 +100,7 @@ fn replicas_that_began_with_other_members_raise_an_alarm() {
     for node in ["acceptor.0", "acceptor.1", "acceptor.2", "replica.0"] {
         let _ = std::fs::remove_file(data.join(node).join("met"));
     }
+    anabranch::found(protocol.as_ref(), &usual, &usual.present_nodes()).expect("by mistake");
     let cluster = LocalCluster::start(protocol.clone(), usual).expect("start");
     says(&cluster, "alarm", "started with different initial members");
     drop(cluster);

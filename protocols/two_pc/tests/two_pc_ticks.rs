@@ -306,6 +306,6 @@ fn a_later_version_goes_on_from_what_was_logged() {
         incarnation: 2,
         ..Setup::first(Arc::new(Layout::of(&[1, 1, 3])), NodePosition { role: 1, instance: 0, partition: 0 })
     });
-    let gone = vec!["`owed` is gone, and its rows with it".to_string()];
+    let gone = vec!["`owed` is dropped".to_string()];
     assert_eq!(recovered.rebuild(protocol, 1, node.as_mut()), Ok(gone));
 }
