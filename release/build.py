@@ -3,7 +3,7 @@
 
     release/build.py
 
-- `anabranch-VERSION-TARGET.tar.gz`: the command, with the README and the licences.
+- `anabranch-VERSION-TARGET.tar.gz`: the command, with the README, the licences, and the notices of linked crates.
 - `anabranch_server-*.whl`: the same command, which `pip install "anabranch[server]"` installs.
 - `anabranch-*.whl`: the Python package, without the command.
 - `SHA256SUMS`
@@ -12,6 +12,7 @@ Needs Linux, Rust, `readelf`, and PyPI for the build tools. This takes too long 
 """
 
 import hashlib
+import json
 import os
 import platform
 import re
@@ -24,13 +25,19 @@ import tempfile
 import time
 import tomllib
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 BUILD = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 GLIBC = (2, 28)
 TARGET = f"{platform.machine()}-unknown-linux-gnu"
 TOOLS = ["cargo-zigbuild==0.25.1", "ziglang==0.17.1", "wheel==0.48.0"]
-LICENCES = [ROOT / "LICENSE-APACHE", ROOT / "LICENSE-MIT"]
+NOTICES = BUILD / "dist-tools/THIRD-PARTY-NOTICES"
+LICENCES = [ROOT / "LICENSE-APACHE", ROOT / "LICENSE-MIT", NOTICES]
+FEATURES = "--features=postgres,s3"
+LICENCE_FILE = re.compile(
+    r"(licen[cs]e|copying|copyright|notice|unlicense)", re.IGNORECASE
+)
 # Every system with glibc has these.
 LIBRARIES = re.compile(
     r"(libc|libdl|libm|libpthread|librt|libgcc_s|ld-linux[-\w]*)\.so\.\d"
@@ -60,7 +67,7 @@ def compile_command(tools: Path, commit: str) -> Path:
         "zigbuild",
         "--locked",
         "--release",
-        "--features=postgres,s3",
+        FEATURES,
         "--target",
         target,
         env=env,
@@ -91,6 +98,59 @@ def check_symbols(program: Path) -> None:
     if max(versions) > GLIBC or named or others:
         raise SystemExit(f"{program} needs glibc {max(versions)} and {named + others}")
     print("the newest symbol is from glibc", ".".join(map(str, max(versions))))
+
+
+def linked_crates() -> list[dict[str, Any]]:
+    """The crates of others that the command links: no build dependencies, test dependencies or macros."""
+    command = ["cargo", "metadata", "--locked", "--format-version=1", FEATURES]
+    metadata = json.loads(run(*command, f"--filter-platform={TARGET}"))
+    packages = {package["id"]: package for package in metadata["packages"]}
+    edges = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
+    pending, linked = [metadata["resolve"]["root"]], set()
+    while pending:
+        crate = pending.pop()
+        is_macro = any(
+            "proc-macro" in target["kind"] for target in packages[crate]["targets"]
+        )
+        if crate not in linked and not is_macro:
+            linked.add(crate)
+            pending += [
+                edge["pkg"]
+                for edge in edges[crate]
+                if any(use["kind"] is None for use in edge["dep_kinds"])
+            ]
+    return [packages[crate] for crate in sorted(linked) if packages[crate]["source"]]
+
+
+def write_notices(file: Path) -> None:
+    """Includes the licence files in subdirectories, which cover the C code that a crate bundles."""
+    sections = ["The `anabranch` command contains the following crates."]
+    for crate in linked_crates():
+        root = Path(crate["manifest_path"]).parent
+        files = {
+            path
+            for path in root.rglob("*")
+            if LICENCE_FILE.match(path.name) and path.is_file()
+        }
+        files |= {root / crate["license_file"]} if crate["license_file"] else set()
+        heading = (
+            f"{crate['name']} {crate['version']} ({crate['license'] or 'see below'})"
+        )
+        sections.append(f"{'=' * 80}\n{heading}\n{crate['repository'] or ''}")
+        for path in sorted(files):
+            text = path.read_text(encoding="utf-8", errors="replace")
+            sections.append(f"--- {path.relative_to(root)}\n\n{text}")
+        if files:
+            continue
+        if not {"Apache-2.0", "MIT"} & set(re.split(r" OR |/", crate["license"] or "")):
+            raise SystemExit(
+                f"{heading} has no licence file: replace the crate, or ask its authors for one"
+            )
+        authors = ", ".join(crate["authors"]) or f"the authors of {crate['name']}"
+        sections.append(
+            f"Copyright {authors}. The crate has no licence file; see LICENSE-MIT or LICENSE-APACHE for the terms."
+        )
+    file.write_text("\n\n".join(sections) + "\n", encoding="utf-8")
 
 
 def write_archive(program: Path, version: str, out: Path) -> None:
@@ -135,7 +195,7 @@ def try_wheels(out: Path, expected_version: str) -> None:
         work = Path(directory)
         programs = work / "venv/bin"
         run(sys.executable, "-m", "venv", work / "venv")
-        run(programs / "pip", "install", "uvicorn")
+        run(programs / "pip", "install", "uvicorn", "pydantic")
         run(
             programs / "pip",
             "install",
@@ -144,7 +204,7 @@ def try_wheels(out: Path, expected_version: str) -> None:
             out,
             "anabranch[server]",
         )
-        env = {"PATH": str(programs), "ANABRANCH_FUNCTION_TOKEN": os.urandom(16).hex()}
+        env = {"PATH": str(programs), "XDG_STATE_HOME": str(work / "state")}
         if (
             version := run("anabranch", "--version", env=env).strip()
         ) != expected_version:
@@ -202,6 +262,7 @@ def main() -> None:
     tools, out = BUILD / "dist-tools/bin", BUILD / "dist"
     run(sys.executable, "-m", "venv", tools.parent)
     run(tools / "pip", "install", *TOOLS)
+    write_notices(NOTICES)
     program = compile_command(tools, commit)
     check_symbols(program)
 
