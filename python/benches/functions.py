@@ -2,7 +2,7 @@
 
 from anabranch import App, Context
 
-app = App("bench", typed=True)
+app = App("bench")
 
 
 @app.function

@@ -5,14 +5,19 @@ from pathlib import Path
 
 import pytest
 import trustme
-from support import Certificates, Processes
+from support import TOKEN, Certificates, Processes
 
 from anabranch import Client
 
 
-def pytest_configure() -> None:
-    for variable in ("ANABRANCH_TOKEN", "ANABRANCH_FUNCTION_TOKEN"):
-        os.environ.pop(variable, None)
+@pytest.fixture(scope="session", autouse=True)
+def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Gives all apps and services one token, and keeps them out of the user's home directory."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("ANABRANCH_TOKEN", raising=False)
+        patch.setenv("ANABRANCH_FUNCTION_TOKEN", TOKEN)
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
 
 
 @pytest.fixture(scope="session")

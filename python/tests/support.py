@@ -24,6 +24,10 @@ EXAMPLES = Path(__file__).parent.parent / "examples"
 VERSION_1_FUNCTION = Path(__file__).parents[2] / "examples" / "elsewhere" / "order.py"
 # Only ends a test that would hang.
 PATIENCE = 120
+TOKEN = "token-of-the-tests"
+HEADERS = {"authorization": f"Bearer {TOKEN}"}
+# The record by which a run is typed.
+TYPED = {"mark": "anabranch-typed"}
 
 
 @dataclass(frozen=True)
@@ -52,8 +56,19 @@ def reaches(client: Client, key: str, state: str, about: str = "") -> dict[str, 
 
 def post(app: App, **request: Any) -> dict[str, Any]:
     """Sends an app one request of the current revision, as Lambda would."""
-    fields = {"version": 2, "revision": 1, "key": "run", "arguments": None, "steps": [], **request}
-    return app.lambda_handler()({"httpMethod": "POST", "body": json.dumps(fields)}, None)
+    fields = {"version": 2, "revision": 2, "key": "run", "arguments": None, "steps": [], **request}
+    return app.lambda_handler()({"httpMethod": "POST", "headers": HEADERS, "body": json.dumps(fields)}, None)
+
+
+def respond(body: Callable[..., Any], **request: Any) -> dict[str, Any]:
+    """Sends one request to a function, in an app with default options."""
+    app = App("t")
+    return post(app, function=app.function(body).name, **request)
+
+
+def reply(response: dict[str, Any]) -> Any:
+    assert response["statusCode"] == 200, response["body"]
+    return json.loads(response["body"])
 
 
 def _ports() -> Iterator[int]:

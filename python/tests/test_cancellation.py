@@ -1,7 +1,6 @@
 """Cancellation of runs that fail."""
 
 import logging
-import sys
 
 import pytest
 from support import PATIENCE, reaches, until
@@ -57,12 +56,14 @@ def after_a_write(ctx, effect):
 
 def in_a_block(ctx, effect):
     with ctx.timeout(1000):
-        try:
-            effect("book")
-            bug()
-        except Cancelled:
-            effect("inner undo")
-            raise
+        effect("book")
+        bug()
+
+
+def in_a_transaction(ctx, effect):
+    with ctx.transaction():
+        ctx.table("t").get("k")
+        bug()
 
 
 def before_cleanup(ctx, effect):
@@ -78,12 +79,13 @@ def before_cleanup(ctx, effect):
         (at_once, []),
         (after_a_step, ["book"]),
         (after_a_write, []),
-        (in_a_block, ["book", "inner undo"]),
-        (before_cleanup, ["cleanup"]),
+        (in_a_block, ["book", "undo"]),
+        (in_a_transaction, ["undo"]),
+        (before_cleanup, ["cleanup", "undo"]),
     ],
 )
-def test_cancelled_is_raised_where_the_function_fails(serve, body, expected):
-    app, effects, tracers = App("t"), [], set()
+def test_a_failing_run_is_cancelled_and_compensates_only_from_a_step(serve, body, expected):
+    app, effects = App("t"), []
 
     @app.function
     def t(ctx, _):
@@ -94,12 +96,7 @@ def test_cancelled_is_raised_where_the_function_fails(serve, body, expected):
             body(ctx, effect)
         except Cancelled:
             effect("undo")
-            effect("apologise")
             raise
-
-    @app.function
-    def later(ctx, _):
-        tracers.add(sys.gettrace())
 
     client = serve(app)
     client.start(t, "run")
@@ -107,9 +104,7 @@ def test_cancelled_is_raised_where_the_function_fails(serve, body, expected):
     client.cancel("run")
     with pytest.raises(RunCancelledError):
         client.result("run", timeout=PATIENCE)
-    assert effects == [*expected, "undo", "apologise"]
-    client.run(later, "later", None)
-    assert tracers == {None}
+    assert effects == expected
 
 
 def test_an_async_function_that_fails_is_cancelled_too(serve):
@@ -118,8 +113,9 @@ def test_an_async_function_that_fails_is_cancelled_too(serve):
     @app.function
     async def t(ctx, _):
         try:
-            await ctx.sleep(0)
-            bug()
+            async with ctx.timeout(1000):
+                await ctx.sleep(0)
+                bug()
         except Cancelled:
             return await ctx.run("undo", lambda _: "undone")
 

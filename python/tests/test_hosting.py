@@ -159,8 +159,16 @@ def loop(ctx, _):
             continue
 
 @app.function
-async def later(ctx, _):
-    return await ctx.call(loop, None)
+async def async_loop(ctx, _):
+    while True:
+        try:
+            return await ctx.sleep(0.01)
+        except:
+            continue
+
+@app.function
+def sound(ctx, _):
+    return ctx.run("work", lambda key: "right")
 """
 
 
@@ -170,10 +178,29 @@ def test_a_server_survives_a_loop_that_swallows_everything_and_shuts_down(proces
     port = free_port()
     host = processes.start([sys.executable, "-m", *server.format(port).split(), "stubborn:app"], port)
     service, client = service_for(processes, port)
-    assert client.run("t.later", "run", timeout=PATIENCE) == "right"
-    assert "`t.loop` swallowed" in host.log.read_text()
+    for function in ("t.loop", "t.async_loop"):
+        client.start(function, function)
+        assert "stubborn.py:" in reaches(client, function, "fails", "swallowed")["about"]
+    assert client.run("t.sound", "run", timeout=PATIENCE) == "right"
+    assert "swallowed" in host.log.read_text()
     service.kill()
     host.kill(signal.SIGTERM)
+
+
+def test_a_service_and_an_app_without_a_token_share_the_local_one(processes, monkeypatch, tmp_path):
+    monkeypatch.delenv("ANABRANCH_FUNCTION_TOKEN")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    app, port = App("t"), free_port()
+
+    @app.function
+    def t(ctx, _):
+        return "obeyed"
+
+    with served(app, port):
+        _, client = service_for(processes, port)
+        assert (tmp_path / "state/anabranch/function-token").stat().st_mode & 0o077 == 0
+        assert client.run(t, "run", None, timeout=PATIENCE) == "obeyed"
+    assert post(app, function="t")["statusCode"] == 401
 
 
 def test_a_redirect_is_reported_with_its_remedy(processes):

@@ -1,21 +1,14 @@
 """Functions that use a context concurrently, or swallow their suspension."""
 
 import asyncio
-import json
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 import pytest
-from support import PATIENCE, post
+from support import PATIENCE, post, respond
 
 from anabranch import App
-
-
-def respond(body, **request):
-    app = App("t", token=None)
-    return post(app, function=app.function(body).name, **request)
 
 
 @pytest.mark.parametrize("swallows", [False, True])
@@ -77,14 +70,6 @@ def loop(ctx, _):
             continue
 
 
-# fmt: off
-def one_line_loop(ctx, _):
-    while True:
-        try: return ctx.sleep(1)
-        except BaseException: pass  # noqa: BLE001, S110
-# fmt: on
-
-
 def suppressing_loop(ctx, _):
     while True:
         with suppress(BaseException):
@@ -113,17 +98,18 @@ async def async_loop(ctx, _):
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize(
-    "body", [once, loop, one_line_loop, suppressing_loop, nested_loops, loop_in_a_handler, async_loop]
-)
-def test_a_swallowed_suspension_is_reported_and_the_function_stops(body, caplog):
-    outcomes = []
-    thread = threading.Thread(target=lambda: outcomes.extend([respond(body), sys.gettrace()]), daemon=True)
-    thread.start()
-    thread.join(PATIENCE)
-    response, tracer = outcomes
-    assert (json.loads(response["body"])["commands"], tracer) == ([{"do": "sleep", "seconds": 1}], None)
-    assert "swallowed" in caplog.text and f"{__file__}:" in caplog.text
+@pytest.mark.parametrize("body", [once, loop, suppressing_loop, nested_loops, loop_in_a_handler, async_loop])
+def test_a_swallowed_suspension_fails_the_request_and_names_the_place(body, caplog):
+    response = respond(body)
+    assert response["statusCode"] == 500
+    assert all("swallowed" in text and f"{__file__}:" in text for text in (response["body"], caplog.text))
+
+
+def test_the_retries_of_a_looping_run_cost_one_thread():
+    app = App("stubborn")
+    app.function(loop)
+    assert {post(app, function="stubborn.loop")["statusCode"] for _ in range(3)} == {500}
+    assert [thread.name for thread in threading.enumerate()].count("anabranch-stubborn.loop") == 1
 
 
 def test_cleanup_is_not_mistaken_for_swallowing(caplog):

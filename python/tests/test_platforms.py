@@ -10,6 +10,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
+import flask
 import functions_framework
 import pytest
 from support import EXAMPLES, free_port, served
@@ -97,10 +98,41 @@ def test_a_token_file_is_read_again(tmp_path: Path) -> None:
     assert status(app, function_url_event("")) == 503
 
 
-def test_an_app_without_a_token_warns_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_app_without_a_token_expects_the_local_one(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.delenv("ANABRANCH_FUNCTION_TOKEN")
+    monkeypatch.setenv("HOME", str(tmp_path))
     app = echo_app()
-    assert [status(app, function_url_event("any")) for _ in range(2)] == [200, 200]
-    assert caplog.text.count("ANABRANCH_FUNCTION_TOKEN") == 1
+    for variable, state in [(tmp_path / "state", "state"), ("", ".local/state")]:
+        monkeypatch.setenv("XDG_STATE_HOME", str(variable))
+        refused = app.lambda_handler()(function_url_event("local"), None)
+        assert refused["statusCode"] == 401 and "ANABRANCH_FUNCTION_TOKEN" in refused["body"]
+        # This fails if the app has created the directory.
+        (tmp_path / state / "anabranch").mkdir(parents=True)
+        (tmp_path / state / "anabranch/function-token").write_text("local\n")
+        assert [status(app, function_url_event(token)) for token in ("local", "other", "")] == [200, 401, 401]
+    assert status(echo_app(token="own"), function_url_event("local")) == 401
+
+
+def test_an_insecure_app_needs_no_token() -> None:
+    assert status(echo_app(insecure=True), {**function_url_event(""), "headers": None}) == 200
+    with pytest.raises(ValueError, match="insecure"):
+        echo_app(insecure=True, token="secret")
+
+
+@pytest.mark.parametrize("options", [{"token": "secret"}, {"insecure": True}])
+def test_requests_of_web_pages_are_refused_on_every_platform(options: dict[str, Any]) -> None:
+    app, port = echo_app(**options), free_port()
+    headers = {"Authorization": "Bearer secret", "Origin": "null"}
+    assert status(app, {**rest_api_event("secret"), "headers": headers}) == 403
+    assert (
+        app.cloud_function()(flask.Request.from_values(method="POST", headers=headers, data=REQUEST))[1]
+        == 403
+    )
+    with served(app, port), closing(HTTPConnection("127.0.0.1", port)) as connection:
+        connection.request("POST", "/", REQUEST, headers)
+        assert connection.getresponse().status == 403
 
 
 def test_asgi() -> None:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from support import HEADERS
 
 from anabranch import App, Cancelled, Context, FinalError, TimedOutError
 
@@ -17,7 +18,9 @@ def ask(body: Callable[[Context, Any], Any], *steps: dict[str, Any], **permit: s
     app = App("test")
     name = app.function(body).name
     request = {"version": 2, "function": name, "key": "run", "arguments": None, "steps": steps, **permit}
-    response = app.lambda_handler()({"httpMethod": "POST", "body": json.dumps(request)}, None)
+    response = app.lambda_handler()(
+        {"httpMethod": "POST", "headers": HEADERS, "body": json.dumps(request)}, None
+    )
     return json.loads(response["body"]) if response["statusCode"] == 200 else response["body"]
 
 

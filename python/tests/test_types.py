@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import json
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
+from functools import cached_property
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
-from support import PATIENCE, post
+import typing_extensions
+from support import PATIENCE, TYPED, post, reply, respond
 
 from anabranch import App, FinalError
 
@@ -97,6 +105,56 @@ class Secret(pydantic.BaseModel):
     password: pydantic.SecretStr
 
 
+@dataclass
+class Prices(Page[Decimal]):
+    pass
+
+
+class Sheet(typing_extensions.TypedDict, Generic[T]):
+    items: list[T]
+    note: typing_extensions.NotRequired[str]
+
+
+class PriceSheet(Sheet[Decimal]):
+    pass
+
+
+class Pair(typing_extensions.NamedTuple, Generic[T]):
+    first: T
+    second: int
+
+
+class Voucher(TypedDict):
+    kind: Literal["voucher"]
+    code: str
+
+
+class Debit(TypedDict):
+    kind: Literal["debit"]
+    amount: Decimal
+
+
+class Paid(pydantic.BaseModel):
+    at: datetime
+
+    @cached_property
+    def year(self):
+        return self.at.year
+
+
+@dataclass
+class Unresolved:
+    context: Context
+
+
+class UnresolvedModel(pydantic.BaseModel):
+    context: Context
+
+
+class Opaque:
+    pass
+
+
 def step(annotation, value):
     """The record of a step, and what the function receives at first and on replay."""
     app, seen = App("t"), []
@@ -106,7 +164,7 @@ def step(annotation, value):
         seen.append(ctx.run("step", lambda _: value, type=annotation))
 
     record = json.loads(post(app, function="t", id="a")["body"])["performed"]
-    post(app, function="t", steps=[record])
+    post(app, function="t", steps=[record, TYPED])
     return record, seen
 
 
@@ -141,7 +199,22 @@ def step(annotation, value):
         (Point, Point(date(2020, 1, 2)), ["2020-01-02"]),
         (Row, {"at": date(2020, 1, 2)}, {"at": "2020-01-02"}),
         (dict[float, int], {0.5: 1}, {"0.5": 1}),
-        (int, "not checked", "not checked"),
+        (float, 3, 3),
+        (Prices, Prices([Decimal(1)]), {"items": ["1"]}),
+        (Sheet[Decimal], {"items": [Decimal(1)]}, {"items": ["1"]}),
+        (PriceSheet, {"items": [Decimal(1)], "more": 1}, {"items": ["1"], "more": 1}),
+        (Pair[bytes], Pair(b"\xff\xfe", 1), ["//4=", 1]),
+        (Voucher | Debit, {"kind": "debit", "amount": Decimal(12)}, {"kind": "debit", "amount": "12"}),
+        (Annotated[Card | Cash, pydantic.Field(discriminator="kind")], Cash("cash"), {"kind": "cash"}),
+        (Card | dict, Card("card"), {"kind": "card"}),
+        (list[datetime | int | str], [NOON, 1, "1"], ["2020-01-02T12:00:00+00:00", 1, "1"]),
+        (Literal[Size.SMALL], Size.SMALL, "s"),
+        (set[Decimal], {Decimal(2), Decimal(1)}, ["1", "2"]),
+        (Sequence[Decimal], [Decimal("Infinity")], ["Infinity"]),
+        (dict[UUID, bool], {UUID(int=7): True}, {"00000000-0000-0000-0000-000000000007": True}),
+        (Annotated[int, pydantic.Field(gt=0)], 1, 1),
+        (pydantic.JsonValue, {"a": [1]}, {"a": [1]}),
+        (PurePosixPath, PurePosixPath("/a"), "/a"),
     ],
 )
 def test_a_value_is_plain_json_and_has_its_type_at_first_and_on_replay(annotation, value, wire):
@@ -158,15 +231,25 @@ def test_json_may_stand_for_a_declared_type():
 @pytest.mark.parametrize(
     ("annotation", "value", "reason"),
     [
-        (Order, Gift("cup", Decimal(1)), "expected Order, not Gift"),
+        (Order, Gift("cup", Decimal(1)), "does not come back equal"),
         (Order, Order("cup", "cheap"), "in `price`"),
-        (date, NOON, "expected date"),
+        (date, NOON, "is not valid"),
         (str | Decimal, Decimal(1), "another member"),
         (Secret, Secret(password="word"), "does not come back equal"),
-        (Ledger, Ledger(receipts=[SignedReceipt(paidAt=NOON, signature="a")]), "`Ledger.receipts.0`"),
-        (Cents, Cents(1), "changes it again"),
+        (Ledger, Ledger(receipts=[SignedReceipt(paidAt=NOON, signature="a")]), "`value.receipts.0`"),
+        (Cents, Cents(1), "`value.amount`"),
         (Stamped, {}, "would differ on replay"),
         (dict[str, Any], {"at": NOON}, "`type=`"),
+        (dict[str, Any], {"pair": (1, 2)}, "tuple"),
+        (dict, {7: 1200}, "does not come back equal"),
+        (int, "1", "valid integer"),
+        (Annotated[int, pydantic.Field(gt=0)], 0, "greater than 0"),
+        (None, {7: 1200}, "the key 7"),
+        (None, [{"a": {1: "a", "1": "b"}}], "the key 1"),
+        (None, (1, 2), "tuple"),
+        (None, [Level.HIGH], "Level"),
+        (None, Counter("a"), "Counter"),
+        (None, Decimal(1), "Decimal"),
     ],
 )
 def test_a_value_that_would_change_is_refused(annotation, value, reason):
@@ -175,7 +258,7 @@ def test_a_value_that_would_change_is_refused(annotation, value, reason):
 
 
 def test_functions_calls_tables_signals_and_clients(serve):
-    app = App("shop", typed=True)
+    app = App("shop")
 
     def now(_key: str) -> datetime:
         return NOON
@@ -202,8 +285,54 @@ def test_functions_calls_tables_signals_and_clients(serve):
         client.run("shop.double", "wrong", {"item": "cup"})
 
 
-def test_annotations_are_ignored_without_the_option():
+@pytest.mark.parametrize("fold", [0, 1])
+def test_a_model_may_have_a_time_in_the_repeated_hour_and_a_cached_property(fold):
+    paid = Paid(at=datetime(2026, 10, 25, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin")))
+    assert paid.year == 2026
+    assert step(Paid, paid)[0]["value"] == {"at": f"2026-10-25T02:30:00+0{2 - fold}:00"}
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [Unresolved, list[Unresolved] | None, UnresolvedModel, Opaque, Callable[[], int], Iterator[int]],
+)
+@pytest.mark.parametrize("place", ["step", "argument", "result"])
+def test_an_annotation_that_cannot_be_honoured_is_refused_before_any_effect(annotation, place):
+    effects = []
+
+    def function(ctx, argument):
+        with suppress(Exception):
+            ctx.run("charge", effects.append, type=annotation if place == "step" else None)
+
+    function.__annotations__ = {"return" if place == "result" else place: annotation}
+    response = respond(function, id="a", arguments={})
+    assert (response["statusCode"], effects) == (500, [])
+    assert "cannot be resolved" in response["body"] or "declare a type" in response["body"]
+
+
+def test_an_unannotated_result_may_be_a_tuple_but_must_not_change_otherwise():
+    assert reply(respond(lambda ctx, _: (1, 2)))["commands"] == [{"do": "return", "value": [1, 2]}]
+    for result in ({7: 1200}, Decimal(1)):
+        assert "cannot be recorded" in respond(lambda ctx, _, result=result: result)["body"]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs deferred annotations")
+def test_deferred_annotations_may_name_what_is_defined_later_or_never():
+    source = """
+@app.function
+def t(ctx: Missing, prices: Tree[Later]) -> Later:
+    return prices[0][0] * 2
+
+type Tree[T] = list[Tree[T]] | T
+from decimal import Decimal as Later
+"""
     app = App("t")
+    exec(compile(source, "deferred", "exec", dont_inherit=True), {"app": app, "__name__": "deferred"})  # noqa: S102
+    assert reply(post(app, function="t", arguments=[["12"]]))["commands"] == [{"do": "return", "value": "24"}]
+
+
+def test_annotations_are_ignored_in_an_untyped_app():
+    app = App("t", typed=False)
 
     @app.function
     def t(ctx: Context, order: Order) -> Order:

@@ -268,7 +268,7 @@ def test_first_cancel_and_final_errors_of_children(client: Client) -> None:
 
 @app.function
 def limits(ctx: Context, _: None) -> list[Any]:
-    seen: list[Any] = [ctx.signal("never", timeout=-1)]
+    seen: list[Any] = [ctx.signal("never", timeout=-1, default=None)]
     ctx.sleep(-0.5)
     try:
         with ctx.timeout(0.05):

@@ -4,7 +4,7 @@ from typing import Any
 
 from anabranch import App, Context, FinalError
 
-app = App("flight", typed=True)
+app = App("flight")
 main = app.cloud_function()
 handler = app.lambda_handler()
 

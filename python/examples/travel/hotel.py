@@ -4,7 +4,7 @@ from typing import Any
 
 from anabranch import App, Context, FinalError
 
-app = App("hotel", typed=True)
+app = App("hotel")
 main = app.cloud_function()
 handler = app.lambda_handler()
 

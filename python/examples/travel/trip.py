@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from anabranch import App, Context
 
-app = App("trip", typed=True)
+app = App("trip")
 main = app.cloud_function()
 handler = app.lambda_handler()
 

@@ -13,6 +13,7 @@ from ._async_context import AsyncContext
 from ._context import Context
 from ._function import STEP_TIMEOUT, AsyncFunction, Function
 from ._handler import VARIABLE, Handler
+from ._hints import signature
 from ._json import seconds_of, text_of
 from ._platforms import Message, Receive, Send
 from ._token import Token
@@ -34,30 +35,35 @@ class Decorator(Protocol):
 class App:
     """Workflow functions that share tables. An instance is an ASGI application.
 
-    If the app is `typed`, arguments and results are converted as their annotations say. `max_request_bytes`
-    is the largest request that the app's host accepts, if that is not the platform's known limit.
+    Values are converted as their annotations say, unless `typed` is false. `typed=True` also applies to runs
+    that have no marker of their rules. `max_request_bytes` is the largest request that the app's host accepts,
+    if that is not the platform's known limit.
 
-    Requests must carry the `token`, the token in `token_file`, or the one in ANABRANCH_FUNCTION_TOKEN.
-    Without any of them, the app accepts every request and logs a warning.
+    Requests must carry the `token`, the token in `token_file` or ANABRANCH_FUNCTION_TOKEN, or else the one that
+    a service of the same user has created on this machine. An `insecure` app needs no token.
     """
 
     def __init__(
         self,
         name: str,
         *,
-        typed: bool = False,
+        typed: bool | None = None,
         max_request_bytes: int | None = None,
         token: str | None = None,
         token_file: str | Path | None = None,
+        insecure: bool = False,
     ) -> None:
         self.name = text_of(name, "an app's name")
         if not self.name or "." in self.name:
             raise ValueError(f"an app's name must not be empty or contain a dot: {self.name!r}")
         if max_request_bytes is not None and max_request_bytes < SMALLEST_REQUEST_LIMIT:
             raise ValueError(f"`max_request_bytes` must be at least {SMALLEST_REQUEST_LIMIT}")
-        self._typed = typed
+        if insecure and (token is not None or token_file is not None):
+            raise ValueError("an `insecure` app checks no token: remove either that option or the token")
+        self._typed = None if typed is None else bool(typed)
         self._handler = Handler(
-            Token(token, token_file, VARIABLE), max_request_bytes and int(max_request_bytes)
+            None if insecure else Token(token, token_file, VARIABLE),
+            max_request_bytes and int(max_request_bytes),
         )
 
     @overload
@@ -84,7 +90,7 @@ class App:
             raise TypeError(f"`{body.__name__}` must not `yield`")
         try:
             # A decorator may supply further parameters.
-            inspect.signature(body, follow_wrapped=False).bind(None, None)
+            signature(body, follow_wrapped=False).bind(None, None)
         except TypeError:
             raise TypeError(
                 f"`{body.__name__}` must take a context and one argument, such as `(ctx, _)`; "

@@ -6,7 +6,6 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from contextvars import copy_context
 from datetime import timedelta
 from typing import Any, Generic, NoReturn, TypeVar, overload
 
@@ -15,6 +14,7 @@ from ._effect import Retry
 from ._function import Function
 from ._host import Host, contained
 from ._replay import CONCURRENCY, Replay
+from ._suspension import park
 from ._table import Table
 
 A = TypeVar("A")
@@ -30,9 +30,9 @@ class AsyncContext(BaseContext):
     Only the function's own task may use it, for one step at a time.
     """
 
-    def __init__(self, replay: Replay, host: Host, typed: bool) -> None:
-        super().__init__(replay, host, typed)
-        self._steps = Context(replay, host, typed)
+    def __init__(self, replay: Replay, host: Host) -> None:
+        super().__init__(replay, host)
+        self._steps = Context(replay, host)
         # The step that was created and has not started, with its name.
         self._pending: tuple[str, Step[Any]] | None = None
 
@@ -59,7 +59,7 @@ class AsyncContext(BaseContext):
         """An action that is no `async def` is called in a thread. If it returns an awaitable, that is awaited."""
 
         async def step() -> Any:
-            self._pending = None
+            await self._start()
             effect = self._effect(name, action, type, retry)
             if effect.key is not None:
                 with effect.performing():
@@ -83,7 +83,7 @@ class AsyncContext(BaseContext):
         name: str,
         *,
         timeout: float | timedelta | None = None,
-        default: Any = None,
+        default: Any = ...,
         repeat: bool = False,
         type: Any = None,
     ) -> Step[Any]:
@@ -141,7 +141,7 @@ class AsyncContext(BaseContext):
         async def perform() -> Any:
             if inspect.iscoroutinefunction(action):
                 return await action(key)
-            value = await asyncio.wrap_future(self._host.threads.submit(copy_context().run, call))
+            value = await asyncio.wrap_future(self._host.threads.submit(call))
             return await value if inspect.isawaitable(value) else value
 
         task = asyncio.create_task(contained(perform()))
@@ -155,10 +155,15 @@ class AsyncContext(BaseContext):
 
     def _step(self, name: str, take: Callable[[], R]) -> Step[R]:
         async def step() -> R:
-            self._pending = None
+            await self._start()
             return take()
 
         return self._begin(name, step)
+
+    async def _start(self) -> None:
+        self._pending = None
+        if self._replay.suspension is not None and self._replay.suspension.is_looping:
+            await park()
 
     def _begin(self, name: str, step: Callable[[], Step[R]]) -> Step[R]:
         self._check_awaited()
@@ -171,9 +176,8 @@ class AsyncContext(BaseContext):
         if self._pending is not None:
             (name, coroutine), self._pending = self._pending, None
             coroutine.close()
-            self._replay.refuse(
-                f"the step `{name}` was not awaited before the function went on; {CONCURRENCY}"
-            )
+            why = f"the step `{name}` was not awaited before the function went on; {CONCURRENCY}"
+            self._replay.refuse(RuntimeError(why))
 
 
 class _Block(AbstractAsyncContextManager[None]):
@@ -183,6 +187,7 @@ class _Block(AbstractAsyncContextManager[None]):
 
     async def __aenter__(self) -> None:
         self._ctx._check_awaited()
+        await self._ctx._start()
         self._block.__enter__()
 
     async def __aexit__(self, *exception: Any) -> bool | None:  # noqa: PYI036

@@ -11,14 +11,13 @@ from typing import Any, TypeVar, cast, overload
 from urllib.parse import quote
 from uuid import UUID, uuid4
 
-from ._codecs import PLAIN, Codec
+from ._conversion import Codec, Rules
 from ._errors import FinalError, RunCancelledError
 from ._failures import error_of
-from ._function import Function, encode_argument, name_of, result_codec
+from ._function import Function, argument_codec, name_of, result_codec
 from ._http import NO_RESPONSE, Connections, Reply
 from ._json import seconds_of, text_of
 from ._log import logger
-from ._types import codec_of, decode, encode
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -32,6 +31,7 @@ LAST_LOOK_SECONDS = 1
 UNAVAILABLE = (502, 503, NO_RESPONSE)
 CONFLICT = 409
 FINAL_ERROR = 422
+RULES = Rules()
 
 
 class Client:
@@ -77,7 +77,7 @@ class Client:
         type: Any = None,
     ) -> Any:
         """Starts or finds a run, and waits for its result. Raises the same errors as `result`."""
-        codec, deadline = result_codec(function, type), _deadline(timeout)
+        codec, deadline = result_codec(function, type, RULES), _deadline(timeout)
         path, body = _call(function, key, argument)
         try:
             reply = self._request("POST", path, body, deadline=deadline)
@@ -95,7 +95,7 @@ class Client:
                 raise error_of(run) if "error" in run else FinalError(reply.text())
             if reply.status == CONFLICT:
                 raise RunCancelledError(key)
-            return decode(codec, _parsed(reply), "the run's result")
+            return codec.decode(_parsed(reply), "the run's result")
         return self._last_look(key, codec)
 
     @overload
@@ -108,7 +108,7 @@ class Client:
         Raises `FinalError` or `RunCancelledError` if the run ends so. After the `timeout` it raises
         `TimeoutError`, with the exception of a failing run, and the run goes on.
         """
-        codec, deadline, pause = codec_of(type), _deadline(timeout), 0.005
+        codec, deadline, pause = RULES.codec(type), _deadline(timeout), 0.005
         while True:
             try:
                 run = _parsed(self._request("GET", _path("runs", key), deadline=deadline))
@@ -137,7 +137,7 @@ class Client:
         path = _path("runs", key, "signal", text_of(name, "a signal's name"))
         if repeat:
             path += "?repeat=" + _segment(uuid4() if id is None else id)
-        return _accepted(self._request("POST", path, encode(PLAIN, value, by_class=True)))
+        return _accepted(self._request("POST", path, RULES.for_unknown_receiver().encode(value)))
 
     def cancel(self, key: Key, *, force: bool = False) -> bool:
         """Cancels a run and its children; with `force`, without compensation. False if it has ended.
@@ -192,7 +192,7 @@ def _deadline(timeout: Timeout) -> float:
 
 
 def _call(function: Function[Any, Any] | str, key: Key, argument: Any) -> tuple[str, str]:
-    return _path("call", name_of(function), key), encode_argument(function, argument, typed=True)
+    return _path("call", name_of(function), key), argument_codec(function, RULES).encode(argument)
 
 
 def _path(*segments: Key) -> str:
@@ -216,7 +216,7 @@ def _outcome(key: Key, run: dict[str, Any], codec: Codec) -> Any:
         raise error_of(run)
     if run["state"] == "cancelled":
         raise RunCancelledError(key)
-    return decode(codec, run["result"], "the run's result")
+    return codec.decode(run["result"], "the run's result")
 
 
 def _parsed(reply: Reply) -> Any:

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextvars import copy_context
 from datetime import timedelta
 from functools import cached_property
 from typing import Any, Generic, TypeVar, cast, overload
 
 from ._blocks import block_manager
-from ._codecs import PLAIN, Codec
+from ._conversion import Codec
 from ._effect import Effect, Retry
 from ._errors import TimedOutError
-from ._function import Function, encode_argument, name_of, result_codec
+from ._function import Function, argument_codec, name_of, result_codec
+from ._hints import annotation_of
 from ._host import Host
 from ._json import dumps, seconds_of, text_of
 from ._log import RunLogger
-from ._replay import Deadline, Replay, value_of
+from ._replay import Deadline, Replay, ungrouped, value_of
 from ._table import Table
-from ._types import annotated_codec, codec_of, decode
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -29,12 +30,12 @@ Awaited = TypeVar("Awaited", bound="Child[Any] | str")
 class BaseContext:
     """What the contexts of plain and async functions share."""
 
-    def __init__(self, replay: Replay, host: Host, typed: bool) -> None:
+    def __init__(self, replay: Replay, host: Host) -> None:
         self.key = replay.request.key
         """The run's key. Inside a caller's transaction, the key of the caller's run."""
         self._replay = replay
         self._host = host
-        self._typed = typed
+        self._rules = replay.rules
 
     @property
     def replaying(self) -> bool:
@@ -56,8 +57,18 @@ class BaseContext:
             raise TypeError(
                 f"the step `{name}` needs a function of the idempotency key, as in `lambda key: …`"
             )
-        codec = annotated_codec(action, "return") if declared is None and self._typed else codec_of(declared)
+        if declared is None and self._rules.typed:
+            codec = self._codec(lambda: self._rules.codec(*annotation_of(action, "return")))
+        else:
+            codec = self._codec(self._rules.codec, declared)
         return Effect(self._replay, text_of(name, "a step's name"), codec, retry)
+
+    def _codec(self, create: Callable[..., Codec], *arguments: Any) -> Codec:
+        """A faulty annotation must not be caught: once it is corrected, a replay would take other steps."""
+        try:
+            return create(*arguments)
+        except TypeError as error:
+            self._replay.refuse(error)
 
 
 class Context(BaseContext):
@@ -91,15 +102,17 @@ class Context(BaseContext):
         """Performs an external effect at least once, and records one result.
 
         `action` receives an idempotency key. It is retried after any exception except `FinalError`: for
-        ever, or as `retry` says. In a typed app, `type` defaults to the action's return annotation.
+        ever, or as `retry` says. `type` defaults to the action's return annotation.
         """
         effect = self._effect(name, action, type, retry)
         if effect.key is not None:
             with effect.performing():
-                value = action(effect.key)
-                effect.set_result(
-                    self._host.schedule(value).result() if inspect.isawaitable(value) else value
-                )
+                # A replay skips the action, so the function must not see its context variables.
+                variables = copy_context()
+                value = variables.run(action, effect.key)
+                if inspect.isawaitable(value):
+                    value = variables.run(self._host.schedule, value).result()
+                effect.set_result(value)
         return effect.result()
 
     @overload
@@ -108,7 +121,7 @@ class Context(BaseContext):
     def table(self, name: str, *, type: Any = None) -> Table[Any]: ...
     def table(self, name: str, *, type: Any = None) -> Table[Any]:
         """A table of this function's app. Other apps cannot reach it."""
-        return Table(text_of(name, "a table's name"), self._replay, codec_of(type))
+        return Table(text_of(name, "a table's name"), self._replay, self._codec(self._rules.codec, type))
 
     def sleep(self, seconds: float | timedelta) -> None:
         """Waits, without a request in flight."""
@@ -119,24 +132,27 @@ class Context(BaseContext):
         name: str,
         *,
         timeout: float | timedelta | None = None,
-        default: Any = None,
+        default: Any = ...,
         repeat: bool = False,
         type: Any = None,
     ) -> Any:
-        """Waits for the value of a signal. Returns `default` after the `timeout`.
+        """Waits for the value of a signal. After the `timeout`, returns `default` or raises `TimedOutError`.
 
         With `repeat`, each call takes the next of the values that clients send with `repeat`.
         """
         name = text_of(name, "a signal's name")
         command = {"do": "signal", "name": name, "within": None if timeout is None else seconds_of(timeout)}
-        if default is not None:
+        if default is not None and default is not ...:
             self._replay.require("a signal's `default`")
+        codec = self._codec(self._rules.codec, type)
         record = self._replay.step(f"signal {name}", lambda: dumps(command | self._repeat(repeat)))
-        return (
-            default
-            if record.get("late")
-            else decode(codec_of(type), value_of(record), f"the signal `{name}`")
-        )
+        if not record.get("late"):
+            return codec.decode(value_of(record), f"the signal `{name}`")
+        if default is ... and self._rules.strict:
+            raise TimedOutError(
+                None, f"no signal `{name}` came in time; catch this error, or pass `default=`"
+            )
+        return None if default is ... else default
 
     @overload
     def call(self, function: Function[A, R], argument: A) -> R: ...
@@ -146,8 +162,8 @@ class Context(BaseContext):
     def call(self, function: str, argument: Any = None, *, type: Any = None) -> Any: ...
     def call(self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None) -> Any:
         """Runs a function as a child run, or inside the open transaction, and returns its result."""
-        codec = result_codec(function, type)
-        return decode(codec, self._invoke("call", function, argument), f"the result of `{name_of(function)}`")
+        codec = self._codec(result_codec, function, type, self._rules)
+        return codec.decode(self._invoke("call", function, argument), f"the result of `{name_of(function)}`")
 
     @overload
     def spawn(self, function: Function[A, R], argument: A) -> Child[R]: ...
@@ -161,7 +177,7 @@ class Context(BaseContext):
         self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None
     ) -> Child[Any]:
         """Starts a child run."""
-        codec = result_codec(function, type)
+        codec = self._codec(result_codec, function, type, self._rules)
         return Child(self._invoke("spawn", function, argument), self._replay, codec)
 
     @overload
@@ -193,14 +209,22 @@ class Context(BaseContext):
         replay = self._replay
         self._announce("transaction")
         replay.transactions += 1
+        reads = len(replay.rows.reads)
+
+        def commit() -> str:
+            if replay.transactions == 1:
+                replay.rows.check(reads)
+            return '{"do":"commit"}'
+
         try:
             yield
         except BaseException:
+            del replay.rows.reads[reads:]
             if not replay.transaction_cancelled:
                 self._announce("abort")
             raise
         else:
-            self._announce("commit")
+            replay.step("commit", commit, waits=False)
         finally:
             replay.transactions -= 1
             if replay.transactions == 0:
@@ -213,8 +237,9 @@ class Context(BaseContext):
         try:
             with self._block("timeout", seconds=seconds_of(seconds)):
                 yield
-        except Deadline as deadline:
-            if deadline.block != block:
+        except BaseException as error:
+            deadline = ungrouped(error)
+            if not isinstance(deadline, Deadline) or deadline.block != block:
                 raise
             raise TimedOutError(deadline.unknown) from None
 
@@ -238,11 +263,11 @@ class Context(BaseContext):
         self._replay.step(kind, lambda: dumps({"do": kind, **fields}), waits=False)
 
     def _invoke(self, kind: str, function: Function[Any, Any] | str, argument: Any) -> Any:
-        name = name_of(function)
+        name, codec = name_of(function), self._codec(argument_codec, function, self._rules)
+        self._replay.rows.passed_on(argument)
 
         def command() -> str:
-            arguments = encode_argument(function, argument, typed=self._typed)
-            return f'{{"do":"{kind}","function":{dumps(name)},"arguments":{arguments}}}'
+            return f'{{"do":"{kind}","function":{dumps(name)},"arguments":{codec.encode(argument)}}}'
 
         return value_of(self._replay.step(f"{kind} {name}", command))
 
@@ -262,7 +287,7 @@ class BaseChild:
 class Child(BaseChild, Generic[R]):
     """A run that this run has spawned."""
 
-    def __init__(self, key: str, replay: Replay, codec: Codec = PLAIN) -> None:
+    def __init__(self, key: str, replay: Replay, codec: Codec) -> None:
         super().__init__(key)
         self._replay = replay
         self._codec = codec
@@ -280,4 +305,4 @@ class Child(BaseChild, Generic[R]):
         return value_of(self._replay.step(kind, lambda: dumps({"do": kind, "run": self.key}), key=self.key))
 
     def _decoded(self, data: Any) -> R:
-        return cast(R, decode(self._codec, data, "a child's result"))
+        return cast(R, self._codec.decode(data, "a child's result"))

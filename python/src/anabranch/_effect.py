@@ -9,16 +9,16 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from ._codecs import Codec
-from ._errors import FinalError, StepFailedError, UnrecordableError
+from ._conversion import Codec
+from ._errors import FinalError, StepFailedError, UnrecordableError, members
 from ._failures import UNRECORDABLE, printable, record_of
 from ._json import dumps, seconds_of
-from ._replay import Deadline, Replay, value_of
+from ._replay import Deadline, Replay, ungrouped, value_of
 from ._request import Record
-from ._types import decode, encode
 
 # An exception's message may quote a whole response.
 REASON_CHARACTERS = 2000
+NO_RESPONSE = "the last attempt had no response, and may have had its effect"
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class Retry:
     """Limits how often an external step is attempted. Afterwards the step raises `StepFailedError`.
 
     The first pause is `delay`, and each is `factor` times the last, up to `max_delay`. An exception that is no
-    instance of `on` ends the step at once. An attempt without a response, as after a crash, is not counted.
+    instance of `on` ends the step at once. An attempt that gets no response in time counts too.
     """
 
     attempts: int = 3
@@ -37,8 +37,12 @@ class Retry:
 
     def __post_init__(self) -> None:
         times = (seconds_of(self.delay), seconds_of(self.max_delay))
-        if not (self.attempts >= 1 and self.factor >= 1 and all(0 <= time < math.inf for time in times)):
-            raise ValueError("`attempts` and `factor` must be at least 1, and delays finite and not negative")
+        if not (
+            self.attempts >= 1 and 1 <= self.factor < math.inf and all(0 <= time < math.inf for time in times)
+        ):
+            raise ValueError(
+                "`attempts` and `factor` must be at least 1, delays not negative, and all finite"
+            )
         classes = self.on if isinstance(self.on, tuple) else (self.on,)
         if not all(isinstance(cls, type) and issubclass(cls, Exception) for cls in classes):
             raise TypeError("`on` takes an exception class, or a tuple of them")
@@ -71,6 +75,10 @@ class Effect:
             self.key = self._kept_key or self.key
             # A step whose name cannot be recorded must not be performed.
             self._label = dumps(name)
+            # An attempt that had a response would have recorded the end of the policy.
+            if retry is not None and (failed := replay.request.failed) >= retry.attempts:
+                self.key = None
+                self._set_error(StepFailedError(name, failed, "TimeoutError", NO_RESPONSE))
 
     @contextmanager
     def performing(self) -> Iterator[None]:
@@ -78,22 +86,26 @@ class Effect:
         replay.is_performing = replay.has_attempted_effect = True
         try:
             yield
-        except FinalError as error:
-            self._set_error(error)
         except asyncio.CancelledError:
             advice = "a replay would not repeat that, so use `ctx.timeout`, or a limit inside the action"
             replay.suspend(RuntimeError(f"asyncio cancelled the step `{self._name}` from outside: {advice}"))
-        except (Exception, SystemExit) as error:  # noqa: BLE001
-            if self._retry is None:
+        except BaseException as raised:
+            error = ungrouped(raised)
+            if isinstance(error, FinalError):
+                self._set_error(error)
+            elif not all(isinstance(member, Exception | SystemExit) for member in members(error)):
+                raise
+            elif self._retry is None:
                 # The function must not catch an error that a retry would not repeat.
                 replay.suspend(error)
-            self._apply_policy(self._retry, error)
+            else:
+                self._apply_policy(self._retry, error)
         finally:
             replay.is_performing = False
 
     def set_result(self, value: Any) -> None:
         try:
-            record = f'{{"step":{self._label},"value":{encode(self._codec, value)}}}'
+            record = f'{{"step":{self._label},"value":{self._codec.encode(value)}}}'
             self._set(record)
         except UnrecordableError as error:
             self._set_unrecordable("result", error)
@@ -103,20 +115,31 @@ class Effect:
         replay, name = self._replay, self._name
         if self._record is None:
             try:
-                self._record = replay.step(name, lambda: dumps({"do": "run", "step": name}))
+                self._record = replay.step(name, self._announcement)
             except Deadline as deadline:
                 deadline.unknown = deadline.unknown and (self._kept_key or deadline.unknown)
                 raise
         else:
             replay.count_performed()
-        return decode(self._codec, value_of(self._record), f"the result of `{name}`")
+        return self._codec.decode(value_of(self._record), f"the result of `{name}`")
+
+    def _announcement(self) -> str:
+        command: Record = {"do": "run", "step": self._name}
+        if (retry := self._retry) is not None and self._replay.request.revision >= 2:
+            delay, longest = seconds_of(retry.delay), seconds_of(retry.max_delay)
+            command["retry"] = {"delay": delay, "factor": retry.factor, "max_delay": longest}
+        return dumps(command)
 
     def _apply_policy(self, retry: Retry, error: BaseException) -> None:
         attempt = self._replay.request.failed + 1
-        reason = printable(str(error))[:REASON_CHARACTERS]
-        failure = StepFailedError(self._name, attempt, type(error).__name__, reason)
         self._replay.failed_attempt = error
-        if attempt >= retry.attempts or not isinstance(error, retry.on):
+        # A group is retried if all of its members are.
+        errors = [] if isinstance(error, retry.on) else members(error)
+        refused = next((member for member in errors if not isinstance(member, retry.on)), None)
+        cause = members(error)[0] if refused is None else refused
+        reason = printable(str(cause))[:REASON_CHARACTERS]
+        failure = StepFailedError(self._name, attempt, type(cause).__name__, reason)
+        if attempt >= retry.attempts or refused is not None:
             self._set_error(failure)
             return
         record = {"step": self._name, "error": str(failure), "retry": retry._pause(attempt)}

@@ -15,6 +15,14 @@ def class_name(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
+def members(error: BaseException) -> list[BaseException]:
+    """The exceptions in a group and its nested groups, or else the exception itself."""
+    # By name, because Python 3.10 has groups only through a backport.
+    if any(cls.__name__ == "BaseExceptionGroup" for cls in type(error).__mro__):
+        return [member for inner in error.exceptions for member in members(inner)]  # type: ignore[attr-defined]
+    return [error]
+
+
 class FinalError(Exception):
     """An error that is recorded instead of retried.
 
@@ -55,16 +63,15 @@ class DecodeError(TypeError, ValueError):
 class Cancelled(BaseException):
     """Raised in place of a step when the run, or a child that it awaits, is cancelled.
 
-    If the run is failing between steps, it is raised in place of that failure. Like
-    `asyncio.CancelledError`, it is not caught by `except Exception`.
+    Like `asyncio.CancelledError`, it is not caught by `except Exception`.
     """
 
 
 class TimedOutError(Exception):
-    """Raised by a `Context.timeout` block whose time has run out. If uncaught, it is a final error."""
+    """Raised by a `timeout` block or a signal whose time has run out. If uncaught, it is a final error."""
 
-    def __init__(self, unknown: str | None) -> None:
-        super().__init__("the time limit has ended")
+    def __init__(self, unknown: str | None, message: str = "the time limit has ended") -> None:
+        super().__init__(message)
         self.unknown = unknown
         """The idempotency key of the external step that was abandoned, which may still take effect."""
 

@@ -6,9 +6,10 @@ from contextlib import suppress
 from types import MemberDescriptorType
 from typing import Any
 
+from ._conversion import Codec, codec_of
 from ._errors import CLASSES, LOCAL_CLASSES, FinalError, UnrecordableError, class_name
 from ._json import dumps, fresh
-from ._types import codec_of, encode
+from ._values import Accept, has_form
 
 UNRECORDABLE = {"unrecordable": True}
 # The attribute in which a restored error keeps its record. Its class may be unknown here, and known to a caller.
@@ -92,9 +93,9 @@ def _attributes(error: FinalError) -> dict[str, Any]:
 def _tagged(value: object) -> list[Any] | None:
     """A value with its class, unless it is plain JSON. None if the value cannot be recorded."""
     cls = type(value)
-    with suppress(UnrecordableError, RecursionError):
-        if (codec := codec_of(cls)).converts and cls is not tuple:
-            return [class_name(cls), json.loads(encode(codec, value))]
+    with suppress(TypeError, RecursionError):
+        if has_form(cls):
+            return [class_name(cls), json.loads(_codec(cls).encode(value))]
         if isinstance(value, list | tuple | dict):
             items = [_tagged(item) for item in (value.items() if isinstance(value, dict) else value)]
             container = next(name for name, container in CONTAINERS.items() if isinstance(value, container))
@@ -114,4 +115,9 @@ def _untagged(tagged: list[Any]) -> Any:
     cls: Any = sys.modules[module]
     for name in qualified.split("."):
         cls = vars(cls)[name]
-    return codec_of(cls).decode(fresh(data))
+    return _codec(cls).decode(fresh(data), "an attribute")
+
+
+def _codec(cls: type) -> Codec:
+    """An attribute that fails a check would be lost, so none is made."""
+    return codec_of(cls, Accept.COERCED, checks=False)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from ._codecs import PLAIN, Codec
+from ._conversion import Codec, Rules
+from ._hints import annotation_of, argument_of
 from ._json import text_of
-from ._types import annotated_codec, codec_of, encode
 
 if TYPE_CHECKING:
     from ._async_context import AsyncContext
@@ -28,22 +27,29 @@ class Function(Generic[A, R]):
 
     name: str
     body: Callable[[Context, A], R]
-    typed: bool = False
+    typed: bool | None = None
     step_timeout: float = STEP_TIMEOUT
 
     def __call__(self, ctx: Context, argument: A) -> R:
         """Runs the body as a helper of the calling function, with the caller's tables."""
         return self.body(ctx, argument)
 
-    # These are resolved at their first use, because an annotation may name a class that is defined later.
-    @cached_property
-    def _argument(self) -> Codec:
-        names = list(inspect.signature(self.body).parameters)
-        return annotated_codec(self.body, names[1]) if self.typed and len(names) > 1 else PLAIN
+    def _codec(self, part: str, rules: Rules, *, is_own: bool = False) -> Codec:
+        """For the `argument` or the `result`. The app's option takes precedence over a caller's rules."""
+        key = (part, rules if is_own or self.typed is None else Rules(self.typed, rules.strict))
+        # Not at registration, because an annotation may name a class that is defined later.
+        if key not in self._codecs:
+            self._codecs[key] = key[1].codec(*self._annotation(part, key[1]), leaves=True)
+        return self._codecs[key]
+
+    def _annotation(self, part: str, rules: Rules) -> tuple[Any, str]:
+        if not rules.typed:
+            return Any, ""
+        return argument_of(self.body) if part == "argument" else annotation_of(self.body, "return")
 
     @cached_property
-    def _result(self) -> Codec:
-        return annotated_codec(self.body, "return") if self.typed else PLAIN
+    def _codecs(self) -> dict[tuple[str, Rules], Codec]:
+        return {}
 
 
 class AsyncFunction(Function[A, R]):
@@ -59,12 +65,13 @@ def name_of(function: Function[Any, Any] | str) -> str:
     return text_of(function, "a function that has no `@app.function`")
 
 
-def encode_argument(function: Function[Any, Any] | str, argument: Any, *, typed: bool) -> str:
-    """`typed` is the caller's option, which applies if the callee is known only by name."""
-    if isinstance(function, Function):
-        return encode(function._argument, argument, by_class=function.typed)
-    return encode(PLAIN, argument, by_class=typed)
+def argument_codec(function: Function[Any, Any] | str, rules: Rules) -> Codec:
+    return (
+        function._codec("argument", rules) if isinstance(function, Function) else rules.for_unknown_receiver()
+    )
 
 
-def result_codec(function: Function[Any, Any] | str, declared: Any) -> Codec:
-    return function._result if declared is None and isinstance(function, Function) else codec_of(declared)
+def result_codec(function: Function[Any, Any] | str, declared: Any, rules: Rules) -> Codec:
+    if declared is None and isinstance(function, Function):
+        return function._codec("result", rules)
+    return rules.codec(declared)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import hmac
 import json
-from concurrent.futures import Future, ThreadPoolExecutor
+import os
+from collections.abc import Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -16,11 +18,14 @@ from ._host import Host
 from ._log import logger
 from ._replay import Replay
 from ._request import Histories, Request
-from ._token import Token, TokenError
+from ._threads import THREADS, Threads
+from ._token import Token, TokenError, local_file
 
 VARIABLE = "ANABRANCH_FUNCTION_TOKEN"
-# The service sends a function at most this many requests at a time. Each function has its own threads.
-THREADS = 64
+NO_TOKEN = (
+    f"this app has no token: give it and the service the same {VARIABLE}, or start "
+    "`anabranch workflows serve` as the app's user on the app's machine"
+)
 # The service adapts its request to the headers of a response with this status, and sends it again.
 AGAIN = 409
 
@@ -37,33 +42,38 @@ class Response(NamedTuple):
 
 
 class Handler:
-    def __init__(self, token: Token, request_limit: int | None) -> None:
-        self.token = token
+    def __init__(self, token: Token | None, request_limit: int | None) -> None:
+        self._token = token
         self._request_limit = request_limit
-        self._functions: dict[str, tuple[Function[Any, Any], ThreadPoolExecutor]] = {}
+        self._functions: dict[str, tuple[Function[Any, Any], Threads]] = {}
         self._histories = Histories()
-        self._warned = False
-        self._swallowed_at: set[str] = set()
+        # By function, the responses to requests that have cost a thread, so that a retry costs no other.
+        self.abandoned: dict[str, dict[tuple[str, int], Response]] = {}
 
     def add(self, function: Function[Any, Any]) -> None:
         if function.name in self._functions:
             raise ValueError(f"there are two functions `{function.name}`")
-        threads = ThreadPoolExecutor(THREADS, thread_name_prefix=f"anabranch-{function.name}")
-        self._functions[function.name] = (function, threads)
+        self._functions[function.name] = (function, Threads(f"anabranch-{function.name}"))
 
-    def refusal(self, method: str, authorization: str) -> Response | None:
-        """The response to a request whose body need not be read."""
-        try:
-            token = self.token.current()
-        except TokenError as error:
-            logger.error("requests are refused: %s", error)
-            return Response(503, "the function cannot read its token; see its log")
-        if token is None:
-            if not self._warned:
-                self._warned = True
-                logger.warning("anyone who can connect can run the workflow functions: set %s", VARIABLE)
-        elif not has_token(authorization, token):
-            return Response(401, f"the token is missing or wrong: give the service the same {VARIABLE}")
+    def refusal(self, method: str, headers: Mapping[str, str], token: str | None = None) -> Response | None:
+        """The response to a request whose body need not be read. `token` replaces the app's own."""
+        if "origin" in headers:
+            return Response(403, "requests with an `Origin` header, as from web pages, are refused")
+        if token is None and self._token is not None:
+            try:
+                token = self._token.current()
+                if token is None and os.path.exists(file := local_file()):
+                    token = Token(None, file, VARIABLE).current()
+            except TokenError as error:
+                logger.error("requests are refused: %s", error)
+                return Response(503, "the function cannot read its token; see its log")
+            if token is None:
+                logger.error("%s, which creates %s", NO_TOKEN, local_file())
+                return Response(401, NO_TOKEN)
+        if token is not None and not _has_token(headers.get("authorization", ""), token):
+            return Response(
+                401, f"the token is missing or wrong: give the service and the app the same {VARIABLE}"
+            )
         if method != "POST":
             advice = "this URL takes POST requests from `anabranch workflows serve`"
             return Response(405, advice, (("allow", "POST"),))
@@ -72,7 +82,7 @@ class Handler:
     def respond(self, body: bytes, platform_limit: int | None = None) -> Response:
         """Runs a function, and blocks meanwhile."""
         job = self.prepare(body, None, platform_limit)
-        return job if isinstance(job, Response) else job.run()
+        return job if isinstance(job, Response) else job.start().result()
 
     def prepare(
         self, body: bytes, loop: asyncio.AbstractEventLoop | None, platform_limit: int | None = None
@@ -97,6 +107,11 @@ class Handler:
             )
             advice = "send the request again, adapted to the headers of this response"
             return Response(AGAIN, advice, headers if request.history else headers[1:])
+        abandoned = self.abandoned.get(function.name, {})
+        if known := abandoned.get((request.key, len(request.steps))):
+            return known
+        if len(abandoned) >= THREADS:
+            return Response(500, f"too many threads are lost; {next(iter(abandoned.values())).body}")
         return Job(self, function, request, Host(threads, loop, self._request_limit or platform_limit))
 
     def response(self, replay: Replay) -> Response:
@@ -120,18 +135,9 @@ class Handler:
             )
         if replay.failure is not None:
             logger.error("`%s` failed in the run %r, and will be retried", name, key, exc_info=replay.failure)
-        place = replay.suspension and replay.suspension.swallowed_at
-        if place and place not in self._swallowed_at:
-            self._swallowed_at.add(place)
-            logger.error(
-                "`%s` swallowed the exception that suspends it, went on to the step at %s, and was stopped "
-                "by force: catch `Exception` instead of everything",
-                name,
-                place,
-            )
 
 
-def has_token(authorization: str, token: str) -> bool:
+def _has_token(authorization: str, token: str) -> bool:
     scheme, _, presented = authorization.partition(" ")
     return scheme.lower() == "bearer" and hmac.compare_digest(
         presented.encode(errors="replace"), token.encode()
@@ -147,17 +153,21 @@ class Job:
     request: Request
     host: Host
 
-    def run(self) -> Response:
-        """In the calling thread, which has no event loop."""
-        if isinstance(self.function, AsyncFunction):
-            return self.start().result()
-        return self.handler.response(execute(self.function, self.request, self.host))
-
     def start(self) -> Future[Response]:
         """In one of the function's threads, or as a task of its own."""
         if isinstance(self.function, AsyncFunction):
             return self.host.schedule(self._run_async(self.function))
-        return self.host.threads.submit(self.run)
+        return self.host.threads.submit(self._run)
+
+    def _run(self) -> Response:
+        return self.handler.response(execute(self.function, self.request, self.host, self._abandon))
+
+    def _abandon(self, replay: Replay) -> None:
+        response = self.handler.response(replay)
+        if response.status != 200:
+            request = (self.request.key, len(self.request.steps))
+            self.handler.abandoned.setdefault(self.function.name, {})[request] = response
+        self.host.threads.abandon(response)
 
     async def _run_async(self, function: AsyncFunction[Any, Any]) -> Response:
         return self.handler.response(await execute_async(function, self.request, self.host))

@@ -4,9 +4,11 @@ import asyncio
 import os
 import threading
 from collections.abc import Awaitable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TypeVar
+
+from ._threads import Threads
 
 R = TypeVar("R")
 
@@ -17,8 +19,7 @@ _loops: dict[int, asyncio.AbstractEventLoop] = {}
 
 @dataclass(frozen=True)
 class Host:
-    threads: Executor
-    """The threads of one function."""
+    threads: Threads
     loop: asyncio.AbstractEventLoop | None
     """The server's loop, to which the user's async clients may be bound."""
     request_limit: int | None

@@ -2,7 +2,6 @@
 
 import json
 import re
-from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -16,24 +15,16 @@ LONG_NUMBER = re.compile(r"[0-9]{19}")
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
-def dumps(value: object, default: Callable[[Any], Any] | None = None) -> str:
-    """JSON that the service accepts. `default` converts other values. Raises `UnrecordableError`."""
+def dumps(value: object) -> str:
+    """JSON that the service accepts. Raises `UnrecordableError`."""
     try:
-        if default is None:
-            text = _ENCODER.encode(value)
-        else:
-            text = json.dumps(
-                value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=default
-            )
+        text = _ENCODER.encode(value)
         size(text)
         if LONG_NUMBER.search(text) or text.count("[") + text.count("{") > DEPTH:
             _check(json.loads(text), 0)
     except UnicodeEncodeError:
         raise UnrecordableError("a string has a lone surrogate; use bytes, or decode it strictly") from None
-    except TypeError as error:
-        remedy = "convert it, or declare a type that the manual lists, with `type=` or `App(typed=True)`"
-        raise UnrecordableError(f"{error}; {remedy}") from None
-    except (ValueError, RecursionError) as error:
+    except (TypeError, ValueError, RecursionError) as error:
         raise UnrecordableError(str(error)) from None
     return text
 

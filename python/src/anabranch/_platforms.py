@@ -25,8 +25,8 @@ async def asgi(handler: Handler, scope: Message, receive: Receive, send: Send) -
         return
     if scope["type"] != "http":
         raise ValueError(f"workflow functions are served over HTTP, not {scope['type']}")
-    authorization = dict(scope["headers"]).get(b"authorization", b"").decode("latin-1")
-    response = handler.refusal(scope["method"], authorization)
+    received = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
+    response = handler.refusal(scope["method"], received)
     if response is None:
         body, more = bytearray(), True
         while more:
@@ -63,7 +63,7 @@ def aws_lambda(handler: Handler, event: Mapping[str, Any]) -> dict[str, Any]:
     # Payload format 1.0 has `httpMethod`, and keeps the case of header names.
     method = event.get("httpMethod") or event.get("requestContext", {}).get("http", {}).get("method", "")
     headers = {name.lower(): value for name, value in (event.get("headers") or {}).items()}
-    response = handler.refusal(method, headers.get("authorization", ""))
+    response = handler.refusal(method, headers)
     if response is None:
         body = event.get("body") or ""
         content = base64.b64decode(body) if event.get("isBase64Encoded") else body.encode()
@@ -77,7 +77,9 @@ def aws_lambda(handler: Handler, event: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def flask(handler: Handler, request: Any) -> tuple[str, int, dict[str, str]]:
-    response = handler.refusal(request.method, request.headers.get("Authorization", ""))
+    response = handler.refusal(
+        request.method, {name.lower(): value for name, value in request.headers.items()}
+    )
     if response is None:
         response = handler.respond(request.get_data(), CLOUD_FUNCTION_BYTES)
     return response.body, response.status, response.headers

@@ -7,23 +7,33 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from threading import get_ident
-from types import FrameType
 from typing import Any, NoReturn
 
-from ._errors import LOCAL_CLASSES, Cancelled, FinalError, TimedOutError, UnrecordableError
+from ._conversion import Rules
+from ._errors import (
+    LOCAL_CLASSES,
+    Cancelled,
+    DecodeError,
+    FinalError,
+    TimedOutError,
+    UnrecordableError,
+    members,
+)
 from ._failures import error_of, record_of
 from ._json import dumps, fresh
 from ._request import Record, Request
 from ._response import Outbox
+from ._rows import Rows
 from ._suspension import Suspended, Suspension
-from ._tracing import replacing
 
 # Writes a command as JSON. It is called only if the step is not recorded yet.
 Command = Callable[[], str]
 
 KEPT_KEY = "anabranch-key "
+# One of these markers follows the first response of each run.
+RULES = {"anabranch-typed": Rules(typed=True), "anabranch-untyped": Rules(typed=False)}
 CANCELLED = '{"do":"cancelled"}'
 CONCURRENCY = "to work in parallel, start child runs with `ctx.spawn`, or do so inside one `ctx.run`"
 
@@ -40,11 +50,23 @@ class ReplayError(Exception):
     """The function no longer does what its run has recorded."""
 
 
+def ungrouped(error: BaseException) -> BaseException:
+    """A group that holds only the package's exceptions stands for the one that unwinds furthest."""
+    errors, kinds = members(error), (Suspended, Cancelled, Deadline, FinalError, TimedOutError)
+    if not all(isinstance(member, kinds) for member in errors):
+        return error
+    return next(member for kind in kinds for member in errors if isinstance(member, kind))
+
+
 class Replay:
     """The state of one execution of a function, from its start until it returns or is suspended."""
 
-    def __init__(self, request: Request, request_limit: int | None) -> None:
+    def __init__(self, request: Request, request_limit: int | None, rules: Rules) -> None:
         self.request = request
+        self.rules = rules
+        self.rows = Rows()
+        self.abandon: Callable[[Replay], object] = lambda _: None
+        """Responds, and blocks the thread of a function that will not stop."""
         self.outbox = Outbox(request.size, request_limit)
         self.failure: BaseException | None = None
         """Why the request fails, and will be retried."""
@@ -64,12 +86,9 @@ class Replay:
         """Whether this is a trial of the code as it was before all markers."""
         self._thread: int | None = None
         self._task: object = None
-        self._cleanup = ExitStack()
         # The exception that left the function, and the one that was being handled at the last recorded step.
         self._escaped: Exception | None = None
         self._handled: BaseException | None = None
-        # The same from a trial execution; see `deliver_cancellation_like`.
-        self._replaced: Exception | None = None
         self._cancels_after_step = False
         self._skip_marks()
 
@@ -130,6 +149,13 @@ class Replay:
             0, dumps({"do": "mark", "name": f"{KEPT_KEY}{self.request.permit} {step}"})
         )
 
+    def record_rules(self) -> None:
+        """Marks a new run, unless it has nothing to replay. A performed step is recorded before the marker."""
+        outbox = self.outbox
+        if outbox.performed is not None or len(outbox.commands) > self.has_ended:
+            name = next(name for name, rules in RULES.items() if rules == self.rules)
+            outbox.commands.insert(0, dumps({"do": "mark", "name": name}))
+
     def kept_key(self, step: str) -> str | None:
         """The key from `keep_first_key`, for the first step with this name."""
         return self._kept_keys.pop(step, None)
@@ -142,24 +168,23 @@ class Replay:
             self.suspend(RuntimeError(f"{feature} needs a newer `anabranch workflows serve`"))
 
     def deliver_cancellation_like(self, trial: "Replay") -> None:
-        """Raises `Cancelled` where `trial`, which had only the records before the cancellation, failed.
+        """Raises `Cancelled` at the last step before the cancellation, if `trial` failed at that step.
 
         The failure would pass the function's `except Cancelled`, and no step would follow to raise that.
         """
-        self._replaced = trial._escaped
-        self._cancels_after_step = trial._escaped is not None and trial._escaped is trial._handled
+        failure = trial._escaped
+        self._cancels_after_step = isinstance(failure, UnrecordableError | DecodeError) or (
+            failure is not None and failure is trial._handled
+        )
 
     @contextmanager
-    def executing(self, root: FrameType, task: object = None) -> Iterator[None]:
-        """Surrounds the function, which `root` calls, and turns its exceptions into commands or a failure."""
-        self._root, self._thread, self._task = root, get_ident(), task
+    def executing(self, task: object = None) -> Iterator[None]:
+        """Surrounds the function, and turns its exceptions into commands or a failure."""
+        self._thread, self._task = get_ident(), task
         classes = LOCAL_CLASSES.set({})
         try:
-            with self._ending(), ExitStack() as tracing:
-                if self._replaced is not None:
-                    tracing.enter_context(replacing(self._replaced, self._cancel_if_next))
-                with self._cleanup:
-                    yield
+            with self._ending():
+                yield
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001
@@ -191,22 +216,25 @@ class Replay:
         if get_ident() != self._thread:
             if self._thread is None:
                 raise RuntimeError("this context belongs to a request that has ended")
-            self.refuse(
-                f"the context was used from another thread, so its steps have no order; {CONCURRENCY}"
-            )
+            why = f"the context was used from another thread, so its steps have no order; {CONCURRENCY}"
+            self.refuse(RuntimeError(why))
         if self._task is not None and asyncio.current_task() is not self._task:
-            self.refuse(f"the context was used from another task, so its steps have no order; {CONCURRENCY}")
+            why = f"the context was used from another task, so its steps have no order; {CONCURRENCY}"
+            self.refuse(RuntimeError(why))
         if self.suspension is not None:
-            self.suspension.repeat()
+            fault = self.suspension.attempt_step()
+            self._stop(fault)
+            if self.suspension.is_looping:
+                self.abandon(self)
+            raise Suspended
         if self.is_performing:
             raise RuntimeError("an external step must not use the context")
         if self.transaction_cancelled:
             # The service has aborted the transaction, so this step would take effect outside it.
             raise Cancelled
 
-    def refuse(self, why: str) -> NoReturn:
+    def refuse(self, error: Exception) -> NoReturn:
         """Fails the request, whether or not the function lets the error pass."""
-        error = RuntimeError(why)
         if not self._is_cancelled_next():
             self._stop(error)
         raise error
@@ -217,24 +245,26 @@ class Replay:
 
     def _stop(self, failure: BaseException | None) -> None:
         self.failure = self.failure or failure
-        self.suspension = self.suspension or Suspension(self._root, self._cleanup)
+        self.suspension = self.suspension or Suspension()
 
     @contextmanager
     def _ending(self) -> Iterator[None]:
         try:
             yield
-        except FinalError as error:
-            self._fail(record_of(error))
-        except TimedOutError as error:
-            self._fail({"error": f"TimedOutError: {error}"})
-        except Cancelled:
-            self.end("the cancellation", lambda: CANCELLED)
-        except Deadline:
-            raise ReplayError("the run recorded a timeout, and the function now has none there") from None
-        except Exception:
-            if self.suspension is not None or not self._is_cancelled_next():
+        except BaseException as raised:
+            error = ungrouped(raised)
+            if isinstance(error, FinalError):
+                self._fail(record_of(error))
+            elif isinstance(error, TimedOutError):
+                self._fail({"error": f"TimedOutError: {error}"})
+            elif isinstance(error, Deadline):
+                raise ReplayError("the run recorded a timeout, and the function now has none there") from None
+            elif isinstance(error, Cancelled) or (
+                isinstance(error, Exception) and self.suspension is None and self._is_cancelled_next()
+            ):
+                self.end("the cancellation", lambda: CANCELLED)
+            else:
                 raise
-            self.end("the cancellation", lambda: CANCELLED)
 
     def _fail(self, record: Record) -> None:
         self.end("the final error", lambda: dumps({"do": "fail", **self.for_service(record)}))
@@ -278,7 +308,7 @@ class Replay:
         return bool(self._steps) and "cancelled" in self._steps[0]
 
     def _cancel_if_next(self) -> None:
-        if self._is_cancelled_next() and get_ident() == self._thread:
+        if self._is_cancelled_next():
             self._take()
             self._cancels_after_step = False
             self.transaction_cancelled = self.transactions > 0

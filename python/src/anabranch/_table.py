@@ -2,10 +2,9 @@
 
 from typing import Any, Generic, TypeVar, cast, overload
 
-from ._codecs import Codec
-from ._json import dumps
+from ._conversion import Codec
+from ._json import dumps, fresh
 from ._replay import Replay, value_of
-from ._types import decode, encode
 
 V = TypeVar("V")
 
@@ -27,13 +26,15 @@ class Table(Generic[V]):
     def get(self, key: str | int, default: V) -> V: ...
     def get(self, key: str | int, default: V | None = None) -> V | None:
         """Reads a row."""
-        data = self._step("get", key)
-        if data is None:
-            return default
-        return cast(V, decode(self._codec, data, f"the row {key!r} of `{self._name}`"))
+        data, what = self._step("get", key), f"the row {key!r} of `{self._name}`"
+        stored = None if data is None else lambda: cast(V, self._codec.decode(fresh(data), what))
+        value = default if stored is None else stored()
+        if self._replay.rules.strict:
+            self._replay.rows.watch((self._name, key), value, stored)
+        return value
 
     def add(self, key: str | int, amount: int) -> int:
-        """Adds to a 64-bit integer, which starts at 0 and saturates. Returns the sum."""
+        """Adds to a 64-bit integer, which starts at 0. Returns the sum."""
         return cast(int, self._step("add", key, amount=amount))
 
     def replace(self, key: str | int, expected: V | None, value: V | None) -> bool:
@@ -64,8 +65,10 @@ class Table(Generic[V]):
             head = dumps({"do": kind, "table": self._name, "key": key})[:-1]
             return head + "".join(f',"{name}":{self._field(name, fields[name])}' for name in fields) + "}"
 
+        if "value" in fields:
+            self._replay.rows.passed_on(fields["value"], (self._name, key))
         record = self._replay.step(f"{kind} {self._name}", command, key=key, waits=kind != "put")
         return value_of(record) if record else None
 
     def _field(self, name: str, value: Any) -> str:
-        return dumps(value) if value is None or name == "amount" else encode(self._codec, value)
+        return dumps(value) if value is None or name == "amount" else self._codec.encode(value)

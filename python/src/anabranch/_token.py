@@ -35,3 +35,9 @@ class Token:
         if not re.fullmatch(r"[!-~]+", text.strip()):
             raise TokenError(f"{source} must hold one word of printable ASCII characters")
         return text.strip()
+
+
+def local_file() -> Path:
+    """The token that `anabranch workflows serve` creates for functions on loopback, if it is given none."""
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(state, "anabranch", "function-token")

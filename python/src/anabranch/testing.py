@@ -22,7 +22,8 @@ import pytest
 
 from ._app import App
 from ._client import Client
-from ._handler import THREADS, VARIABLE, Response, has_token
+from ._handler import VARIABLE
+from ._threads import THREADS
 
 __all__ = ["serve_workflows"]
 
@@ -54,7 +55,7 @@ def _command() -> str:
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), sysconfig.get_path("scripts")])
     found = shutil.which(os.environ.get("ANABRANCH_BIN") or "anabranch", path=path)
     if found is None:
-        pytest.fail("the `anabranch` command is missing: install `anabranch[server]`, or set ANABRANCH_BIN")
+        pytest.fail("the `anabranch` command is missing: put it on PATH, or set ANABRANCH_BIN to its path")
     return found
 
 
@@ -68,8 +69,8 @@ def _hosted(app: App, token: str) -> Iterator[str]:
 
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            is_allowed = has_token(self.headers.get("Authorization", ""), token)
-            response = app._handler.respond(body) if is_allowed else Response(401, "the token is wrong")
+            headers = {name.lower(): value for name, value in self.headers.items()}
+            response = app._handler.refusal("POST", headers, token) or app._handler.respond(body)
             content = response.body.encode(errors="replace")
             self.send_response_only(response.status)
             for name, value in {**response.headers, "content-length": str(len(content))}.items():
