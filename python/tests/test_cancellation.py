@@ -78,7 +78,7 @@ def before_cleanup(ctx, effect):
     [
         (at_once, []),
         (after_a_step, ["book"]),
-        (after_a_write, []),
+        (after_a_write, ["undo"]),
         (in_a_block, ["book", "undo"]),
         (in_a_transaction, ["undo"]),
         (before_cleanup, ["cleanup", "undo"]),

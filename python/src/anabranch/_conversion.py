@@ -39,7 +39,7 @@ class Codec:
         assert self._adapter is not None
         data = self._dump(self._adapter, value)
         restored = self._adapter.validate_python(data)
-        if difference(value, restored) is None:
+        if restored is value or difference(value, restored) is None:
             return data
         if path := difference(value, restored, from_json=is_given):
             raise ValueError(
@@ -56,18 +56,20 @@ def _reason(error: Exception) -> str:
     return "; ".join(f"in `{path}`, {message}" if path else message for path, message in problems)
 
 
+_PLAIN = [Codec(Any, "", accept, True) for accept in Accept]
 _cached = lru_cache(maxsize=1024)(lambda _spelling, *arguments: Codec(*arguments))
 
 
 def codec_of(annotation: Any, accept: Accept, *, module: str = "", checks: bool = True) -> Codec:
     """None stands for no declared type."""
-    annotation = Any if annotation is None else annotation
+    if annotation is None or annotation is Any:
+        return _PLAIN[accept]
     try:
         hash(annotation)
     except TypeError:
         return Codec(annotation, module, accept, checks)
     # Unions are equal whatever their order, which matters here.
-    spelling = "" if annotation is Any or type(annotation) is type else repr(annotation)
+    spelling = "" if type(annotation) is type else repr(annotation)
     return _cached(spelling, annotation, module, accept, checks)
 
 

@@ -117,7 +117,7 @@ def _first_command(replay: Replay) -> Record:
 def _prepare(function: Function[Any, Any], replay: Replay) -> tuple[Any, Codec]:
     """The argument, and the result's codec, whose annotation is refused before any step if it is faulty."""
     request = replay.request
-    argument, result = (function._codec(part, replay.rules, is_own=True) for part in ("argument", "result"))
+    argument, result = (function._codec(part, replay.rules, is_own=True) for part in ("argument", "return"))
     try:
         return argument.decode(fresh(request.argument), f"the argument of `{function.name}`"), result
     except DecodeError as error:

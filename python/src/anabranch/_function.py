@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from functools import cached_property
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ._conversion import Codec, Rules
-from ._hints import annotation_of, argument_of
+from ._hints import annotation_of
 from ._json import text_of
 
 if TYPE_CHECKING:
@@ -29,27 +28,20 @@ class Function(Generic[A, R]):
     body: Callable[[Context, A], R]
     typed: bool | None = None
     step_timeout: float = STEP_TIMEOUT
+    _codecs: dict[tuple[str, Rules], Codec] = field(default_factory=dict, compare=False, repr=False)
 
     def __call__(self, ctx: Context, argument: A) -> R:
         """Runs the body as a helper of the calling function, with the caller's tables."""
         return self.body(ctx, argument)
 
     def _codec(self, part: str, rules: Rules, *, is_own: bool = False) -> Codec:
-        """For the `argument` or the `result`. The app's option takes precedence over a caller's rules."""
-        key = (part, rules if is_own or self.typed is None else Rules(self.typed, rules.strict))
+        """For the `argument` or the `return` value. The app's option takes precedence over a caller's rules."""
+        rules = rules if is_own or self.typed is None else Rules(self.typed, rules.strict)
         # Not at registration, because an annotation may name a class that is defined later.
-        if key not in self._codecs:
-            self._codecs[key] = key[1].codec(*self._annotation(part, key[1]), leaves=True)
-        return self._codecs[key]
-
-    def _annotation(self, part: str, rules: Rules) -> tuple[Any, str]:
-        if not rules.typed:
-            return Any, ""
-        return argument_of(self.body) if part == "argument" else annotation_of(self.body, "return")
-
-    @cached_property
-    def _codecs(self) -> dict[tuple[str, Rules], Codec]:
-        return {}
+        if (part, rules) not in self._codecs:
+            annotation = annotation_of(self.body, part) if rules.typed else (Any, "")
+            self._codecs[part, rules] = rules.codec(*annotation, leaves=True)
+        return self._codecs[part, rules]
 
 
 class AsyncFunction(Function[A, R]):
@@ -66,12 +58,12 @@ def name_of(function: Function[Any, Any] | str) -> str:
 
 
 def argument_codec(function: Function[Any, Any] | str, rules: Rules) -> Codec:
-    return (
-        function._codec("argument", rules) if isinstance(function, Function) else rules.for_unknown_receiver()
-    )
+    if isinstance(function, Function):
+        return function._codec("argument", rules)
+    return rules.for_unknown_receiver()
 
 
 def result_codec(function: Function[Any, Any] | str, declared: Any, rules: Rules) -> Codec:
     if declared is None and isinstance(function, Function):
-        return function._codec("result", rules)
+        return function._codec("return", rules)
     return rules.codec(declared)

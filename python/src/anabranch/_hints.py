@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Coroutine
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
@@ -47,7 +47,11 @@ def scope_of(generic: Any, arguments: tuple[Any, ...]) -> Scope:
 
 
 def annotation_of(function: Any, name: str) -> tuple[Any, str]:
-    """The annotation of one parameter or of `return`, and its module. Other annotations are not resolved."""
+    """The annotation of the `argument` or of `return`, and its module. Other annotations are not resolved."""
+    if getattr(function, "__name__", None) == "<lambda>":
+        return Any, ""
+    if name == "argument":
+        name = [*signature(function).parameters, "", ""][1]
     while isinstance(function := inspect.unwrap(function), partial):
         function = function.func
     if not inspect.isroutine(function):
@@ -62,11 +66,6 @@ def annotation_of(function: Any, name: str) -> tuple[Any, str]:
     if get_origin(annotation) in (Awaitable, Coroutine):
         annotation = (Any, *get_args(annotation))[-1]
     return annotation, function.__module__
-
-
-def argument_of(function: Callable[..., Any]) -> tuple[Any, str]:
-    names = list(signature(function).parameters)
-    return annotation_of(function, names[1]) if len(names) > 1 else (Any, "")
 
 
 def fields_of(cls: Any, arguments: tuple[Any, ...]) -> dict[str, tuple[Any, Scope]]:

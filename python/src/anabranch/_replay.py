@@ -34,6 +34,7 @@ Command = Callable[[], str]
 KEPT_KEY = "anabranch-key "
 # One of these markers follows the first response of each run.
 RULES = {"anabranch-typed": Rules(typed=True), "anabranch-untyped": Rules(typed=False)}
+MARKERS = {rules: dumps({"do": "mark", "name": name}) for name, rules in RULES.items()}
 CANCELLED = '{"do":"cancelled"}'
 CONCURRENCY = "to work in parallel, start child runs with `ctx.spawn`, or do so inside one `ctx.run`"
 
@@ -153,8 +154,7 @@ class Replay:
         """Marks a new run, unless it has nothing to replay. A performed step is recorded before the marker."""
         outbox = self.outbox
         if outbox.performed is not None or len(outbox.commands) > self.has_ended:
-            name = next(name for name, rules in RULES.items() if rules == self.rules)
-            outbox.commands.insert(0, dumps({"do": "mark", "name": name}))
+            outbox.commands.insert(0, MARKERS[self.rules])
 
     def kept_key(self, step: str) -> str | None:
         """The key from `keep_first_key`, for the first step with this name."""

@@ -74,6 +74,7 @@ def dump(adapter: Adapter[Any], value: Any) -> Any:
 class _Rewriter:
     def __init__(self, accept: Accept) -> None:
         self.anything: Any = Annotated[Any, PlainSerializer(lambda value: plain(value, accept))]
+        self._accept = accept
         self._named: dict[Any, Any] = {}
         self._conversions = 0
 
@@ -138,8 +139,10 @@ class _Rewriter:
             return _tuple([arg if arg is ... else inner(arg) for arg in args if arg != ()])
         if cls is list:
             return _with(_generic(list, inner(args[0] if args else Any)), _from(tuple, list))
-        if cls is dict or checks and len(args) == 2 and issubclass(cls, dict):
-            key, value = args or (Any, Any)
+        if cls is dict or checks and args and issubclass(cls, dict):
+            key, *value = args or (Any, Any)
+            if get_origin(key) in (tuple, frozenset) or dataclasses.is_dataclass(key):
+                raise TypeError(f"{key} cannot be a key in JSON")
             is_number = getattr(key, "__supertype__", key) in (int, float, bool)
             self._conversions += is_number
             return _generic(
@@ -233,7 +236,13 @@ class _Rewriter:
             required = {name for name in hints if qualifiers[name] is extensions.Required}
             required |= {n for n in cls.__required_keys__ if qualifiers[n] is not extensions.NotRequired}
             entries = _object(cls, {name: field(name) for name in hints}, required if checks else (), "allow")
-            return _with(entries, AfterValidator(lambda values: dict(sorted(values.items()))))
+
+            def write(value: Any, handler: Callable[[Any], Any]) -> Any:
+                plain({key: value[key] for key in value if key not in hints}, self._accept)
+                return handler(value)
+
+            ordered = AfterValidator(lambda values: dict(sorted(values.items())))
+            return _with(entries, ordered, WrapSerializer(write))
         fields = dataclasses.fields(cls)
         if not pydantic.dataclasses.is_pydantic_dataclass(cls):
             # An `InitVar` without a default could not be restored.

@@ -136,11 +136,9 @@ def _is_equal(one: Any, other: Any) -> bool:
     if isinstance(one, datetime) and isinstance(other, datetime):
         # In the repeated hour, `==` is false for the same instant in two time zones.
         return one.utcoffset() == other.utcoffset() and one.replace(tzinfo=None) == other.replace(tzinfo=None)
-    if isinstance(one, Enum):
-        return one is other
     if isinstance(one, Decimal):
         return isinstance(other, Decimal) and one.compare_total(other) == 0
-    cls: Any = type(one)
-    if cls is type(other) and cls.__eq__ is object.__eq__:
+    if one.__eq__(other) is NotImplemented and type(one) is type(other):
+        # The class compares by identity.
         return getattr(one, "__dict__", None) == getattr(other, "__dict__", None)
     return bool(one == other)
