@@ -2,7 +2,8 @@
 
 use crate::exit::{CommandError, Result};
 use anabranch_http::{Access, Token};
-use clap::{Arg, ArgMatches, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// A flag that names a file.
@@ -16,7 +17,7 @@ pub fn file<'a>(flags: &'a ArgMatches, name: &str) -> Option<&'a Path> {
 }
 
 /// The flags that protect an HTTP API.
-pub fn front() -> [Arg; 3] {
+pub fn front() -> [Arg; 4] {
     [
         file_flag(
             "token-file",
@@ -24,6 +25,10 @@ pub fn front() -> [Arg; 3] {
         ),
         file_flag("tls-cert", "Serve HTTPS with this PEM certificate chain").requires("tls-key"),
         file_flag("tls-key", "The PEM private key for --tls-cert").requires("tls-cert"),
+        Arg::new("insecure")
+            .long("insecure")
+            .action(ArgAction::SetTrue)
+            .help("Listen outside loopback without a token; everyone who can connect has full access"),
     ]
 }
 
@@ -42,20 +47,36 @@ pub fn front_token(flags: &ArgMatches) -> Result<Option<Token>> {
     token(flags, "token-file", "ANABRANCH_TOKEN")
 }
 
-/// The access settings that the flags of [`front`] specify.
-#[cfg(feature = "protocols")]
-pub fn access(flags: &ArgMatches) -> Result<Access> {
-    access_or(flags, Default::default())
+/// What applies where no flag is given.
+#[derive(Default)]
+pub struct Defaults {
+    pub token_file: Option<PathBuf>,
+    /// The token's file if there is no other token, not even in the environment.
+    pub last_token_file: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
+    pub insecure: bool,
 }
 
-/// Like `access`, with default files for the token, the certificate and its key.
-pub fn access_or(flags: &ArgMatches, [token, certificate, key]: [Option<PathBuf>; 3]) -> Result<Access> {
-    let token = match token.filter(|_| file(flags, "token-file").is_none()) {
-        Some(path) => Some(Token::from_file(&path).map_err(CommandError::usage)?),
-        None => front_token(flags)?,
+/// The access settings for a server at `address`, from the flags of [`front`].
+pub fn access(flags: &ArgMatches, address: SocketAddr, defaults: Defaults) -> Result<Access> {
+    let from_file = |path: PathBuf| Token::from_file(&path).map_err(CommandError::usage);
+    let token = match defaults.token_file.filter(|_| file(flags, "token-file").is_none()) {
+        Some(path) => Some(from_file(path)?),
+        None => front_token(flags)?.map(Ok).or_else(|| defaults.last_token_file.map(from_file)).transpose()?,
     };
-    let access = token.into_iter().fold(Access::default(), Access::with_token);
-    match (file(flags, "tls-cert").or(certificate.as_deref()), file(flags, "tls-key").or(key.as_deref())) {
+    let mut access = token.into_iter().fold(Access::default(), Access::with_token);
+    if flags.get_flag("insecure") || defaults.insecure {
+        access = access.insecure();
+    }
+    access.check(address).map_err(|why| {
+        CommandError::usage(format!(
+            "{why}\n  help: pass `--token-file`, or set ANABRANCH_TOKEN; or pass `--insecure`, if everyone who can \
+             connect may read and change everything"
+        ))
+    })?;
+    let (certificate, key) = (defaults.tls_cert.as_deref(), defaults.tls_key.as_deref());
+    match (file(flags, "tls-cert").or(certificate), file(flags, "tls-key").or(key)) {
         (Some(certificate), Some(key)) => access.with_tls(certificate, key).map_err(CommandError::usage),
         _ => Ok(access),
     }

@@ -1,19 +1,22 @@
 //! A server's authentication and encryption.
 
-use crate::Refusal;
+use crate::{Answer, Refusal};
 use crate::tls::Acceptor;
 use crate::token::Token;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
+use std::net::SocketAddr;
 use std::path::Path;
 use subtle::ConstantTimeEq;
 
-/// How a server is protected. The default is plain HTTP, open to every client.
+/// How a server is protected. The default is plain HTTP without a token, which is served only on loopback.
 #[derive(Clone, Default)]
 pub struct Access {
     pub(crate) token: Option<Token>,
     pub(crate) tls: Option<Acceptor>,
+    is_insecure: bool,
+    pub(crate) errors: Option<fn(StatusCode, &str) -> Answer>,
 }
 
 impl Access {
@@ -23,7 +26,8 @@ impl Access {
         Access { token: Some(token), ..self }
     }
 
-    /// Serves HTTPS, with the certificate chain and the private key in these PEM files.
+    /// Serves HTTPS, with the certificate chain and the private key in these PEM files. They are read again
+    /// when they change.
     ///
     /// # Errors
     /// If the files cannot be used, or the feature `tls` is off.
@@ -36,14 +40,24 @@ impl Access {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// A warning if these settings are unsafe for serving other machines.
-    pub(crate) fn warning(&self) -> Option<&'static str> {
-        match (self.token.is_some(), self.tls.is_some()) {
-            (false, _) => Some(
-                "requires no token, so anyone who can connect has full access: set a token, or use loopback",
-            ),
-            (true, false) => Some("receives its token unencrypted: serve TLS, unless a proxy does"),
-            (true, true) => None,
+        /// Allows serving other machines without a token. Everyone who can connect then has full access.
+    pub fn insecure(self) -> Access {
+        Access { is_insecure: true, ..self }
+    }
+
+    /// Sets how the server words its own refusals. By default they are text.
+    pub fn with_errors(self, errors: fn(StatusCode, &str) -> Answer) -> Access {
+        Access { errors: Some(errors), ..self }
+    }
+
+    /// Checks that a server may listen at `address`.
+    ///
+    /// # Errors
+    /// If other machines could connect without a token, and that is not allowed.
+    pub fn check(&self, address: SocketAddr) -> Result<(), String> {
+        match address.ip().is_loopback() || self.token.is_some() || self.is_insecure {
+            true => Ok(()),
+            false => Err(format!("other machines can reach {address}, and it requires no token")),
         }
     }
 
@@ -51,12 +65,12 @@ impl Access {
         let Some(token) = &self.token else { return Ok(()) };
         let expected = token.current().map_err(|why| {
             tracing::warn!("requests are refused until the token file is repaired: {why}");
-            (StatusCode::SERVICE_UNAVAILABLE, "the service cannot read its token file\n".to_string())
+            (StatusCode::SERVICE_UNAVAILABLE, "the service cannot read its token file".to_string())
         })?;
         if presented(headers).is_some_and(|token| token.as_slice().ct_eq(expected.as_bytes()).into()) {
             return Ok(());
         }
-        let why = "the token is missing or wrong: send `Authorization: Bearer TOKEN`\n";
+        let why = "the token is missing or wrong: send `Authorization: Bearer TOKEN`";
         Err((StatusCode::UNAUTHORIZED, why.to_string()))
     }
 }
@@ -80,9 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serving_other_machines_needs_a_token_and_tls() {
-        assert!(Access::default().warning().is_some_and(|why| why.contains("no token")));
-        let access = Access::default().with_token(Token::new("secret").expect("a token"));
-        assert!(access.warning().is_some_and(|why| why.contains("unencrypted")));
+        fn serving_other_machines_needs_a_token() {
+        let [here, everywhere] = ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
+        assert!(Access::default().check(here).is_ok() && Access::default().check(everywhere).is_err());
+        let token = Token::new("secret").expect("a token");
+        for access in [Access::default().with_token(token), Access::default().insecure()] {
+            assert_eq!(access.check(everywhere), Ok(()));
+        }
     }
 }

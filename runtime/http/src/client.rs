@@ -147,6 +147,11 @@ impl Endpoint {
         Endpoint { token: Some(token), ..self }
     }
 
+    /// Whether it is on this machine.
+    pub fn is_loopback(&self) -> bool {
+        is_loopback(&self.host)
+    }
+
     /// Whether requests carry a token or password to another machine without encryption.
     pub fn exposes_credentials(&self) -> bool {
         (self.token.is_some() || self.basic.is_some()) && self.tls.is_none() && !is_loopback(&self.host)
@@ -291,6 +296,9 @@ impl Endpoint {
             }
         };
         let _ = socket.set_nodelay(true);
+        // A NAT gateway forgets a connection that is silent for minutes, as during a long step.
+        let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
+        let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
         let Some(tls) = &self.tls else { return handshake(socket).await };
         let stream =
             tls.connect(socket).await.map_err(|error| format!("the TLS handshake failed: {error}"))?;

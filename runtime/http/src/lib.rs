@@ -4,12 +4,14 @@
 //!   are sending as broken, and never read the error response.
 //! - The server rejects cross-site requests, which a browser on this machine could send. [`HOSTS`] lists further
 //!   trusted host names.
+//! - It bounds its connections, and the memory of all bodies.
 //! - It treats `HEAD` as `GET`, and responds to `GET /healthz` itself, without a token.
 //!
 //! [`Access`] adds a token and TLS to a server. [`Endpoint`] is the matching client.
 
 mod access;
 mod client;
+mod memory;
 mod proxy;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
@@ -19,25 +21,35 @@ pub use access::Access;
 pub use client::{Endpoint, Received};
 pub use token::Token;
 
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{self, HOST, HeaderMap, HeaderValue, ORIGIN};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use memory::Memory;
+use nix::sys::resource::{Resource, getrlimit};
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
-use std::convert::Infallible;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// An HTTP response.
 pub type Answer = Response<Full<Bytes>>;
 
-/// The most bytes of an oversized body that are read and discarded before the connection is closed.
-const DROPPED: usize = 1 << 30;
+/// The most connections, unless that is more than half of the process's file descriptors.
+const CONNECTIONS: usize = 4096;
+
+/// The size of a connection's input buffer, which also bounds a request's headers.
+const BUFFER: usize = 32 << 10;
+
+/// A connection that is younger may be about to send its first request, and is not closed as idle.
+const YOUNG: Duration = Duration::from_secs(1);
 
 /// How long a client may stall while it sends a request or reads a response.
 const STALLED: Duration = Duration::from_secs(30);
@@ -77,7 +89,7 @@ pub async fn serve<R>(
     serve_with(listener, Access::default(), most, respond).await
 }
 
-/// Like [`serve`], with a token or TLS. Warns if other machines can connect and either is missing.
+/// Like [`serve`], with a token or TLS. If [`Access::check`] fails, it logs that and returns at once.
 pub async fn serve_with<R>(
     listener: TcpListener,
     access: Access,
@@ -86,49 +98,100 @@ pub async fn serve_with<R>(
 ) where
     R: Future<Output = Answer> + Send + 'static,
 {
-    let here = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
-    if !here && let (Ok(address), Some(warning)) = (listener.local_addr(), access.warning()) {
-        tracing::warn!("the HTTP API at {address} {warning}");
+    serve_until(listener, access, most, respond, std::future::pending()).await
+}
+
+/// Like [`serve_with`]. Once `stop` completes, it accepts no more connections, and returns when the open requests have
+/// their responses.
+pub async fn serve_until<R>(
+    listener: TcpListener,
+    access: Access,
+    most: usize,
+    respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
+    stop: impl Future<Output = ()>,
+) where
+    R: Future<Output = Answer> + Send + 'static,
+{
+    let address = listener.local_addr().map_err(|error| error.to_string());
+    let here = match address.and_then(|address| access.check(address).map(|()| address.ip().is_loopback())) {
+        Ok(here) => here,
+        Err(why) => return tracing::error!("the HTTP API is not served: {why}"),
+    };
+    if !here && access.token.is_some() && access.tls.is_none() {
+        tracing::warn!("the HTTP API receives its token unencrypted: serve TLS, unless a proxy does");
     }
     let hosts = std::env::var(HOSTS).unwrap_or_default().to_ascii_lowercase();
     let hosts: Vec<String> =
         hosts.split(',').map(|host| host.trim().to_string()).filter(|host| !host.is_empty()).collect();
-    let gate = Arc::new(Gate { access, most, here, hosts });
-    let mut full = false;
-    loop {
-        let socket = match listener.accept().await {
-            Ok((socket, _)) => socket,
-            Err(error) => {
-                // For example, the process is out of file descriptors.
-                if !std::mem::replace(&mut full, true) {
-                    tracing::warn!(
-                        "HTTP clients have to wait, since no more connections can be taken: {error}"
-                    );
+    let checks_host = here || access.token.is_none();
+    let gate = Arc::new(Gate { access, most, checks_host, hosts, memory: Memory::new() });
+    // Each connection has a receiver. After a message, it closes as soon as it is idle.
+    let connections = watch::Sender::new(());
+    let accept = async {
+        loop {
+            let socket = next_connection(&listener, &connections).await;
+            let (gate, respond, mut closing) = (gate.clone(), respond.clone(), connections.subscribe());
+            tokio::spawn(async move {
+                let old_from = Instant::now() + YOUNG;
+                let mut close = pin!(async {
+                    // Without the sender, the server's future was dropped, and its connections go on.
+                    if closing.changed().await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                    sleep_until(old_from).await;
+                });
+                let Some(tls) = gate.access.tls.clone() else {
+                    return serve_connection(socket, gate, respond, close).await;
+                };
+                let accepted = tokio::select! {
+                    accepted = tokio::time::timeout(STALLED, tls.accept(socket)) => accepted,
+                    () = &mut close => return,
+                };
+                match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                    Ok(stream) => serve_connection(stream, gate, respond, close).await,
+                    Err(error) => tracing::debug!("a TLS handshake failed: {error}"),
                 }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
+            });
+        }
+    };
+    tokio::select! {
+        () = accept => {}
+        () = stop => {}
+    }
+    drop(listener);
+    connections.send_replace(());
+    connections.closed().await;
+}
+
+/// Accepts a connection once there is room for it. Idle connections are closed to make room.
+async fn next_connection(listener: &TcpListener, connections: &watch::Sender<()>) -> TcpStream {
+    // The other descriptors are left for files, and for the connections to nodes and functions.
+    let files = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
+    let (most, mut has_warned) = (CONNECTIONS.min(files.unwrap_or(usize::MAX) / 2), false);
+    loop {
+        let why = match connections.receiver_count() < most {
+            true => match listener.accept().await {
+                Ok((socket, _)) => {
+                    // A client that stops reading would keep its response in memory.
+                    #[cfg(target_os = "linux")]
+                    let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(STALLED));
+                    let _ = socket.set_nodelay(true);
+                    return socket;
+                }
+                Err(error) => error.to_string(),
+            },
+            false => format!("{most} are open"),
         };
-        full = false;
-        // A client that stops reading would keep its response in memory.
-        #[cfg(target_os = "linux")]
-        let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(STALLED));
-        let _ = socket.set_nodelay(true);
-        let (gate, respond) = (gate.clone(), respond.clone());
-        tokio::spawn(async move {
-            let Some(tls) = gate.access.tls.clone() else {
-                return serve_connection(socket, gate, respond).await;
-            };
-            let accepted = tokio::time::timeout(STALLED, tls.accept(socket)).await;
-            match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(stream) => serve_connection(stream, gate, respond).await,
-                Err(error) => tracing::debug!("a TLS handshake failed: {error}"),
-            }
-        });
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!("HTTP clients have to wait, since no more connections can be taken: {why}");
+            connections.send_replace(());
+        }
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn serve_connection<S, F, R>(stream: S, gate: Arc<Gate>, respond: F)
+/// Serves a connection until it ends, or until it is idle after `close`.
+async fn serve_connection<S, F, R>(stream: S, gate: Arc<Gate>, respond: F, close: impl Future<Output = ()>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Fn(Request<Bytes>) -> R + Clone + Send + 'static,
@@ -145,21 +208,33 @@ where
                 return Ok(for_browsers(answer(StatusCode::OK, "ok\n")));
             }
             let admitted = gate.admit(request).await;
-            let response = match admitted {
-                Ok(request) => {
+            let response = match (admitted, gate.access.errors) {
+                (Ok(request), _) => {
                     let pending = respond(request);
                     pending.await
                 }
-                Err((status, why)) => answer(status, why),
+                (Err((status, why)), Some(error)) => error(status, &why),
+                (Err((status, why)), None) => answer(status, why + "\n"),
             };
-            Ok::<_, Infallible>(for_browsers(response))
+            let held = gate.memory.hold(response).await;
+            held.map(for_browsers).ok_or("responses that are not being read take the memory for this one")
         }
     });
-    let served = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
+    let mut connection = pin!(
+        hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE)
+            .max_buf_size(BUFFER)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    let served = tokio::select! {
+        biased;
+        served = &mut connection => served,
+        () = close => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
     if let Err(error) = served {
         tracing::debug!("a connection has ended: {error}");
     }
@@ -173,9 +248,10 @@ struct Gate {
     access: Access,
     /// The maximum body length, in bytes.
     most: usize,
-    /// The server listens on loopback.
-    here: bool,
+    /// The server listens on loopback, or has no token.
+    checks_host: bool,
     hosts: Vec<String>,
+    memory: Memory,
 }
 
 impl Gate {
@@ -183,15 +259,14 @@ impl Gate {
         let (parts, body) = request.into_parts();
         let authenticated = self.access.authenticate(&parts.headers);
         // An unauthenticated request's body is read, but not stored.
-        let body = whole(body, if authenticated.is_ok() { self.most } else { 0 }).await;
+        let body = self.memory.read(body, if authenticated.is_ok() { self.most } else { 0 }).await;
         authenticated?;
         let body = body?;
-        if let Err(site) = check_site(&parts.headers, self.here, &self.hosts) {
-            let mut why = format!("pages of other sites may not ask, and this request names {site:?}\n");
+        if let Err(site) = check_site(&parts.headers, self.checks_host, &self.hosts) {
+            let mut why = format!("pages of other sites may not ask, and this request names {site:?}");
             // Any site can send the origin `null`, so do not suggest trusting it.
             if site != "null" {
-                why +=
-                    &format!("  help: if that is your proxy's name, start the service with {HOSTS}={site}\n");
+                why += &format!("\n  help: if that name is yours, start the service with {HOSTS}={site}");
             }
             return Err((StatusCode::FORBIDDEN, why));
         }
@@ -213,44 +288,18 @@ fn for_browsers(mut response: Answer) -> Answer {
     response
 }
 
-/// Reads a complete body of at most `most` bytes.
-async fn whole(mut body: Incoming, most: usize) -> Result<Bytes, Refusal> {
-    let broken = |why: String| (StatusCode::BAD_REQUEST, format!("the body did not arrive: {why}\n"));
-    let (mut taken, mut dropped) = (Vec::new(), 0);
-    let next = async |body: &mut Incoming| {
-        let frame = tokio::time::timeout(STALLED, body.frame()).await;
-        frame.map_err(|_| broken(format!("nothing came for {STALLED:?}")))
-    };
-    while let Some(frame) = next(&mut body).await? {
-        let frame = frame.map_err(|error| broken(error.to_string()))?;
-        let Ok(data) = frame.into_data() else { continue };
-        if dropped == 0 && taken.len() + data.len() <= most {
-            taken.extend_from_slice(&data);
-            continue;
-        }
-        dropped += data.len();
-        if dropped > DROPPED {
-            break;
-        }
-    }
-    match dropped {
-        0 => Ok(taken.into()),
-        _ => Err((StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {most} bytes\n"))),
-    }
-}
-
 /// Rejects a cross-site request, with the offending site as the error. Browsers send an `Origin` header; other programs
 /// do not.
 ///
-/// `here` means that the server listens on loopback. `hosts` are the trusted names, in lower case.
-fn check_site(headers: &HeaderMap, here: bool, hosts: &[String]) -> Result<(), String> {
+/// With `checks_host`, the name in `Host` must be trusted too. `hosts` are the trusted names, in lower case.
+fn check_site(headers: &HeaderMap, checks_host: bool, hosts: &[String]) -> Result<(), String> {
     let text = |name| headers.get(name).map(|v: &HeaderValue| v.to_str().unwrap_or("?").to_ascii_lowercase());
     let host = &text(HOST).unwrap_or_default();
     // DNS rebinding can point a site's name at this machine, but cannot forge an IP address.
     let name = without_port(host);
     let number = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let known = |name: &str| hosts.iter().any(|host| host == name);
-    if here && !number && !["localhost", ""].contains(&name) && !known(name) {
+    if checks_host && !number && !["localhost", ""].contains(&name) && !known(name) {
         return Err(name.to_string());
     }
     let Some(origin) = &text(ORIGIN) else { return Ok(()) };
@@ -266,7 +315,6 @@ fn without_port(host: &str) -> &str {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpStream;
 
     /// A client that sends its whole body before it reads still gets the error, and can reuse the connection.
     #[test]
@@ -287,6 +335,32 @@ mod tests {
                 let answered = String::from_utf8_lossy(&answered[..read]).into_owned();
                 assert!(answered.starts_with(says), "{length}: {answered}");
             }
+        });
+    }
+
+    #[test]
+    fn unfinished_bodies_share_a_bounded_memory() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let address = listener.local_addr().expect("an address");
+            tokio::spawn(serve(listener, 64 << 20, async |_| answer(StatusCode::OK, "")));
+            let send = async |length: usize, sent: usize| {
+                let mut socket = TcpStream::connect(address).await.expect("it listens");
+                let head = format!("PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
+                socket.write_all(&[head.as_bytes(), &vec![b'x'; sent]].concat()).await.expect("it reads");
+                socket
+            };
+            let status = async |mut socket: TcpStream| {
+                let mut line = [0; 12];
+                socket.read_exact(&mut line).await.expect("it answers");
+                String::from_utf8_lossy(&line[9..]).into_owned()
+            };
+            let unfinished = send(64 << 20, 32 << 20).await;
+            assert_eq!(status(send(100, 100).await).await, "200");
+            assert_eq!(status(send(100_000, 100_000).await).await, "503");
+            drop(unfinished);
+            assert_eq!(status(send(100_000, 100_000).await).await, "200");
         });
     }
 

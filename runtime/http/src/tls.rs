@@ -1,8 +1,9 @@
 //! TLS for the server and the client.
 
 use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -11,10 +12,41 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 #[derive(Clone)]
-pub(crate) struct Acceptor(TlsAcceptor);
+pub(crate) struct Acceptor(Arc<Mutex<Loaded>>);
+
+struct Loaded {
+    /// The certificate's and the key's.
+    files: [PathBuf; 2],
+    /// When they had been written at the last attempt to load them.
+    written: [Option<SystemTime>; 2],
+    acceptor: TlsAcceptor,
+}
+
+fn written(files: &[PathBuf; 2]) -> [Option<SystemTime>; 2] {
+    files.each_ref().map(|file| file.metadata().and_then(|it| it.modified()).ok())
+}
 
 impl Acceptor {
     pub fn new(certificate: &Path, key: &Path) -> Result<Acceptor, String> {
+        let files = [certificate.into(), key.into()];
+        let loaded = Loaded { written: written(&files), acceptor: Acceptor::load(&files)?, files };
+        Ok(Acceptor(Arc::new(Mutex::new(loaded))))
+    }
+
+    /// Follows a renewal. While only one of the two files is replaced, the earlier pair stays in use.
+    fn current(&self) -> TlsAcceptor {
+        let mut loaded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = written(&loaded.files);
+        if std::mem::replace(&mut loaded.written, now) != now {
+            match Acceptor::load(&loaded.files) {
+                Ok(acceptor) => loaded.acceptor = acceptor,
+                Err(why) => tracing::warn!("the earlier certificate stays in use: {why}"),
+            }
+        }
+        loaded.acceptor.clone()
+    }
+
+    fn load([certificate, key]: &[PathBuf; 2]) -> Result<TlsAcceptor, String> {
         let chain = certificates(certificate)?;
         // The parser's errors quote lines of the file, which is secret.
         let private = PrivateKeyDer::from_pem_slice(&read(key)?)
@@ -25,11 +57,11 @@ impl Acceptor {
             .map_err(|error| {
                 format!("cannot use {} with the key {}: {error}", certificate.display(), key.display())
             })?;
-        Ok(Acceptor(TlsAcceptor::from(Arc::new(config))))
+        Ok(TlsAcceptor::from(Arc::new(config)))
     }
 
     pub async fn accept(&self, socket: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
-        self.0.accept(socket).await
+        self.current().accept(socket).await
     }
 }
 
