@@ -1,34 +1,44 @@
 //! `anabranch gateway`: serves a deployment's requests over HTTP. It is an ordinary client, and stores nothing.
 
+mod nodes;
 mod openapi;
+mod outcome;
 
 use crate::Protocols;
 use crate::args::Gateway;
 use crate::deploy::{Stop, runtime};
-use crate::deployment::{installation, running};
+use crate::deployment::{installation, running, token_file};
 use crate::exit::{CommandError, Exit, Result};
-use crate::http_flags;
-use anabranch::client::{CallError, Client};
+use crate::http_flags::{self, Defaults};
+use anabranch::client::CallError;
 use anabranch::core::data::Schema;
 use anabranch::core::node::{Layout, Protocol, RequestInfo};
-use anabranch::core::value::Value;
-use anabranch::deploy::{Deployment, parse_duration};
-use anabranch::json;
-use anabranch_http::{Answer, answer};
+use anabranch::core::saved::BOM;
+use anabranch::core::wire::{Reader, WireError};
+use anabranch::deploy::parse_duration;
+use anabranch::json::{BytesEncoding, Format};
+use anabranch_http::Answer;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ArgMatches;
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_ENCODING, HeaderValue};
 use hyper::{Method, Request, StatusCode};
-use serde_json::json;
+use nodes::Nodes;
+use outcome::{NOT_SENT, UNKNOWN, error};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::OnceCell;
+use tokio::sync::Notify;
 
-/// At a shutdown: how long open requests may still complete.
-const GRACE: Duration = Duration::from_millis(250);
+/// At a shutdown, connections get this long after the timeout of their requests to write their responses.
+const GRACE: Duration = Duration::from_secs(2);
+
+const BASE64: BytesEncoding = BytesEncoding {
+    name: "Base64 with padding, in which `Bytes` are written",
+    encode: |bytes| BASE64_STANDARD.encode(bytes),
+    decode: |text| BASE64_STANDARD.decode(text).ok(),
+};
 
 /// Runs the subcommand until SIGINT or SIGTERM.
 pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result {
@@ -48,183 +58,141 @@ pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result 
             return Err(CommandError::usage(format!("the gateway has no address\n  help: {help}")));
         }
     };
-    let files = settings.map(|own| [own.token_file, own.tls_cert, own.tls_key]).unwrap_or_default();
-    let access =
-        http_flags::access_or(flags, files.map(|file| Some(args.deployment.with_file_name("").join(file?))))?;
+        let (settings, timeout) = (settings.unwrap_or_default(), Duration::from_millis(timeout));
+    let beside = |file: Option<PathBuf>| Some(args.deployment.with_file_name("").join(file?));
+    let defaults = Defaults {
+        token_file: beside(settings.token_file),
+        last_token_file: Some(token_file(&args.deployment, &deployment)).filter(|it| it.exists() && !settings.insecure),
+        tls_cert: beside(settings.tls_cert),
+        tls_key: beside(settings.tls_key),
+        insecure: settings.insecure,
+    };
+    let access = http_flags::access(flags, address, defaults)?.with_errors(error);
     crate::node::start_logs(args.log)?;
+    anabranch::raise_file_limit();
 
-    let server = Arc::new(Server {
-        protocol,
-        file: args.deployment.clone(),
-        layout: deployment.layout(),
-        requests: protocol.requests().into_iter().map(|info| (arguments_schema(&info), info)).collect(),
-        description: openapi::describe(protocol).to_string().into(),
-        timeout: Duration::from_millis(timeout),
-        client: OnceCell::new(),
-        open: AtomicUsize::new(0),
-        is_stopping: AtomicBool::new(false),
-    });
     let runtime = runtime()?;
     let mut stop = Stop::new(runtime.handle())?;
     runtime.block_on(async {
         let failed =
             |error| CommandError::failure(format!("the gateway cannot listen at {address}: {error}"));
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener = anabranch::listen_at(address).map_err(failed)?;
+        let listener = listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)).map_err(failed)?;
         println!(
             "serving {} at {}://{}/",
             protocol.name(),
             access.scheme(),
             listener.local_addr().map_err(failed)?
         );
-        let serving = server.clone();
-        let respond = move |request| serving.clone().respond(request);
+        let most_bytes = deployment.limits.frame_bytes;
+        let server = Arc::new(Server {
+            protocol,
+            layout: deployment.layout(),
+            requests: protocol.requests(),
+            description: openapi::describe(protocol).to_string().into(),
+            most_bytes,
+            timeout,
+            nodes: Nodes::follow(protocol, args.deployment.clone(), deployment.tls.clone(), timeout),
+        });
+        let (respond, stopping) = (move |request| server.clone().respond(request), Notify::new());
         tokio::select! {
-            () = anabranch_http::serve_with(listener, access, deployment.limits.frame_bytes, respond) => {}
-            () = stop.come() => {}
+            () = anabranch_http::serve_until(listener, access, most_bytes, respond, stopping.notified()) => {}
+            () = async {
+                stop.come().await;
+                stopping.notify_one();
+                tokio::time::sleep(timeout + GRACE).await;
+            } => {}
         }
-        server.shut_down().await;
         Ok(Exit::Ok)
     })
 }
 
-/// The arguments of a request, as one struct.
-fn arguments_schema(info: &RequestInfo) -> Schema {
-    Schema::Struct(
-        info.name.into(),
-        info.args.iter().map(|(name, schema)| (name.to_string(), schema.clone())).collect(),
-    )
-}
-
 struct Server {
     protocol: &'static dyn Protocol,
-    file: PathBuf,
     /// A rescale leaves its instances unchanged.
     layout: Arc<Layout>,
-    requests: Vec<(Schema, RequestInfo)>,
+    requests: Vec<RequestInfo>,
     description: Bytes,
+    most_bytes: usize,
     timeout: Duration,
-    /// Connected on first use, so that the gateway may start before the nodes.
-    client: OnceCell<Client>,
-    /// The number of requests that wait for the nodes.
-    open: AtomicUsize,
-    is_stopping: AtomicBool,
-}
-
-/// Counts a request as open, until its response is ready or its connection is closed.
-struct Open<'a>(&'a AtomicUsize);
-
-impl Drop for Open<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
+    nodes: Nodes,
 }
 
 impl Server {
+    fn format(&self) -> Format<'_> {
+        let (layout, most_bytes) = (Some(&*self.layout), Some(self.most_bytes));
+        Format { roles: self.protocol.roles(), layout, bytes: Some(&BASE64), most_bytes }
+    }
+
     async fn respond(self: Arc<Server>, request: Request<Bytes>) -> Answer {
         let name = request.uri().path().trim_start_matches('/');
-        let found = self.requests.iter().find(|(_, info)| info.name == name);
-        let mut response = match (request.method(), found) {
-            (&Method::POST, Some((schema, info))) => match self.arguments(schema, request.body()) {
-                Ok(arguments) => self.call(info, &arguments).await,
-                Err(why) => invalid(StatusCode::BAD_REQUEST, &why),
+        match (request.method(), self.requests.iter().find(|info| info.name == name)) {
+            // The request lives until its response, and so counts against the server's memory for its arguments too.
+            (&Method::POST, Some(info)) => match text(&request).map(|text| self.format().read_columns(&info.args, text)) {
+                Ok(Ok(arguments)) => self.call(info, arguments.into()).await,
+                Ok(Err(why)) => error(StatusCode::BAD_REQUEST, &why),
+                Err(why) => error(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why),
             },
             (_, Some(_)) => {
-                let mut response =
-                    invalid(StatusCode::METHOD_NOT_ALLOWED, "a request must be sent with POST");
+                let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "a request must be sent with POST");
                 response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
                 response
             }
-            (&Method::GET, None) if name == "openapi.json" => {
-                answer(StatusCode::OK, self.description.clone())
-            }
+            (&Method::GET, None) if name == "openapi.json" => outcome::json(StatusCode::OK, self.description.clone()),
             (_, None) => {
-                let names = Vec::from_iter(self.requests.iter().map(|(_, info)| format!("/{}", info.name)));
+                let names = Vec::from_iter(self.requests.iter().map(|info| format!("/{}", info.name)));
                 let why =
                     format!("there is no such request; GET /openapi.json describes {}", names.join(", "));
-                invalid(StatusCode::NOT_FOUND, &why)
+                error(StatusCode::NOT_FOUND, &why)
             }
-        };
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        if self.is_stopping.load(Ordering::Relaxed) {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        }
-        response
-    }
-
-    fn arguments(&self, schema: &Schema, body: &[u8]) -> std::result::Result<Arc<[Value]>, String> {
-        let body = if body.is_empty() { json!({}) } else { json::parse(body)? };
-        if !body.is_object() {
-            return Err("the body must be a JSON object, with a member for each argument".into());
-        }
-        let arguments = json::from_json_with_roles(schema, &body, self.protocol.roles())?;
-        self.layout.has_all(&arguments, self.protocol.roles())?;
-        match arguments {
-            Value::Tuple(items) => Ok(items.iter().cloned().collect()),
-            other => Err(format!("{other:?} is not a list of arguments")),
         }
     }
 
-    async fn call(&self, info: &RequestInfo, arguments: &[Value]) -> Answer {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        let _open = Open(&self.open);
-        let outcome = match self.client().await {
-            Ok(_) if self.is_stopping.load(Ordering::Relaxed) => {
-                Err(CallError::NotSent("the gateway is stopping".into()))
-            }
-            Ok(client) => client.call(info.name, arguments).await,
-            Err(why) => Err(CallError::NotSent(why)),
+    async fn call(&self, info: &RequestInfo, arguments: anabranch::Bytes) -> Answer {
+        let client = match self.nodes.client(self.timeout).await {
+            Ok(client) => client,
+            Err(why) => return error(NOT_SENT, &why),
         };
-        let roles = self.protocol.roles();
-        let (status, body) = match outcome {
-            Ok(reply) => (StatusCode::OK, json::object(&info.reply, &reply, roles)),
-            Err(CallError::Refused(error)) => {
-                let error = json::to_json(info.error.as_ref().unwrap_or(&Schema::Unit), &error, roles);
-                (StatusCode::UNPROCESSABLE_ENTITY, json!({ "outcome": "refused", "error": error }))
+        let mut json = String::new();
+        let written = match client.call_raw(info.tag, arguments.clone(), route(info, &arguments)).await {
+            Ok(reply) => {
+                let written = self.format().write_columns(&info.reply, &mut Reader::new(&reply), &mut json);
+                written.map(|()| outcome::json(StatusCode::OK, json + "\n"))
             }
-            Err(CallError::NotSent(why)) => {
-                (StatusCode::SERVICE_UNAVAILABLE, json!({ "outcome": "not sent", "why": why }))
+            Err(CallError::Refused(refusal)) => {
+                let schema = info.error.as_ref().unwrap_or(&Schema::Unit);
+                self.format().write(schema, &mut Reader::new(&refusal), &mut json).map(|()| outcome::refused(&json))
             }
-            Err(CallError::Unknown(why)) => {
-                (StatusCode::GATEWAY_TIMEOUT, json!({ "outcome": "unknown", "why": why }))
-            }
+            Err(CallError::NotSent(why)) => Ok(match client.permanent_error(info.tag, arguments).await {
+                Some(why) => error(StatusCode::BAD_REQUEST, &why),
+                None => error(NOT_SENT, &why),
+            }),
+            Err(CallError::Unknown(why)) => Ok(error(UNKNOWN, &why)),
         };
-        answer(status, format!("{body}\n"))
-    }
-
-    async fn client(&self) -> std::result::Result<&Client, String> {
-        if let Some(client) = self.client.get() {
-            return Ok(client);
-        }
-        let connect = async || {
-            // The addresses of a local deployment are known only once it runs.
-            let deployment =
-                Deployment::load_running(&self.file, self.protocol).map_err(|errors| errors.to_string())?;
-            let client = Client::connect_within(self.protocol, &deployment, self.timeout / 2).await;
-            client.map(|client| client.with_timeout(self.timeout)).map_err(|error| error.to_string())
-        };
-        let connected = tokio::time::timeout(self.timeout, self.client.get_or_try_init(connect)).await;
-        connected.unwrap_or_else(|_| Err("the nodes cannot be reached".into()))
-    }
-
-    /// Responds to the open requests, so that their clients learn whether they were sent.
-    async fn shut_down(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
-        let settle = async || {
-            let until = Instant::now() + GRACE;
-            while self.open.load(Ordering::Relaxed) > 0 && Instant::now() < until {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        settle().await;
-        if let Some(client) = self.client.get() {
-            client.expire_calls().await;
-            settle().await;
-        }
-        // The connections write their last responses.
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        written.unwrap_or_else(|why: WireError| error(UNKNOWN, &format!("the response is malformed: {why}")))
     }
 }
 
-fn invalid(status: StatusCode, why: &str) -> Answer {
-    answer(status, format!("{}\n", json!({ "outcome": "invalid", "why": why })))
+/// The route of the argument that chooses the instance, if one does.
+fn route(info: &RequestInfo, arguments: &[u8]) -> Option<u64> {
+    let (by, mut input) = (info.by?, Reader::new(arguments));
+    info.args[..by].iter().try_for_each(|(_, schema)| schema.skip(&mut input)).ok()?;
+    Some(info.args[by].1.decode(&mut input).ok()?.route().into())
+}
+
+/// The body without a byte order mark, or why it is not UTF-8.
+fn text(request: &Request<Bytes>) -> std::result::Result<&str, String> {
+    let body = request.body();
+    if let Some(encoding) = request.headers().get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity") {
+        return Err(format!("the body has the encoding {encoding:?}: send it uncompressed"));
+    }
+    match body[..] {
+        [] => Ok("{}"),
+        [0x1f, 0x8b, ..] => Err("the body is compressed with gzip: send it uncompressed".into()),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => Err("the body is in UTF-16 or UTF-32: send UTF-8".into()),
+        _ => match str::from_utf8(body) {
+            Ok(text) => Ok(text.strip_prefix(BOM).unwrap_or(text)),
+            Err(why) => Err(format!("byte {} of the body is not UTF-8: send UTF-8", why.valid_up_to())),
+        },
+    }
 }

@@ -23,14 +23,14 @@ fn statuses_tell_the_outcomes_apart() {
     let _gateway = dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.1:8080 --timeout 3s");
     dir.until("curl -s 127.91.0.1:8080/openapi.json", "openapi");
     let post = |name: &str, body: &str| curl(&dir, &format!("127.91.0.1:8080/{name} -d '{body}'"));
-    let put = r#"{"command": {"Put": ["k", "v"]}}"#;
+    let put = r#"{"command": {"Put": ["aw==", "dg=="]}}"#;
     assert_eq!((post("submit", put).0, &post("submit", put).1["outcome"]), (503, &json!("not sent")));
 
     let serve = |node| dir.serve(node, &format!("anabranch node d.toml {node}"));
     let (_others, acceptor) = (["proposer.0", "replica.0"].map(serve), serve("acceptor.0"));
     dir.until(&format!("curl -s 127.91.0.1:8080/submit -d '{put}'"), "Value");
-    let (status, read) = post("read", r#"{"command": {"Get": "k"}}"#);
-    assert!(status == 200 && read["outcome"]["Value"].as_str().unwrap().contains("\"v\""), "{read}");
+    let (status, read) = post("read", r#"{"command": {"Get": "aw=="}}"#);
+    assert!(status == 200 && read["outcome"]["Value"] == "dg==", "{read}");
     let (status, refusal) = post("read", put);
     assert!(status == 422 && refusal["outcome"] == "refused" && refusal["error"].is_string(), "{refusal}");
     let members = r#"{"acceptors": ["acceptor.0"], "replicas": [], "count": true}"#;
@@ -41,6 +41,10 @@ fn statuses_tell_the_outcomes_apart() {
         ("submit", "[]", 400, "a JSON object"),
         ("submit", "{}", 400, "`command` is missing"),
         ("submit", r#"{"command": "Drop"}"#, 400, "no variant `Drop`"),
+        ("submit", r#"{"command": {"Get": "key"}}"#, 400, "is not Base64"),
+        ("submit", r#"{"command": {"Get": "ax=="}}"#, 400, "is not Base64"),
+        ("submit", r#"{"command": {"Put": "(a, b)"}}"#, 400, "is expected"),
+        ("submit", r#"{"command": {"Get": ""}, "command": {"Get": ""}}"#, 400, "given twice"),
         ("nothing", "{}", 404, "/submit"),
     ] {
         let response = post(name, body);
@@ -50,8 +54,76 @@ fn statuses_tell_the_outcomes_apart() {
         );
     }
     assert_eq!(curl(&dir, "127.91.0.1:8080/submit").0, 405);
+    let saved = |command: &str| {
+        dir.write("body", put);
+        dir.run(&format!("({command}) <body >saved"));
+        curl(&dir, "127.91.0.1:8080/submit --data-binary @saved")
+    };
+    assert_eq!(saved(r"printf '\357\273\277'; cat").0, 200);
+    for (command, status, why) in
+        [("gzip", 415, "gzip"), ("iconv -t UTF-16", 415, "UTF-16"), ("head -c 17000000 /dev/zero", 413, "at most")]
+    {
+        let response = saved(command);
+        assert!(response.0 == status && response.1["why"].as_str().unwrap().contains(why), "{response:?}");
+    }
     drop(acceptor);
-    assert_eq!(post("submit", put).0, 504);
+    let (status, unknown) = curl(&dir, &format!("--retry 3 127.91.0.1:8080/submit -d '{put}'"));
+    assert_eq!((status, &unknown["outcome"]), (424, &json!("unknown")), "curl has repeated it");
+}
+
+#[test]
+fn a_request_that_no_shard_takes_is_invalid() {
+    let dir = Workdir::new();
+    let roles = ["proposer", "acceptor", "replica"].map(|role| format!("roles.{role} = {{ instances = 1, partitions = 2 }}\n"));
+    dir.write("d.toml", &format!("protocol = 'multi_paxos_sharded'\n{}", roles.concat()));
+    let _servers = [dir.serve("nodes", "anabranch deploy d.toml"), dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.4:8080")];
+    let ask = |shard| {
+        format!(r#"127.91.0.4:8080/membership -d '{{"acceptors": ["acceptor.0"], "replicas": [], "count": true, "shard": {shard}}}'"#)
+    };
+    dir.until(&format!("curl -so /dev/null -w '%{{http_code}}' {}", ask(1)), "200");
+    assert_eq!(curl(&dir, &ask(2)).0, 400);
+
+    let description = curl(&dir, "127.91.0.4:8080/openapi.json").1;
+    let submit = &description["paths"]["/submit"]["post"];
+    let command = &submit["requestBody"]["content"]["application/json"]["schema"]["properties"]["command"];
+    assert_eq!(command["$ref"], "#/components/schemas/Command");
+    assert!(description["components"]["schemas"]["CommandPut"].is_object(), "{description}");
+    assert_ne!(submit["description"], "");
+    assert!(["400", "401", "403", "413", "424", "503"].iter().all(|status| submit["responses"][status].is_object()));
+}
+
+#[test]
+fn it_follows_restarted_nodes_and_drains() {
+    let dir = Workdir::new();
+    dir.write("d.toml", "protocol = 'two_pc'\nparams.patience = '1min'\nroles.coordinator.instances = 1\nroles.participant.instances = 1");
+    let mut gateway = dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.5:8080 --timeout 1min");
+    let commit = r#"curl -s 127.91.0.5:8080/commit -m 3 -d '{"payload": ""}'"#;
+    let mut nodes = dir.serve("nodes", "anabranch deploy d.toml");
+    dir.until(commit, r#"{"committed":true}"#);
+    dir.run(&format!("kill {}", nodes.0.id()));
+    nodes.0.wait().unwrap();
+    let _nodes = dir.serve("nodes", "anabranch deploy d.toml");
+    dir.until(commit, r#"{"committed":true}"#);
+
+    let status = dir.run("anabranch status d.toml participant.0 --format json");
+    let participant = serde_json::from_str::<Value>(&status).unwrap()["stats"]["pid"].take();
+    let said = dir.run(&format!(
+        "kill -STOP {participant}; {} & sleep 1; kill {}; sleep 1; kill -CONT {participant}; wait",
+        commit.replace("-m 3", ""),
+        gateway.0.id()
+    ));
+    assert_eq!(said, "{\"committed\":true}\n");
+    assert!(gateway.0.wait().unwrap().success());
+}
+
+#[test]
+fn idle_connections_keep_no_client_out() {
+    let dir = Workdir::new();
+    dir.write("d.toml", PAXOS);
+    let _gateway = dir.serve("gateway", "sh -c 'ulimit -n 128; exec anabranch gateway d.toml --http 127.91.0.6:8080'");
+    dir.until("curl -s 127.91.0.6:8080/healthz", "ok");
+    let _idle = Vec::from_iter((0..120).map(|_| std::net::TcpStream::connect("127.91.0.6:8080").unwrap()));
+    assert_eq!(curl(&dir, "-m 60 127.91.0.6:8080/openapi.json").0, 200);
 }
 
 #[test]
@@ -84,8 +156,12 @@ fn the_deployment_file_gives_a_token_and_tls() {
     dir.run("anabranch certify d.toml");
     let _gateway = dir.serve("gateway", "anabranch gateway d.toml");
     let url = "--cacert tls/authority.pem --connect-to localhost:8443:127.91.0.3:8443 -k https://localhost:8443/openapi.json";
-    dir.until(&format!("curl -s {url}"), "token is missing");
+    dir.until(&format!("curl -s {url}"), r#"{"outcome":"invalid","why":"the token is missing"#);
     assert_eq!(curl(&dir, &format!("-H 'Authorization: Bearer secret' {url}")).0, 200);
+    let served = || dir.run(&format!("curl -s -o /dev/null -w '%{{certs}}' {url} | sed -n '/BEGIN/,/END/p'"));
+    let before = served();
+    dir.run("anabranch certify d.toml");
+    assert!(before.contains("CERTIFICATE") && served() != before, "the renewed certificate is not served");
     dir.write("d.toml", &format!("{PAXOS}[gateway]\nlisten = '8080'"));
     dir.fails("anabranch gateway d.toml", "d.toml:6:10: `[gateway]` has no address");
 }
@@ -104,9 +180,9 @@ fn text_is_a_literal_only_from_its_first_character() {
 #[test]
 fn large_integers_stay_exact() {
     use anabranch::core::data::Data;
-    use anabranch::json::{from_json_with_roles, parse, to_json};
+    use anabranch::json::{from_json, parse, to_json};
     for text in ["18446744073709551615", "\"18446744073709551615\"", "9007199254740993"] {
-        let value = from_json_with_roles(&u64::schema(), &parse(text.as_bytes()).unwrap(), &[]).unwrap();
+        let value = from_json(&u64::schema(), &parse(text.as_bytes()).unwrap()).unwrap();
         assert_eq!(to_json(&u64::schema(), &value, &[]), json!(text.trim_matches('"')));
     }
 }

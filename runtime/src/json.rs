@@ -1,9 +1,37 @@
 //! Converts values to and from JSON, according to their [`Schema`].
 
+mod decode;
+mod encode;
+
 use crate::kept;
 use anabranch_core::data::{Bytes, Data, Schema};
+use anabranch_core::node::Layout;
 use anabranch_core::value::Value;
-use serde_json::{Map, json};
+use anabranch_core::wire::Reader;
+use serde_json::json;
+use serde_json::value::RawValue;
+
+/// The settings of a conversion between JSON text and the wire form.
+#[doc(hidden)]
+#[derive(Clone, Copy, Default)]
+pub struct Format<'a> {
+    /// The names of the roles, for addresses.
+    pub roles: &'a [&'a str],
+    /// If set, an address must be that of an instance in it.
+    pub layout: Option<&'a Layout>,
+    /// By default, `Bytes` have the syntax of `anabranch call`.
+    pub bytes: Option<&'a BytesEncoding>,
+    /// A list is read no further once the wire form exceeds this.
+    pub most_bytes: Option<usize>,
+}
+
+/// How `Bytes` are written as strings.
+#[doc(hidden)]
+pub struct BytesEncoding {
+    pub name: &'static str,
+    pub encode: fn(&[u8]) -> String,
+    pub decode: fn(&str) -> Option<Vec<u8>>,
+}
 
 /// Arbitrary JSON, stored as text: for data from programs in other languages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
@@ -44,62 +72,40 @@ pub fn object(columns: &[(&'static str, Schema)], row: &Value, roles: &[&str]) -
 
 /// Converts a value to JSON. Ids, addresses, and integers that not every JSON parser represents exactly become strings.
 pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Value {
-    let all = |schemas: &mut dyn Iterator<Item = &Schema>, items: &[Value]| -> serde_json::Value {
-        schemas.zip(items).map(|(s, v)| to_json(s, v, roles)).collect()
-    };
-    match (schema, value) {
-        (_, Value::Tuple(items)) if *schema == Json::schema() => match &items[..] {
-            [Value::Str(text)] => serde_json::from_str(text).unwrap_or_else(|_| json!(&**text)),
-            _ => serde_json::Value::Null,
-        },
-        (_, Value::Unit) => serde_json::Value::Null,
-        (_, Value::Bool(b)) => json!(b),
-        (_, Value::Int(n)) => match i64::try_from(*n).ok().filter(|n| n.unsigned_abs() < 1 << 53) {
-            Some(n) => json!(n),
-            None => json!(n.to_string()),
-        },
-        (_, Value::Str(s)) => json!(&**s),
-        (Schema::Tuple(parts), Value::Tuple(items)) => all(&mut parts.iter(), items),
-        (Schema::List(inner), Value::List(items)) => all(&mut std::iter::repeat(&**inner), items),
-        (Schema::Option(_), Value::Option(None)) => serde_json::Value::Null,
-        (Schema::Option(inner), Value::Option(Some(value))) => match to_json(inner, value, roles) {
-            json if is_none(&json) => json!({ "Some": json }),
-            json => json,
-        },
-        (Schema::Struct(_, fields), Value::Tuple(items)) => inside(fields, items, roles),
-        (Schema::Enum(_, variants), Value::Variant(index, name, items)) => {
-            let fields = variants.get(*index as usize).map_or(&[][..], |v| &v.1[..]);
-            match fields.is_empty() {
-                true => json!(&**name),
-                false => json!({ &**name: inside(fields, items, roles) }),
-            }
-        }
-        _ => json!(schema.print(value, roles)),
+        let (format, mut wire, mut text) = (Format { roles, ..Format::default() }, Vec::new(), String::new());
+    if let (true, [Value::Str(text)]) = (is_json(schema), value.columns()) {
+        return serde_json::from_str(text).unwrap_or_else(|_| json!(&**text));
     }
+    let written = schema.encode(value, &mut wire).ok().and_then(|()| format.write(schema, &mut Reader::new(&wire), &mut text).ok());
+    written.and_then(|()| serde_json::from_str(&text).ok()).unwrap_or_else(|| json!(schema.print(value, roles)))
+}
+
+/// Whether this is the schema of [`Json`].
+#[doc(hidden)]
+pub fn is_json(schema: &Schema) -> bool {
+    matches!(schema, Schema::Struct(name, _) if name == "Json") && *schema == Json::schema()
 }
 
 /// The content of an explicit `{"Some": …}`, which is needed for values such as `Some(None)`.
-fn in_some(json: &serde_json::Value) -> Option<&serde_json::Value> {
-    json.as_object().filter(|members| members.len() == 1)?.get("Some").filter(|inner| is_none(inner))
-}
-
-/// Whether `json` is `None`, nested in any number of `Some`s.
-fn is_none(json: &serde_json::Value) -> bool {
-    json.is_null() || in_some(json).is_some()
-}
-
-/// Converts the fields of a struct or variant: named fields to an object, several unnamed fields to an array, and a
-/// single unnamed field to its value.
-fn inside(fields: &[(String, Schema)], items: &[Value], roles: &[&str]) -> serde_json::Value {
-    let mut values = fields.iter().zip(items).map(|((_, schema), item)| to_json(schema, item, roles));
-    match fields {
-        [_] if unnamed(fields) => values.next().unwrap_or_default(),
-        _ if unnamed(fields) => serde_json::Value::Array(values.collect()),
-        _ => serde_json::Value::Object(fields.iter().map(|(name, _)| name.clone()).zip(values).collect()),
+fn in_some(text: &str) -> Option<&str> {
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Explicit<'t> {
+        #[serde(borrow, rename = "Some")]
+        inner: &'t RawValue,
     }
+    // No type has that many levels of `Option`.
+    let is_candidate = text.starts_with('{') && text.len() < 4096 && text.contains("null");
+    let explicit: Explicit<'_> = is_candidate.then(|| serde_json::from_str(text).ok())??;
+    Some(explicit.inner.get()).filter(|inner| is_none(inner))
 }
 
-fn unnamed(fields: &[(String, Schema)]) -> bool {
+/// Whether JSON text is `None`, nested in any number of `Some`s.
+fn is_none(text: &str) -> bool {
+    text == "null" || in_some(text).is_some()
+}
+
+fn is_unnamed(fields: &[(String, Schema)]) -> bool {
     fields.first().is_some_and(|(name, _)| name == "0")
 }
 
@@ -108,86 +114,12 @@ fn unnamed(fields: &[(String, Schema)]) -> bool {
 /// # Errors
 /// If the JSON does not match the schema. The message names the field.
 pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, String> {
-    from_json_with_roles(schema, json, &[])
-}
-
-/// Like [`from_json`], and also reads addresses such as `"acceptor.1"`, given the protocol's role names.
-///
-/// # Errors
-/// If the JSON does not match the schema. The message names the field.
-pub fn from_json_with_roles(
-    schema: &Schema,
-    json: &serde_json::Value,
-    roles: &[&str],
-) -> Result<Value, String> {
-    let from_json = |schema: &Schema, json: &serde_json::Value| from_json_with_roles(schema, json, roles);
-    type J = serde_json::Value;
-    let fields = |fields: &[(String, Schema)], json: &J| -> Result<Vec<Value>, String> {
-        let members = match json {
-            _ if unnamed(fields) && fields.len() == 1 => return Ok(vec![from_json(&fields[0].1, json)?]),
-            J::Array(items) if unnamed(fields) && fields.len() == items.len() => {
-                return fields.iter().zip(items).map(|((_, schema), item)| from_json(schema, item)).collect();
-            }
-            J::Object(members) if !unnamed(fields) => members,
-            _ => return Err(format!("`{schema}` is expected, not {json}")),
-        };
-        if let Some(name) = members.keys().find(|name| fields.iter().all(|(known, _)| known != *name)) {
-            return Err(format!("there is no field `{name}` in `{schema}`"));
-        }
-        // Optional fields may be omitted.
-        let value = |(name, schema): &(String, Schema)| match members.get(name) {
-            Some(member) => from_json(schema, member).map_err(|why| format!("{name}: {why}")),
-            None => from_json(schema, &J::Null).map_err(|_| format!("the field `{name}` is missing")),
-        };
-        fields.iter().map(value).collect()
-    };
-    if *schema == Json::schema() {
-        return Ok(Value::tuple([Value::str(&json.to_string())]));
+        let (text, mut wire) = (json.to_string(), Vec::new());
+    if is_json(schema) {
+        return Ok(Value::tuple([Value::str(&text)]));
     }
-    match (schema, json) {
-        (Schema::Unit, J::Null) => Ok(Value::Unit),
-        (Schema::Bool, J::Bool(yes)) => Ok(Value::Bool(*yes)),
-        (Schema::Str, J::String(text)) => Ok(Value::str(text)),
-        (Schema::Option(_), J::Null) => Ok(Value::Option(None)),
-        (Schema::Option(inner), _) => {
-            Ok(Value::Option(Some(Box::new(from_json(inner, in_some(json).unwrap_or(json))?))))
-        }
-        (Schema::List(inner), J::Array(items)) => {
-            let items: Result<Vec<Value>, String> = items.iter().map(|item| from_json(inner, item)).collect();
-            Ok(Value::List(items?.into()))
-        }
-        (Schema::Tuple(parts), J::Array(items)) if parts.len() == items.len() => {
-            let items: Result<Vec<Value>, String> =
-                parts.iter().zip(items).map(|(schema, item)| from_json(schema, item)).collect();
-            Ok(Value::tuple(items?))
-        }
-        (Schema::Struct(_, parts), _) => Ok(Value::tuple(fields(parts, json)?)),
-        (Schema::Enum(_, variants), J::String(_) | J::Object(_)) => {
-            let nothing = J::Object(Map::new());
-            let (name, inside) = match json {
-                J::String(name) => (name, &nothing),
-                J::Object(only) if only.len() == 1 => only.iter().next().expect("it has one"),
-                _ => return Err(format!("`{schema}` is an object with one member, not {json}")),
-            };
-            let found = variants.iter().position(|(known, _)| known == name);
-            let index = found.ok_or_else(|| format!("there is no variant `{name}` in `{schema}`"))?;
-            let items = fields(&variants[index].1, inside)?;
-            Ok(Value::Variant(index as u32, name.as_str().into(), items.into()))
-        }
-        // `Schema::parse` would skip whitespace before a literal.
-        (Schema::Bytes, J::String(text)) if text.starts_with(char::is_whitespace) => {
-            Ok(Value::Bytes(Bytes::copy_from_slice(text.as_bytes())))
-        }
-        (Schema::Int { .. }, J::Number(number)) if number.is_f64() => {
-            Err(format!("{number} is not an integer"))
-        }
-        (Schema::Int { .. }, J::Number(number)) => {
-            schema.parse(&number.to_string(), &[]).map_err(|error| error.to_string())
-        }
-        // Large integers, durations, bytes, ids and addresses.
-        (_, J::String(text)) => schema.parse(text, roles).map_err(|error| error.to_string()),
-        _ => Err(format!("`{schema}` is expected, not {json}")),
-    }
+    Format::default().read(schema, &text, &mut wire)?;
+    schema.decode(&mut Reader::new(&wire)).map_err(|error| error.to_string())
 }
 
 /// Decodes a [`kept`] value of this schema to JSON.
@@ -267,6 +199,37 @@ mod tests {
         refused(json!({ "Bus": { "line": "x" } }), "line: ");
         refused(json!({ "Bus": {} }), "the field `line` is missing");
         refused(json!(3), "expected, not 3");
+    }
+
+    fn read_one<T: Data>(text: &str) -> Result<T, String> {
+        let wire = Format::default().read_columns(&[("x", T::schema())], &format!(r#"{{"x": {text}}}"#))?;
+        Ok(T::decode_all(&wire).expect("it has this schema"))
+    }
+
+    #[test]
+    fn a_number_is_an_integer_only_if_it_is_exactly_one() {
+        for (text, n) in [("1200.0", 1200), ("1.2e3", 1200), ("-0.0", 0), ("-9223372036854775808", i64::MIN)] {
+            assert_eq!(read_one(text), Ok(n));
+        }
+        for text in ["1.5", "1200.00000000000000001", "1e-400", "9007199254740993.0", "9223372036854775808"] {
+            assert!(read_one::<i64>(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_text_is_refused() {
+        for text in [r#""Foot", "x": "Foot""#, r#"{"Taxi": "a", "Taxi": "b"}"#, r#"{"Bus": {"line": 1, "l\u0069ne": 2}}"#] {
+            assert!(read_one::<Way>(text).is_err(), "{text}");
+        }
+        assert!(read_one::<Json>(r#"[{"a": 1, "a": 2}]"#).is_err_and(|why| why.contains("twice")));
+        assert_eq!(read_one(r#"{"b": [1, {}], "a": "\u0041"}"#), Ok(Json(r#"{"a":"A","b":[1,{}]}"#.into())));
+    }
+
+    #[test]
+    fn large_and_deep_text_gets_a_short_error() {
+        let (long, deep) = (format!("[{}0]", "0,".repeat(100_000)), "[".repeat(10_000) + &"]".repeat(10_000));
+        assert!(read_one::<Way>(&long).is_err_and(|why| why.len() < 500));
+        assert!(read_one::<Json>(&deep).is_err_and(|why| why.contains("nested")));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// Serve the requests of a running deployment over HTTP
 ///
 /// Each request is `POST /NAME`, with its arguments as a JSON object. `GET /openapi.json` describes them all. The status
-/// is 200 for a response, 422 for a refusal, 503 if the request was not sent, and 504 if its outcome is unknown.
+/// is 200 for a response, 422 for a refusal, 503 if the request was not sent, and 424 if its outcome is unknown.
 #[derive(Debug, Parser)]
 #[command(name = "gateway")]
 #[cfg_attr(not(feature = "gateway"), allow(dead_code))]

@@ -5,16 +5,27 @@ use anabranch::core::value::Value;
 use anabranch_verifier::check::{Model, Verdict, commit::atomic_commit, linear};
 use anabranch_verifier::history::{History, Recorder};
 use anabranch_verifier::random::Rng;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 use std::collections::BTreeSet;
 
 const KEYS: usize = 24;
 
+/// A text as `Bytes` in the gateway's JSON.
+fn bytes(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+/// The inverse of [`bytes`].
+pub fn text(json: &serde_json::Value) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(json.as_str()?).unwrap()).ok()
+}
+
 /// Transactions with distinct payloads, a tenth of which the participants refuse.
 pub fn commits(client: usize, number: usize, rng: &mut Rng) -> (&'static str, serde_json::Value) {
     (
         "commit",
-        json!({ "payload": format!("{}-{client}-{number}", if rng.percent(10) { "no" } else { "yes" }) }),
+        json!({ "payload": bytes(&format!("{}-{client}-{number}", if rng.percent(10) { "no" } else { "yes" })) }),
     )
 }
 
@@ -35,7 +46,7 @@ pub fn check_commits(operations: &[Operation], applied: &[BTreeSet<String>; 2]) 
         }
     };
     for (number, operation) in (0..).zip(operations) {
-        let payload = operation.arguments["payload"].as_str().unwrap();
+        let payload = &text(&operation.arguments["payload"]).unwrap();
         let outcome = match &operation.outcome {
             Outcome::Response(reply) => reply["committed"].as_bool(),
             Outcome::NotSent => Some(false),
@@ -118,7 +129,7 @@ fn history(operations: &[Operation], access: impl Fn(&Operation) -> Option<Acces
 
 /// Reads, and writes of distinct values.
 pub fn commands(client: usize, number: usize, rng: &mut Rng) -> (&'static str, serde_json::Value) {
-    let (key, value) = (format!("key {}", rng.below(KEYS)), (1 + client + number * CLIENTS).to_string());
+    let (key, value) = (bytes(&format!("key {}", rng.below(KEYS))), bytes(&(1 + client + number * CLIENTS).to_string()));
     (
         "submit",
         json!({ "command": if rng.percent(50) { json!({ "Get": key }) } else { json!({ "Put": [key, value] }) } }),
@@ -127,12 +138,11 @@ pub fn commands(client: usize, number: usize, rng: &mut Rng) -> (&'static str, s
 
 /// Reads all keys once more, and checks the history.
 pub fn check_commands(mut operations: Vec<Operation>, gateway: &str) {
-    let read = |key| insist(gateway, "submit", json!({ "command": { "Get": format!("key {key}") } }));
+    let read = |key| insist(gateway, "submit", json!({ "command": { "Get": bytes(&format!("key {key}")) } }));
     operations.extend((0..KEYS).map(read));
     let access = |operation: &Operation| -> Option<Access> {
         let earlier = |reply: &serde_json::Value| {
-            let text = reply["outcome"]["Value"].as_str().map_or("0", |text| text.trim_matches(['b', '"']));
-            Some(Value::Int(text.parse().unwrap()))
+            Some(Value::Int(text(&reply["outcome"]["Value"]).map_or(0, |text| text.parse().unwrap())))
         };
         let command = &operation.arguments["command"];
         Some(match command["Get"].as_str() {
@@ -140,7 +150,7 @@ pub fn check_commands(mut operations: Vec<Operation>, gateway: &str) {
             None => (
                 "swap",
                 command["Put"][0].as_str()?.into(),
-                command["Put"][1].as_str()?.parse().ok()?,
+                text(&command["Put"][1])?.parse().ok()?,
                 earlier,
             ),
         })

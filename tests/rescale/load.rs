@@ -40,7 +40,7 @@ pub fn post(gateway: &str, client: usize, name: &str, arguments: Value) -> Opera
         match &head[9..12] {
             "200" => Some(Outcome::Response(serde_json::from_str(body).unwrap())),
             "503" => Some(Outcome::NotSent),
-            "504" => None,
+            "424" => None,
             _ => panic!("{name} {arguments}: {response}"),
         }
     };

@@ -86,7 +86,10 @@ impl WorkloadFile {
     /// Reads a file's text. An error begins with its line and column.
     pub fn parse(text: &str) -> Result<WorkloadFile, String> {
         let mut file = WorkloadFile { text: text.to_owned(), raw: Raw::default() };
-        file.raw = toml::from_str(text).map_err(|e| file.at(e.span().unwrap_or(0..0), e.message()))?;
+        file.raw = toml::from_str(text).map_err(|error| {
+            let span = error.span().unwrap_or(0..0);
+            file.at(span.clone(), &anabranch_core::saved::syntax_error(text, span.start, error.message()))
+        })?;
         let Raw { durability, payload, instances, setup, request } = &file.raw;
         if let Some(durability) = durability.as_ref().filter(|d| !DURABILITIES.contains(&&**d.get_ref())) {
             return Err(file.at(durability.span(), &format!("`durability` is one of {DURABILITIES:?}")));
