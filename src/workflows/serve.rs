@@ -8,11 +8,13 @@ use crate::http_flags::{self, file, file_flag};
 use crate::node;
 use anabranch::deploy::Deployment;
 use anabranch::json::Json;
+use anabranch::private;
+use anabranch_http::Token;
 use anabranch_workflows::{Apps, Definition, Endpoint, Workflow, Workflows, http, protocol};
 use clap::{ArgMatches, Command};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -27,7 +29,7 @@ pub fn attach_flags(command: Command) -> Command {
     let deployment =
         "Be a worker and the HTTP API of this running deployment, instead of opening a data directory";
     let token =
-        "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN";
+        "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN, or on loopback one that this user's apps share";
     let authority =
         "Trust these PEM certificates for https:// functions, instead of the system's authorities";
     command
@@ -41,7 +43,7 @@ pub fn attach_flags(command: Command) -> Command {
 pub fn run(functions: &[String], dir: &Path, address: SocketAddr, flags: &ArgMatches) -> Result {
     node::start_logs(Format::default())?;
     let endpoints = endpoints(functions, flags)?;
-    let access = http_flags::access(flags)?;
+    let access = http_flags::access(flags, address, Default::default())?;
     let deployment = file(flags, "deployment").map(deployment).transpose()?;
     let failure = |error: &dyn ToString| CommandError::failure(error.to_string());
     runtime()?.block_on(async {
@@ -91,6 +93,19 @@ fn definitions(endpoints: &Endpoints) -> Vec<Definition> {
     named.chain(endpoints.apps.as_ref().map(Apps::definition)).collect()
 }
 
+/// The token that this user's Python apps expect if they are given none. It is created if necessary.
+fn local_token() -> Result<Token> {
+    let state = std::env::var_os("XDG_STATE_HOME").filter(|state| !state.is_empty()).map(PathBuf::from);
+    let directory = state.unwrap_or_else(|| std::env::home_dir().unwrap_or_default().join(".local/state")).join("anabranch");
+    let path = directory.join("function-token");
+    let created = private::create_dir(&directory).and_then(|()| private::create_secret(&path));
+    created.map_err(|error| format!("{}: {error}", path.display())).and_then(|()| Token::from_file(&path)).map_err(|why| {
+        CommandError::failure(format!(
+            "there is no token for the functions: {why}\n  help: give them and this command the same ANABRANCH_FUNCTION_TOKEN"
+        ))
+    })
+}
+
 /// Parses each `URL` or `FUNCTION=URL`. A URL may hold secrets, so messages never quote one.
 fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
     let token = http_flags::token(flags, "function-token-file", "ANABRANCH_FUNCTION_TOKEN")?;
@@ -109,8 +124,10 @@ fn endpoints(functions: &[String], flags: &ArgMatches) -> Result<Endpoints> {
         let what = name.map_or(format!("app {number}"), |name| format!("the function `{name}`"));
         let wrong = |why: &str| CommandError::usage(format!("{what}: {why}"));
         let mut endpoint = Endpoint::new(url, file(flags, "function-ca")).map_err(|why| wrong(&why))?;
-        if let Some(token) = &token {
-            endpoint = endpoint.with_token(token.clone());
+        match &token {
+            Some(token) => endpoint = endpoint.with_token(token.clone()),
+            None if endpoint.is_loopback() => endpoint = endpoint.with_token(local_token()?),
+            None => {}
         }
         if endpoint.exposes_credentials() {
             tracing::warn!("{what} at {endpoint} receives its credentials unencrypted: use https://");

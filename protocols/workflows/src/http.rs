@@ -2,7 +2,7 @@
 //!
 //! `docs/workflows-operations.md` lists the requests and what each status means.
 //!
-//! Without a token ([`serve_with`]), every client that reaches the address has full access. Pages of other sites are refused.
+//! Without a token ([`serve_with`]), it serves only on loopback, where every client has full access. Pages of other sites are refused.
 
 use crate::elsewhere;
 use crate::failure::{Failure, final_error};

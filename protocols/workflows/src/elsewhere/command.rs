@@ -31,6 +31,22 @@ pub(super) struct Performed {
     pub retry: Option<f64>,
 }
 
+/// The pauses of a step's retry policy, in seconds.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Policy {
+    delay: f64,
+    factor: f64,
+    max_delay: f64,
+}
+
+impl Policy {
+    /// The pause after an attempt that follows `failed` others.
+    pub fn pause(self, failed: u64) -> f64 {
+        (self.delay * self.factor.powf(failed as f64)).min(self.max_delay)
+    }
+}
+
 impl Performed {
     pub fn record(self) -> Value {
         let failure = self.error.map(|message| Failure { message, detail: self.detail });
@@ -68,7 +84,7 @@ pub(super) fn completed(mut record: Value, outcome: Result<Value, Failure>) -> V
 #[derive(Deserialize)]
 #[serde(tag = "do", rename_all = "lowercase", deny_unknown_fields)]
 pub(super) enum Command {
-    Run { step: String },
+    Run { step: String, retry: Option<Policy> },
     Get { table: String, key: Value },
     Put { table: String, key: Value, value: Value },
     Add { table: String, key: Value, amount: i64 },
@@ -144,7 +160,7 @@ impl Command {
         let named = |step: &str| json!({ "step": step });
         let keyed = |step: &str, key: Value| json!({ "step": step, "key": key });
         match self {
-            Command::Run { step } => named(step),
+            Command::Run { step, .. } => named(step),
             Command::Get { table, key } => keyed(&format!("get {table}"), key.clone()),
             Command::Put { table, key, .. } => keyed(&format!("put {table}"), key.clone()),
             Command::Add { table, key, .. } => keyed(&format!("add {table}"), key.clone()),

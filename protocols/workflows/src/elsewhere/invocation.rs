@@ -2,8 +2,9 @@
 //!
 //! A run has one invocation of its own function, and one for each call inside a transaction.
 
-use super::command::{Command, Position, Reply};
+use super::command::{Command, Policy, Position, Reply};
 use super::history::History;
+use super::remote::Unanswered;
 use super::{ASK, Remote, Said, VERSION_2, millis, row, version1};
 use crate::ctx::{Ctx, Way};
 use crate::failure::Failure;
@@ -15,7 +16,7 @@ use anabranch::calls::CallId;
 use anabranch::json::{Json, parse};
 use anabranch_http::{Endpoint, Received};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::sync::Arc;
@@ -56,12 +57,12 @@ pub(super) enum Permit {
     Nothing,
     /// For a function that may use version 1, which does not announce its steps.
     AnyStep(CallId),
-    Step(String, CallId),
+    Step(String, CallId, Option<Policy>),
 }
 
 /// A command that has been checked, and translated for the engine.
 pub(super) enum Action {
-    Run(String),
+    Run(String, Option<Policy>),
     Row(Place, Op),
     Sleep(Duration),
     Signal {
@@ -187,6 +188,13 @@ impl Invocation {
         }
         let remote = self.function.remote.as_ref().ok_or("only HTTP functions take requests")?;
         let response = self.exchange(remote, &permit, &way).await;
+        if let (Err(Unanswered { why, has_run: true }), Permit::Step(step, _, Some(policy))) = (&response, &permit) {
+            tracing::warn!(run = ?self.run, "an attempt of `{step}` counts as failed: {why}");
+            let retry = policy.pause(self.retried.map_or(0, |(_, failed)| failed));
+            let reply = json!({ "version": 2, "performed": { "step": step, "error": why, "retry": retry } });
+            return Ok(Said::Did(VERSION_2.to_string(), Json(reply.to_string())));
+        }
+        let response = response.map_err(|unanswered| unanswered.why);
         let status = response.as_ref().ok().map(Received::status);
         // In a block the next command may be `end`, which only functions that send this header can tell from a cancellation.
         let has_no_effect = response.as_ref().is_ok_and(|received| received.header(NO_EFFECT).is_some())
@@ -203,7 +211,7 @@ impl Invocation {
     }
 
     /// Sends a request, and again if the function needs another timeout or more of the history.
-    async fn exchange(&self, remote: &Remote, permit: &Permit, way: &Way) -> Result<Received, String> {
+    async fn exchange(&self, remote: &Remote, permit: &Permit, way: &Way) -> Result<Received, Unanswered> {
         let mut adaptations = 0;
         loop {
             let received = remote.post(|timeout| self.request(permit, timeout), way).await?;
@@ -226,11 +234,11 @@ impl Invocation {
         let (id, perform) = match permit {
             Permit::Nothing => (None, None),
             Permit::AnyStep(id) => (Some(id.to_string()), None),
-            Permit::Step(name, id) => (Some(id.to_string()), Some(name.as_str())),
+            Permit::Step(name, id, _) => (Some(id.to_string()), Some(name.as_str())),
         };
         let request = Request {
             version: 2,
-            revision: 1,
+            revision: 2,
             function: self.function.name,
             key: &self.run,
             id,
@@ -318,7 +326,7 @@ impl Invocation {
                     "the request had no `id`, so the function must not perform an external step".into()
                 );
             }
-            (Some(performed), Permit::Step(name, _)) if performed.step != *name => {
+            (Some(performed), Permit::Step(name, ..)) if performed.step != *name => {
                 return Err(format!("the request permitted only the step `{name}`"));
             }
             (Some(performed), Permit::AnyStep(_)) if performed.retry.is_some() => {
@@ -327,7 +335,7 @@ impl Invocation {
             (Some(_), _) => {}
             (None, _) => {
                 let first = reply.commands.first().ok_or("a command is expected")?;
-                if let ((Action::Run(next), _), Permit::Step(name, _)) =
+                if let ((Action::Run(next, _), _), Permit::Step(name, ..)) =
                     (self.check(first, position)?, permit)
                     && next == *name
                 {
@@ -347,7 +355,7 @@ impl Invocation {
         let place = |table: &str, key: &Value| row::place(self.function.name, table, key);
         let time = |seconds: f64| Duration::from_millis(millis(seconds));
         let action = match command {
-            Command::Run { step } => Action::Run(step),
+            Command::Run { step, retry } => Action::Run(step, retry),
             Command::Get { table, key } => Action::Row(place(&table, &key), Op::Get),
             Command::Put { table, key, value } => {
                 Action::Row(place(&table, &key), Op::Put(row::encode(&value)))

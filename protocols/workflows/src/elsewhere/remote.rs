@@ -23,6 +23,16 @@ const LONGEST_TIMEOUT: f64 = 7.0 * 86_400.0;
 /// The longest `Retry-After` that is obeyed.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 
+/// A request that fails after this long has reached its function. One that fails sooner has probably found it down.
+const RUNNING_AFTER: Duration = Duration::from_secs(5);
+
+/// Why a request got no response from its function.
+pub(super) struct Unanswered {
+    pub why: String,
+    /// Whether the function has probably run, and has outlasted a time limit.
+    pub has_run: bool,
+}
+
 /// The endpoint of an HTTP function.
 pub(crate) struct Remote {
     pub endpoint: Arc<Endpoint>,
@@ -51,7 +61,7 @@ impl Remote {
     }
 
     /// Posts the request that `json` writes for the current timeout.
-    pub async fn post(&self, json: impl FnOnce(f64) -> String, way: &Way) -> Result<Received, String> {
+    pub(super) async fn post(&self, json: impl FnOnce(f64) -> String, way: &Way) -> Result<Received, Unanswered> {
         let mut slot = pin!(async {
             let slot = self.slots.acquire().await.expect("nobody closes it");
             let pause = || self.wishes().not_before.filter(|until| *until > Instant::now());
@@ -66,7 +76,7 @@ impl Remote {
                 Err(_) => way.give().await,
             }
         };
-        let seconds = self.wishes().seconds;
+        let (seconds, began) = (self.wishes().seconds, Instant::now());
         let post = self.endpoint.post(json(seconds), RESPONSE_BYTES);
         let mut response = pin!(timeout(Duration::from_secs_f64(seconds), post));
         let response = loop {
@@ -75,13 +85,19 @@ impl Remote {
                 Err(_) => way.give_in_flight().await,
             }
         };
+                let is_late = began.elapsed() >= RUNNING_AFTER;
         let received = response.map_err(|_| {
-            format!(
-                "no response within {seconds}s; if a step needs longer, raise the function's `step_timeout`"
-            )
-        })??;
+            let remedy = "if a step needs longer, raise the function's `step_timeout`";
+            Unanswered { why: format!("no response within {seconds}s; {remedy}"), has_run: true }
+        })?;
+        let received = received.map_err(|why| Unanswered { why, has_run: is_late })?;
         if let Some(pause) = received.retry_after() {
             self.wishes().not_before = Some(Instant::now() + pause.min(LONGEST_PAUSE));
+        }
+        if matches!((received.status(), is_late), (504 | 524, _) | (502 | 503, true)) {
+            let (status, seconds) = (self.endpoint.describe(&received), began.elapsed().as_secs());
+            let remedy = "if the step needs longer, raise the proxy's time limit, or divide the step";
+            return Err(Unanswered { why: format!("{status}; a proxy gave up after {seconds}s: {remedy}"), has_run: true });
         }
         Ok(received)
     }

@@ -1,6 +1,6 @@
 //! Version 2 of the protocol: executes a function's commands outside transactions.
 
-use super::command::{Position, completed};
+use super::command::{Policy, Position, completed};
 use super::invocation::{Action, Invocation, Permit, outcome};
 use super::{ASK, Said, millis, repeated, row, transaction};
 use crate::ctx::{Awaited, Ctx, Interrupt, interruptible};
@@ -57,7 +57,7 @@ async fn execute(
     mut label: Value,
 ) {
     let result: Result<Value, Failure> = match action {
-        Action::Run(name) => return perform(ctx, invocation, &name, position(blocks)).await,
+        Action::Run(name, policy) => return perform(ctx, invocation, &name, policy, position(blocks)).await,
         Action::Transaction => {
             invocation.record(completed(label, Ok(Value::Null)));
             return transaction::run(ctx, invocation).await;
@@ -122,11 +122,11 @@ async fn execute(
 }
 
 /// Lets the function perform an external step. Its response also holds the commands that follow.
-async fn perform(ctx: &mut Ctx, invocation: &mut Invocation, name: &str, position: Position) {
+async fn perform(ctx: &mut Ctx, invocation: &mut Invocation, name: &str, policy: Option<Policy>, position: Position) {
     let (past, scope) = (ctx.past(), ctx.scope());
     for attempt in 1.. {
         let (asked, way, id) = (&*invocation, ctx.way(ASK), locked(&past).id(name));
-        let ask = move |id| asked.ask(Permit::Step(name.to_string(), id), position, false, way);
+        let ask = move |id| asked.ask(Permit::Step(name.to_string(), id, policy), position, false, way);
         let said: Said = ctx.run(name, ask).await;
         let reply = said.reply().unwrap_or_default();
         let Some(seconds) = reply.performed.as_ref().and_then(|performed| performed.retry) else {
