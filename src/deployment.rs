@@ -39,6 +39,11 @@ pub fn named(protocols: &Protocols, name: &str) -> Result<&'static dyn Protocol>
     })
 }
 
+/// The file in which the targets keep the token that they generate for a gateway.
+pub fn token_file(path: &Path, deployment: &Deployment) -> PathBuf {
+    anabranch::deploy::Secret::file_in(&path.with_file_name(""), &deployment.name).with_extension("token")
+}
+
 /// The deployment file for `path`. If `path` is the data directory of a workflow program, this is the file in it that
 /// holds the address of the program's node.
 pub fn file_of(path: &Path) -> PathBuf {

@@ -46,7 +46,7 @@ pub fn run(args: &ReadAtomic, flags: &ArgMatches) -> Result {
     if args.status {
         return runtime.block_on(status(args.http, flags));
     }
-    let access = http_flags::access(flags)?;
+    let access = http_flags::access(flags, args.http, Default::default())?;
     if let Some(file) = &args.join {
         return runtime.block_on(join(args.http, &access, file));
     }

@@ -250,6 +250,7 @@ impl Protocol for ByHand {
         vec![RequestInfo {
             gone: None,
             name: "commit",
+            docs: "",
             tag: COMMIT,
             role: 0,
             resend: false,

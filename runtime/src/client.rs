@@ -203,8 +203,9 @@ impl<S: Sock> Core<S> {
             self.follow(placement, now);
         }
         for node in self.client.dials(now) {
-            let socket = self.hosts.locate(self.address(node)).and_then(|address| connect(node, address));
-            let channel = socket.and_then(|socket| self.security.dialled(socket, node as u32));
+            let address = self.address(node);
+            let channel =
+                self.hosts.next(address).and_then(|at| self.security.dialled(connect(node, at)?, node as u32, at));
             self.client.dialled(node, channel, now);
         }
     }

@@ -48,7 +48,7 @@ impl QueryError {
     pub fn concerns_certificate(&self) -> bool {
         match self {
             QueryError::Connect(
-                ConnectError::Tls(_) | ConnectError::Refused { refusal: Refusal::Right(_), .. },
+                ConnectError::Tls(_) | ConnectError::Refused { refusal: Refusal::Right(_) | Refusal::Secret, .. },
             ) => true,
             QueryError::Declined(_) | QueryError::Connect(ConnectError::Io(_)) => {
                 ["certificate", "ended the handshake"].iter().any(|words| self.to_string().contains(words))
@@ -99,7 +99,7 @@ impl Control {
         let seat = layout.seat(node).ok_or_else(|| QueryError::Declined(format!("there is no {name}")))?;
         let names = Names::of(deployment);
         let (located, address) =
-            (names.locate(addresses[node.0 as usize]), names.show(addresses[node.0 as usize]));
+            (names.all(addresses[node.0 as usize]), names.show(addresses[node.0 as usize]));
         let security = Security::new(deployment, Dialler::Tool).map_err(|e| QueryError::Connect(e.into()))?;
         let unreachable = |error: io::Error| {
             QueryError::Connect(ConnectError::Unreachable {
@@ -107,8 +107,9 @@ impl Control {
                 reason: error.to_string(),
             })
         };
+        let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, Duration::from_secs(3));
         let socket = located
-            .and_then(|at| TcpStream::connect_timeout(&at, Duration::from_secs(3)))
+            .and_then(|all| all[1..].iter().fold(connect(&all[0]), |first, at| first.or_else(|e| connect(at).or(Err(e)))))
             .map_err(unreachable)?;
         socket.set_read_timeout(Some(patience))?;
         // A process is listening, so do not report the node as not running.

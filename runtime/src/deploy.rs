@@ -35,10 +35,12 @@ mod file;
 pub(crate) mod names;
 mod param;
 mod running;
+mod secret;
 
 pub use file::{DeployError, DeployErrors, GatewaySettings, Installation, Publish, Resources};
 pub use param::{duration_text, parse_duration, parse_param};
 pub use running::Running;
+pub use secret::Secret;
 
 pub use crate::traces::TraceOptions;
 
@@ -87,7 +89,9 @@ pub struct Deployment {
     pub monitor: Option<SocketAddr>,
     /// The directory with the certificates, if connections use TLS.
     pub tls: Option<PathBuf>,
-    /// Allows addresses that other machines can reach, even without TLS.
+    /// What connections must prove if there is no TLS.
+    pub secret: Secret,
+    /// Without TLS: admits every process, and allows addresses that other machines can reach.
     pub insecure: bool,
 }
 
@@ -183,6 +187,7 @@ impl Deployment {
             traces: None,
             monitor: None,
             tls: None,
+            secret: Secret::Memory(crate::private::random_text()),
             insecure: false,
         }
     }
@@ -194,7 +199,7 @@ impl Deployment {
 
     /// An error message if listening on `address` would expose an unencrypted node to other machines.
     pub(crate) fn exposes(&self, address: SocketAddr) -> Option<String> {
-        (self.tls.is_none() && !self.insecure && !address.ip().is_loopback()).then(|| {
+        (self.needs_secret() && !address.ip().is_loopback()).then(|| {
             let address = self.written_address(address);
             format!(
                 "other machines can reach {address}, and nothing is encrypted\n  \
@@ -227,8 +232,12 @@ impl Deployment {
         self
     }
 
-    /// Enables group commit, with the nodes' data directories under `data_dir`.
+    /// Enables group commit, with the nodes' data directories under `data_dir`. A secret that has no file yet is kept
+    /// there too.
     pub fn durable_in(mut self, data_dir: &Path) -> Deployment {
+        if let Secret::Memory(_) = self.secret {
+            self.secret = Secret::File(Secret::file_in(data_dir, &self.name));
+        }
         self.durability = Durability::GroupCommit;
         self.data_dir = data_dir.to_path_buf();
         self

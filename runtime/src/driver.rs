@@ -176,9 +176,10 @@ impl Environment for World {
     type Error = Exit;
 
     fn dial(&mut self, node: u32, link: usize) -> io::Result<Channel<Tcp>> {
-        let mut socket = mio::net::TcpStream::connect(self.names.locate(self.addresses[node as usize])?)?;
+        let address = self.names.next(self.addresses[node as usize])?;
+        let mut socket = mio::net::TcpStream::connect(address)?;
         self.registry.register(&mut socket, Token(link), Interest::READABLE | Interest::WRITABLE)?;
-        self.security.dialled(Tcp(socket), node)
+        self.security.dialled(Tcp(socket), node, address)
     }
     fn hang_up(&mut self, mut channel: Channel<Tcp>) {
         let _ = self.registry.deregister(&mut channel.socket.0);
@@ -512,7 +513,8 @@ impl Driver {
                     let _ = socket.set_nodelay(true);
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     world.registry.register(&mut socket, Token(link), interest)?;
-                    world.security.accepted(Tcp(socket))
+                    let address = socket.local_addr()?;
+                    world.security.accepted(Tcp(socket), address)
                 }),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.accept_at = None;

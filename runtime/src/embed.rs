@@ -72,6 +72,7 @@ impl LocalCluster {
         observers: impl Fn(NodePosition) -> Option<Box<dyn Observer>> + Send + 'static,
     ) -> Result<LocalCluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
+        let mut deployment = Deployment { secret: deployment.create_secret()?, ..deployment };
         let layout = deployment.layout();
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for i in 0..layout.nodes() {
@@ -81,7 +82,6 @@ impl LocalCluster {
             addresses.push(start::bound(&listener, address)?);
             listeners.push(listener);
         }
-        let mut deployment = deployment;
         deployment.set_addresses(&addresses);
         crate::store::found_new_roles(&*protocol, &deployment);
         let nodes =

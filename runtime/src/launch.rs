@@ -157,6 +157,7 @@ impl Cluster {
         nodes: &[NodeIndex],
     ) -> Result<Cluster, StartError> {
         start::check(protocol.as_ref(), &deployment)?;
+        let deployment = Deployment { secret: deployment.create_secret()?, ..deployment };
         // Each node takes two pipes, and a measurement adds connections to it.
         start::raise_file_limit();
         // An unusable certificate keeps only its own node down. Fail only if every node's is unusable.

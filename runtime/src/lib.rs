@@ -63,6 +63,8 @@ pub mod members;
 pub mod metrics;
 mod monitor;
 pub mod observe;
+#[doc(hidden)]
+pub mod private;
 pub mod replace;
 pub mod rescale;
 #[doc(hidden)]
@@ -81,6 +83,8 @@ pub mod typed;
 pub use anabranch_core::session::hello::Refusal;
 pub use driver::Exit;
 pub use start::StartError;
+#[doc(hidden)]
+pub use start::{listen_at, raise_file_limit};
 pub use store::StoreError;
 #[doc(hidden)]
 pub use store::{found, found_new_roles, founders, has_run, preflight};

@@ -120,7 +120,7 @@ pub(crate) fn bound(listener: &TcpListener, address: SocketAddr) -> io::Result<S
 
 /// Listens on `address`. Port 0 means any free port.
 pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    let bound = if address.port() == 0 { bind_free(address) } else { TcpListener::bind(address) };
+    let bound = if address.port() == 0 { bind_free(address) } else { listen_at(address) };
     // The default backlog is 128, and a client that overflows it retries only after a second.
     let bound =
         bound.and_then(|listener| socket2::SockRef::from(&listener).listen(i32::MAX).map(|()| listener));
@@ -128,6 +128,20 @@ pub(crate) fn bind(node: &str, address: SocketAddr) -> Result<TcpListener, Start
         io::ErrorKind::AddrInUse => StartError::PortInUse { node: node.to_string(), address },
         _ => StartError::Bind { node: node.to_string(), address, error },
     })
+}
+
+/// Like [`TcpListener::bind`]. `[::]` stands for all addresses of both families, even on a machine without IPv6.
+pub fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    if !address.is_ipv6() || !address.ip().is_unspecified() {
+        return TcpListener::bind(address);
+    }
+    let Ok(socket) = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None) else {
+        return TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, address.port()));
+    };
+    socket.set_only_v6(false)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(i32::MAX).map(|()| socket.into())
 }
 
 /// Binds a free port below the ephemeral range. A restarting node must find its port free, and connecting to that port
@@ -346,7 +360,7 @@ fn recover(
 }
 
 /// Raises this process's limit of open files to its maximum, and returns the limit.
-pub(crate) fn raise_file_limit() -> Option<nix::sys::resource::rlim_t> {
+pub fn raise_file_limit() -> Option<nix::sys::resource::rlim_t> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
     Some(setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard))

@@ -548,7 +548,7 @@ pub(crate) fn unwritten(path: &Path) -> impl Fn(io::Error) -> io::Error {
 /// otherwise extend.
 pub(crate) fn open_lines(path: &Path) -> io::Result<File> {
     std::fs::create_dir_all(path.parent().unwrap_or(Path::new("")))?;
-    let file = File::options().create(true).append(true).open(path)?;
+    let file = crate::private::open(path, File::options().create(true).append(true))?;
     let (length, mut piece) = (file.metadata()?.len(), [0; 4096]);
     let mut whole = length;
     while whole > 0 {

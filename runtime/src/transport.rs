@@ -2,6 +2,7 @@
 //! [`session`](anabranch_core::session) defines what is sent, and how streams survive broken connections.
 
 pub(crate) mod channel;
+mod proof;
 #[cfg_attr(not(feature = "tls"), path = "transport/plain.rs")]
 pub(crate) mod tls;
 

@@ -43,8 +43,16 @@ impl Source {
                 )
             });
         }
-        // An unpacked registry package contains only this crate, so it is not a checkout.
-        Ok(Source::checkout(built_in).unwrap_or(Source::Registry))
+        if built_in.ancestors().nth(2).is_some_and(|cache| cache.ends_with("registry/src")) {
+            return Ok(Source::Registry);
+        }
+        // Anyone may own these names in a registry, so a missing checkout must not lead there.
+        Source::checkout(built_in).map_err(|_| {
+            CommandError::usage(format!(
+                "this program was built in {}, which is no checkout any more\n  help: pass `--path CHECKOUT`",
+                built_in.display()
+            ))
+        })
     }
 
     /// The git source in Cargo's list of installed programs, or in the lock file of the crate that `cargo run` runs.

@@ -9,7 +9,7 @@ use crate::deployment::{file_of, load, read};
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::Protocol;
 use anabranch::core::saved;
-use anabranch::deploy::{Deployment, Durability};
+use anabranch::deploy::{Deployment, Durability, Secret};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf, absolute};
 use toml::{Table, Value};
@@ -81,6 +81,11 @@ impl Change {
         let data_dir = key("data_dir").unwrap_or("data");
         if target.is_none() && absolute(&written.data_dir).ok() != absolute(beside_old(data_dir)).ok() {
             keys.push(("data_dir", path(data_dir)));
+        }
+        // Clients and the gateway go on with the old secret.
+        if written.secret_file().is_some() && (key("secret").is_some() || !is_beside) {
+            let default = Secret::file_in(Path::new(""), name);
+            keys.push(("secret", path(key("secret").unwrap_or(&default.to_string_lossy()))));
         }
         if let Some(events) = key("events_dir").filter(|_| written.events_dir.is_none()) {
             keys.push(("events_dir", path(events)));

@@ -81,7 +81,7 @@ impl DeploymentFile {
             }
         }
         table.insert("protocol".into(), scaled.name.clone().into());
-        for (key, scheme) in [("tls", ""), ("storage", "log://")] {
+        for (key, scheme) in [("tls", ""), ("secret", ""), ("storage", "log://")] {
             if let Some(path) = text(&table, key).as_deref().and_then(|path| path.strip_prefix(scheme))
                 && Path::new(path).is_relative()
             {

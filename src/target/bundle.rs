@@ -5,7 +5,7 @@ use super::{PORT, Site};
 use crate::deployment::read;
 use crate::exit::{CommandError, Result};
 use anabranch::core::node::NodeIndex;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, Secret};
 use std::fs::Permissions;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,6 +16,13 @@ use toml::{Table, Value};
 /// The deployment file of the log service, and the directory with the certificates for it.
 pub(super) const STORAGE: &str = "storage.toml";
 pub(super) const STORAGE_TLS: &str = "storage-tls";
+
+/// The deployment's secret, and that of the log service.
+const SECRET: &str = "keys/secret";
+const STORAGE_SECRET: &str = "keys/storage.secret";
+
+/// The directories that hold keys.
+pub(super) const PRIVATE: [&str; 4] = ["tls", STORAGE_TLS, "keys", "gateway"];
 
 /// The first line of a deployment file for clients.
 pub(crate) const CLIENT_HEADING: &str = "# For clients and tools. The nodes have another deployment file.\n";
@@ -29,6 +36,8 @@ pub(super) struct Bundle {
     /// Where the certificates of the deployment and of its log service are on this machine.
     pub tls: Option<PathBuf>,
     pub storage_tls: Option<PathBuf>,
+    /// The secrets of those that have no TLS: their paths in the bundle, and on this machine.
+    secrets: Vec<(String, PathBuf)>,
     pub gateway: Option<Gateway>,
 }
 
@@ -45,7 +54,7 @@ impl Bundle {
         let placed = |hosts: &[String]| {
             let mut table = site.source.clone();
             set_addresses(site, &mut table, hosts.iter().map(|host| format!("{host}:{PORT}")));
-            inner(&mut table, "monitor").insert("listen".into(), "0.0.0.0:9100".into());
+            inner(&mut table, "monitor").insert("listen".into(), "[::]:9100".into());
             table
         };
         // Names of services do not resolve on this machine.
@@ -72,6 +81,11 @@ impl Bundle {
         table.insert("name".into(), site.deployment.name.as_str().into());
         change(&mut table, "storage", &format!("log://{STORAGE}"));
         change(&mut table, "tls", "tls");
+        // Containers have TLS or are `insecure`.
+        site.deployment.create_secret().map_err(|error| CommandError::failure(error.to_string()))?;
+        let secrets = Vec::from_iter(site.deployment.secret_file().map(|file| (SECRET.to_string(), file.into())));
+        table.remove("secret");
+        table.extend(secrets.iter().map(|_| ("secret".to_string(), SECRET.into())));
         let (client, gateway) = (for_clients(table.clone()), Gateway::of(site, &table)?);
         table.remove("gateway");
         table.get_mut("compose").and_then(Value::as_table_mut).map(|compose| compose.remove("publish"));
@@ -84,7 +98,7 @@ impl Bundle {
         }
         let texts = vec![("deployment.toml", table.to_string())];
         let mut bundle =
-            Bundle { texts, client, tls: site.deployment.tls.clone(), storage_tls: None, gateway };
+            Bundle { texts, client, tls: site.deployment.tls.clone(), storage_tls: None, secrets, gateway };
         if let Some(file) = &site.deployment.storage {
             bundle.add_storage(file, reaches_loopback)?;
         }
@@ -108,7 +122,13 @@ impl Bundle {
         }
         let stem = || Value::from(&*file.file_stem().unwrap_or_default().to_string_lossy());
         let name = table.get("installation").cloned().unwrap_or_else(stem);
-        table.entry("name").or_insert(name);
+        let name = table.entry("name").or_insert(name).as_str().unwrap_or_default().to_string();
+        let (directory, secret) = (file.with_file_name(""), table.remove("secret"));
+        if !table.contains_key("tls") && table.get("insecure") != Some(&true.into()) {
+            let named = secret.as_ref().and_then(Value::as_str).map(|secret| directory.join(secret));
+            self.secrets.push((STORAGE_SECRET.into(), named.unwrap_or_else(|| Secret::file_in(&directory, &name))));
+            table.insert("secret".into(), STORAGE_SECRET.into());
+        }
         // A client looks in `data_dir` for nodes that have moved, and must not find the files of this deployment's
         // nodes.
         table.insert("data_dir".into(), "storage-data".into());
@@ -119,13 +139,13 @@ impl Bundle {
         Ok(())
     }
 
-    /// The certificates that `nodes` need: their paths in the bundle, and on this machine.
+    /// The certificates and secrets that `nodes` need: their paths in the bundle, and on this machine.
     pub fn certificates(&self, site: &Site<'_>, nodes: &[NodeIndex]) -> Vec<(String, PathBuf)> {
         self.certificates_of(site.node_names(nodes))
     }
 
     fn certificates_of(&self, holders: Vec<String>) -> Vec<(String, PathBuf)> {
-        let mut files = Vec::new();
+        let mut files = self.secrets.clone();
         for (to, from, holders) in
             [("tls", &self.tls, holders), (STORAGE_TLS, &self.storage_tls, vec!["client".into()])]
         {
@@ -151,6 +171,9 @@ impl Bundle {
             .partition(|(_, from)| from.exists());
         for (name, from) in found {
             copy(&from, &site.out().join(&name), if is_private(&name) { 0o600 } else { 0o644 })?;
+        }
+        for directory in PRIVATE.map(|name| site.out().join(name)).iter().filter(|it| it.is_dir()) {
+            anabranch::private::ignore_in_git(directory, &["*"]).map_err(unwritten(directory))?;
         }
         // Containers mount these directories, and run as another user.
         for directory in

@@ -9,6 +9,8 @@
         required: false
     command: [gateway, /gateway/deployment.toml, --http, "0.0.0.0:{port}"]
     restart: always
+    # Open requests get their responses first.
+    stop_grace_period: 15s
     networks:
       - nodes
     ports:

@@ -2,7 +2,9 @@
 
 use super::Site;
 use super::bundle::for_clients;
+use crate::deployment::token_file;
 use crate::exit::{CommandError, Result};
+use anabranch::private;
 use std::path::PathBuf;
 use toml::{Table, Value};
 
@@ -52,6 +54,21 @@ impl Gateway {
             secrets.extend(
                 ["authority.pem", "client.pem"].map(|file| (format!("gateway/{file}"), tls.join(file))),
             );
+        }
+        if let Some(secret) = site.deployment.secret_file() {
+            table.insert("secret".into(), "secret".into());
+            secrets.push(("gateway/secret".into(), secret.into()));
+        }
+        if settings.insecure {
+            own.insert("insecure".into(), true.into());
+        } else if settings.token_file.is_none() {
+            let token = token_file(&site.args.deployment, site.deployment);
+            let name = token.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            private::ignore_in_git(&base, &[&name]).and_then(|()| private::create_secret(&token)).map_err(|error| {
+                CommandError::failure(format!("the gateway's token {} cannot be written: {error}", token.display()))
+            })?;
+            eprintln!("note: unless it is given ANABRANCH_TOKEN, the gateway requires the token in {}", token.display());
+            secrets.push((format!("gateway/{name}"), token));
         }
         table.insert("gateway".into(), own.into());
         let (host, port) = settings.host_and_port();

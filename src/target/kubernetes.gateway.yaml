@@ -11,6 +11,7 @@ spec:
   ports:
     - name: http
       port: {port}
+      targetPort: http
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -37,10 +38,19 @@ spec:
       containers:
         - name: gateway
           image: {image}
-          args: [gateway, /gateway/deployment.toml, "--http=0.0.0.0:{port}", --log=json]
+          args: [gateway, /gateway/deployment.toml, "--http=[::]:8080", --log=json]
+          envFrom:
+            - secretRef:
+                name: {name}-environment
+                optional: true
+          lifecycle:
+            preStop:
+              # New connections arrive until all machines have removed the pod from the Service.
+              exec:
+                command: [sleep, "5"]
           ports:
             - name: http
-              containerPort: {port}
+              containerPort: 8080
           resources:{resources}
           readinessProbe:
             tcpSocket:

@@ -63,7 +63,7 @@ spec:
             - node
             - /etc/anabranch/deployment.toml
             - {prefix}.$(NUMBER)
-            - --listen=0.0.0.0:7000
+            - "--listen=[::]:7000"
             - --log=json
           envFrom:
             - secretRef:

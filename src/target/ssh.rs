@@ -157,6 +157,9 @@ fn write_for_clients(site: &Site<'_>, bundle: &Bundle) -> Result<()> {
     let (mut table, path) =
         (bundle::for_clients(site.source.clone()), site.args.deployment.with_extension("client.toml"));
     table.insert("name".into(), site.deployment.name.as_str().into());
+    if let (Some(secret), false) = (site.deployment.secret_file(), table.contains_key("secret")) {
+        table.insert("secret".into(), secret.file_name().unwrap_or_default().to_string_lossy()[..].into());
+    }
     match bundle::replace(&path, format!("{}{table}", bundle::CLIENT_HEADING).as_bytes(), 0o644) {
         Ok(()) => eprintln!("written: {}", path.display()),
         Err(error) => eprintln!("warning: {}\n  help: choose a directory with `--out`", error.message),

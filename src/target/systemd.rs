@@ -38,7 +38,7 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
             .replace("{path} node /etc/anabranch/{name}/deployment.toml %i", GATEWAY);
         let text = site.fill(
             &template.replace("A node of", "The gateway of"),
-            &[("node", "gateway"), ("path", &path), ("limits", "")],
+            &[("node", "gateway"), ("path", &path), ("limits", "AmbientCapabilities=CAP_NET_BIND_SERVICE\n")],
         );
         site.put(&format!("{name}@gateway.service"), &text)?;
     }
@@ -90,8 +90,10 @@ pub(super) fn write(site: &Site<'_>) -> Result<String> {
         nodes => format!("run_on {name} init deployment.toml {nodes}\n    "),
     };
     let init = each(&init, "");
+    let gateways = hosts.iter().filter(|host| host.has_gateway).map(|host| shell_word(&host.name));
     let values = [
         ("program", &*program),
+        ("gateways", &Vec::from_iter(gateways).join(" ")),
         ("hosts", &shell_word(&each(&|host, _| host.name.clone(), " "))),
         ("texts", &Vec::from_iter(bundle.texts.iter().map(|(name, _)| *name)).join(" ")),
         ("init", init.trim_end()),

@@ -23,6 +23,8 @@ pub(super) fn stamp(site: &Site<'_>) -> String {
         deployment.syncs.cut_off.is_some(),
     ];
     settings.into_iter().chain(deployment.speculates(protocol)).for_each(|set| agreed.word(set.into()));
+    let secret = deployment.secret_file().and_then(|file| std::fs::read_to_string(file).ok());
+    secret.iter().for_each(|secret| agreed.word(StableHasher::of_text(0, secret) >> 32));
     site.installation
         .subnet
         .iter()
@@ -57,6 +59,7 @@ pub(super) fn put_script(
         ("certificates", &*certificates),
         ("stamp", &*stamp(site)),
         ("functions", functions),
+        ("has_gateway", &bundle.gateway.is_some().to_string()),
         ("steps", commands.trim_end()),
     ];
     site.put("update.sh", &site.fill(include_str!("update.sh.in"), &values))?;

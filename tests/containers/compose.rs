@@ -301,7 +301,7 @@ pub fn two_pc() {
     for _ in 0..20 {
         let mut acknowledged = operations.iter().filter(is_acknowledged);
         if both[0] == both[1]
-            && acknowledged.all(|one| both[0].contains(one.arguments["payload"].as_str().unwrap()))
+            && acknowledged.all(|one| both[0].contains(&checks::text(&one.arguments["payload"]).unwrap()))
         {
             break;
         }

@@ -69,8 +69,8 @@ impl Store {
     pub fn backup(&mut self, file: &Path) -> io::Result<u64> {
         // The name is unique, because a concurrent backup may have the same target.
         let part = file.with_added_extension(format!("{}.part", unique()));
-        let length =
-            self.write(File::create_new(&part)?).and_then(|length| fs::rename(&part, file).map(|()| length));
+        let out = anabranch::private::open(&part, File::options().read(true).write(true).create_new(true))?;
+        let length = self.write(out).and_then(|length| fs::rename(&part, file).map(|()| length));
         let length = length.inspect_err(|_| drop(fs::remove_file(&part)))?;
         File::open(file.with_file_name("."))?.sync_all()?;
         Ok(length)

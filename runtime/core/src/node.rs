@@ -588,6 +588,8 @@ pub type RowRoute = fn(&Value) -> Option<u64>;
 pub struct RequestInfo {
     /// Its name.
     pub name: &'static str,
+    /// Its doc comment.
+    pub docs: &'static str,
     /// Its tag on the wire.
     pub tag: u16,
     /// The role that receives it.

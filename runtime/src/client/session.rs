@@ -51,8 +51,8 @@ enum Ask {
     Call(Call),
     /// A caller has dropped a call whose node must be notified of that.
     Dropped,
-    /// Ends all open calls now.
-    Expire,
+    /// Reports why a request can never be sent.
+    Admit(u16, Bytes, oneshot::Sender<Option<String>>),
     /// Reports the nodes' agreed time.
     Time(oneshot::Sender<Option<u64>>),
     /// Reports, once it is known, whether all responses so far are committed.
@@ -201,11 +201,10 @@ impl Client {
         self
     }
 
-    /// Ends the open calls of this client and its clones as if they had timed out, so that each caller learns whether
-    /// its request was sent.
-    pub async fn expire_calls(&self) {
-        // Without the task, no call is open.
-        let _ = self.calls.send(Ask::Expire).await;
+        /// Why no retry of a request that was not sent can help, if none can.
+    #[doc(hidden)]
+    pub async fn permanent_error(&self, tag: u16, args: Bytes) -> Option<String> {
+        self.ask(|answer| Ask::Admit(tag, args, answer)).await.ok()?
     }
 
     /// Pins calls to `instance`; they wait for it if it is down. A request `by` a key still goes to the key's instance,
@@ -464,10 +463,8 @@ impl Task {
                     self.held[window].push_back((now.saturating_add(call.timeout), call));
                     busy |= self.submit(window, now);
                 }
-                Poll::Ready(Some(Ask::Expire)) => {
-                    self.expire(Duration::MAX);
-                    self.core.client.expire_all();
-                    busy = true;
+                Poll::Ready(Some(Ask::Admit(tag, args, answer))) => {
+                    let _ = answer.send(self.core.client.admit(tag, &args).err());
                 }
                 Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {

@@ -10,6 +10,7 @@
 //! events_dir = "events"                # optional: durable events as text, one file per node
 //! compatible = ["0123456789abcdef"]    # other versions that may connect during an upgrade
 //! tls = "tls"                          # certificates of `anabranch certify`; or `insecure = true`, or loopback only
+//! secret = "orders.secret"             # without TLS, what connections must prove; this is the default
 //!
 //! [roles.coordinator]
 //! instances = 1
@@ -49,7 +50,7 @@ pub use installation::{GatewaySettings, Installation, Publish};
 pub use resources::Resources;
 
 use super::param::{self, kind};
-use super::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
+use super::{Deployment, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
 use anabranch_core::node::{NodeIndex, Protocol};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -122,10 +123,12 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
     let (document, syntax) = DeTable::parse_recoverable(text);
     let mut parser = Parser::new(text);
     for error in syntax {
-        parser.error(error.span().unwrap_or(0..0), error.message(), None);
+        let span = error.span().unwrap_or(0..0);
+        parser.error(span.clone(), anabranch_core::saved::syntax_error(text, span.start, error.message()), None);
     }
     // Stop here if the file is for another protocol: any further errors would mislead.
-    if let Some(name) = document.get_ref().get("protocol")
+    if parser.errors.is_empty()
+        && let Some(name) = document.get_ref().get("protocol")
         && let Some(other) = name.get_ref().as_str().filter(|name| *name != protocol.name())
     {
         let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
@@ -141,6 +144,7 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
     }
     let mut errors = parser.errors;
     errors.sort_by_key(|e| (e.line, e.column));
+    errors.dedup_by(|one, other| (one.line, &one.message) == (other.line, &other.message));
     match deployment {
         Some(deployment) if errors.is_empty() => Ok(deployment),
         _ => Err(DeployErrors { path: path.to_path_buf(), errors }),
@@ -165,6 +169,7 @@ const KEYS: &[&str] = &[
     "storage",
     "events_dir",
     "tls",
+    "secret",
     "insecure",
     "roles",
     "params",
@@ -219,6 +224,8 @@ impl Parser<'_> {
         let tls = top.get("tls").and_then(|found| self.string(found));
         let insecure = top.get("insecure").is_some_and(|found| self.boolean(found));
         let base = path.parent().unwrap_or(Path::new(""));
+        let secret = top.get("secret").and_then(|found| self.string(found));
+        let secret = Secret::File(secret.map_or_else(|| Secret::file_in(base, name), |file| base.join(file)));
         let written = Vec::from_iter(addresses(top).map(|(_, text)| text));
         self.resolved =
             super::names::resolve(path, &written).into_iter().map(|(text, at)| (text.into(), at)).collect();
@@ -249,6 +256,7 @@ impl Parser<'_> {
             traces,
             monitor,
             tls: tls.map(|dir| base.join(dir)),
+            secret,
             insecure,
         };
         self.duplicates(top, &deployment);

@@ -36,8 +36,9 @@ struct Host {
 
 #[derive(Default)]
 struct Lookup {
-    /// The last address that the name had, with port 0. A failed lookup keeps it.
-    found: Option<SocketAddr>,
+    /// The last addresses that the name had, with port 0. A failed lookup keeps them. IPv4 comes first, because the
+    /// system's order differs between hosts.
+    found: Vec<SocketAddr>,
     began: Option<Instant>,
     is_pending: bool,
     ended: Option<Instant>,
@@ -55,15 +56,18 @@ impl Host {
         if !lookup.is_pending && lookup.ended.is_none_or(|at| at.elapsed() >= FRESH) {
             let host = self.clone();
             let thread = std::thread::Builder::new().name("resolver".into()).spawn(move || {
-                let found = (&*host.name, 0).to_socket_addrs().ok().and_then(|mut all| all.next());
+                let mut found = Vec::from_iter((&*host.name, 0).to_socket_addrs().into_iter().flatten());
+                found.sort_by_key(SocketAddr::is_ipv6);
                 let mut lookup = lock(&host.lookup);
-                (lookup.found, lookup.ended) = (found.or(lookup.found), Some(Instant::now()));
-                lookup.is_pending = false;
+                if !found.is_empty() {
+                    lookup.found = found;
+                }
+                (lookup.is_pending, lookup.ended) = (false, Some(Instant::now()));
                 host.ended.notify_all();
             });
             (lookup.is_pending, lookup.began) = (thread.is_ok(), Some(Instant::now()));
         }
-        lookup.found
+        lookup.found.first().copied()
     }
 
     /// Waits for the pending lookup, until [`PATIENCE`] after it began.
@@ -71,7 +75,7 @@ impl Host {
         let lookup = lock(&self.lookup);
         let left = lookup.began.map_or(Duration::ZERO, |began| PATIENCE.saturating_sub(began.elapsed()));
         let waited = self.ended.wait_timeout_while(lookup, left, |lookup| lookup.is_pending);
-        waited.unwrap_or_else(PoisonError::into_inner).0.found
+        waited.unwrap_or_else(PoisonError::into_inner).0.found.first().copied()
     }
 
     /// Whether `ip`, which the name resolves to, only says that this machine has that name. Debian maps a host's own
@@ -141,7 +145,7 @@ pub(super) fn resolve<'t>(file: &Path, texts: &[&'t str]) -> BTreeMap<&'t str, S
         own.filter(|_| host.is_this_machine(address.ip(), &all))
             .into_iter()
             .for_each(|ip| address.set_ip(ip));
-        names.0.insert(*address, host);
+        names.hosts.insert(*address, host);
     }
     names.keep(Some(file));
     resolved
@@ -149,7 +153,11 @@ pub(super) fn resolve<'t>(file: &Path, texts: &[&'t str]) -> BTreeMap<&'t str, S
 
 /// The host names behind a deployment's addresses.
 #[derive(Clone, Default)]
-pub(crate) struct Names(BTreeMap<SocketAddr, Arc<Host>>);
+pub(crate) struct Names {
+    hosts: BTreeMap<SocketAddr, Arc<Host>>,
+    /// How often each has been dialled.
+    attempts: BTreeMap<SocketAddr, usize>,
+}
 
 impl Names {
     pub fn of(deployment: &Deployment) -> Names {
@@ -158,24 +166,25 @@ impl Names {
 
     /// Adds to the names of a file, since deployments from its earlier contents may still be in use.
     fn keep(self, file: Option<&Path>) {
-        if !self.0.is_empty() {
-            lock(&NAMES).entry(file.map(PathBuf::from)).or_default().0.extend(self.0);
+        if !self.hosts.is_empty() {
+            lock(&NAMES).entry(file.map(PathBuf::from)).or_default().hosts.extend(self.hosts);
         }
     }
 
     /// The names as text, for another process.
     pub fn export(&self) -> Vec<(SocketAddr, String)> {
-        self.0.iter().map(|(address, host)| (*address, host.name.clone())).collect()
+        self.hosts.iter().map(|(address, host)| (*address, host.name.clone())).collect()
     }
 
     /// Makes exported names those of the deployments without a file.
     pub fn import(names: &[(SocketAddr, String)]) {
-        Names(names.iter().map(|(address, name)| (*address, Host::named(name))).collect()).keep(None);
+        let hosts = names.iter().map(|(address, name)| (*address, Host::named(name))).collect();
+        Names { hosts, ..Names::default() }.keep(None);
     }
 
     /// Where to connect in order to reach `address`. It does not block: the lookup that it starts serves a later attempt.
     pub fn locate(&self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let Some(host) = self.0.get(&address) else { return Ok(address) };
+        let Some(host) = self.hosts.get(&address) else { return Ok(address) };
         match host.last() {
             Some(found)
                 if found.ip().is_loopback() && !is_placeholder(address) && !address.ip().is_loopback() =>
@@ -191,9 +200,23 @@ impl Names {
         }
     }
 
+    /// Like [`Names::locate`], followed by the other addresses of the name.
+    pub fn all(&self, address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
+        let first = self.locate(address)?;
+        let found = self.hosts.get(&address).map(|host| lock(&host.lookup).found.clone()).unwrap_or_default();
+        Ok([first].into_iter().chain(found.into_iter().skip(1).map(|other| with_port(other, address.port()))).collect())
+    }
+
+    /// Where to dial. Successive attempts take the addresses of a name in turn.
+    pub fn next(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        let (all, attempts) = (self.all(address)?, self.attempts.entry(address).or_default());
+        *attempts += 1;
+        Ok(all[(*attempts - 1) % all.len()])
+    }
+
     /// An address for messages: as it was written, if it has a host name.
     pub fn show(&self, address: SocketAddr) -> String {
-        self.0.get(&address).map_or(address.to_string(), |host| format!("{}:{}", host.name, address.port()))
+        self.hosts.get(&address).map_or(address.to_string(), |host| format!("{}:{}", host.name, address.port()))
     }
 }
 
@@ -203,7 +226,7 @@ impl Deployment {
     pub fn unresolved_hosts(&self) -> Vec<String> {
         let (names, all) = (Names::of(self), self.roles.iter().flat_map(|role| &role.addresses));
         let hosts =
-            all.filter(|address| is_placeholder(**address)).filter_map(|address| names.0.get(address));
+            all.filter(|address| is_placeholder(**address)).filter_map(|address| names.hosts.get(address));
         std::collections::BTreeSet::from_iter(hosts.map(|host| host.name.clone())).into_iter().collect()
     }
 
@@ -221,16 +244,24 @@ impl Deployment {
         Some(if is_own && has_other_hosts { unspecified(found.is_ipv4(), found.port()) } else { found })
     }
 
-    /// Where the node with this address listens: on all interfaces, if its host name resolves to loopback only here.
+    /// Where the node with this address listens: on all interfaces, if its host name resolves to loopback only here,
+    /// or has addresses of both families and TLS protects it.
     pub(crate) fn listen_address(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let (names, all) = (Names::of(self), self.addresses().unwrap_or_default());
-        let Some(host) = names.0.get(&address).filter(|_| address.port() != 0) else { return Ok(address) };
+        let Some(host) = names.hosts.get(&address).filter(|_| address.port() != 0) else { return Ok(address) };
         host.last();
         let is_protected = self.tls.is_some() || self.insecure;
         match host.awaited() {
             Some(found) if is_protected && host.is_this_machine(found.ip(), &all) => {
                 let is_ipv4 = all.iter().all(|other| other.is_ipv4() || is_placeholder(*other));
                 Ok(unspecified(is_ipv4, address.port()))
+            }
+            Some(found)
+                if self.tls.is_some()
+                    && !found.ip().is_loopback()
+                    && lock(&host.lookup).found.iter().any(|other| other.is_ipv4() != found.is_ipv4()) =>
+            {
+                Ok(unspecified(false, address.port()))
             }
             // Without TLS, only the address that was checked may be used.
             _ if !is_protected => Ok(address),

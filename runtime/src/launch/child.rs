@@ -116,6 +116,7 @@ pub fn run_node(
     if let Some(problem) = deployment.lacks_addresses("nodes that are started singly") {
         return Err(StartError::Invalid(vec![problem]));
     }
+    let deployment = &Deployment { secret: deployment.create_secret()?, ..deployment.clone() };
     let addresses = deployment.addresses().unwrap_or_default();
     logs::name(&name);
     let board = monitor::start(deployment.monitor_address(deployment.layout().index(seat)))?;

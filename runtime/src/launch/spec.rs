@@ -1,7 +1,7 @@
 //! The configuration that a supervisor sends to a node process, as one line of JSON.
 
 use crate::deploy::names::Names;
-use crate::deploy::{Deployment, Durability, Limits, RoleDeployment, Syncs, TraceOptions};
+use crate::deploy::{Deployment, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
 use anabranch_core::node::Protocol;
 use anabranch_core::wire::Reader;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,7 @@ pub(super) struct Spec {
     /// Where this node serves metrics and health.
     pub monitor: Option<SocketAddr>,
     tls: Option<PathBuf>,
+    secret: Secret,
     insecure: bool,
 }
 
@@ -88,6 +89,7 @@ impl Spec {
             traces: deployment.traces.clone(),
             monitor,
             tls: deployment.tls.clone(),
+            secret: deployment.secret.clone(),
             insecure: deployment.insecure,
         }
     }
@@ -131,6 +133,7 @@ impl Spec {
             traces: self.traces.clone(),
             monitor: None,
             tls: self.tls.clone(),
+            secret: self.secret.clone(),
             insecure: self.insecure,
         })
     }

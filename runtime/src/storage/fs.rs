@@ -78,7 +78,7 @@ struct Folder(File);
 
 impl Folder {
     fn open(&self, name: &str, flags: OFlag) -> io::Result<File> {
-        Ok(openat(&self.0, name, flags | OFlag::O_CLOEXEC, Mode::from_bits_truncate(0o666))?.into())
+        Ok(openat(&self.0, name, flags | OFlag::O_CLOEXEC, Mode::from_bits_truncate(0o600))?.into())
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
@@ -143,7 +143,7 @@ impl FsDisk {
         let shown = path.display().to_string();
         let dangles =
             io::Error::other("it is a link to something that is not there: mount that, or remove the link");
-        let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { fs::create_dir_all(path) };
+        let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { crate::private::create_dir(path) };
         made.map_err(|error| fault("create the directory", &shown, &error))?;
         // Otherwise a power failure could lose the directory, with the first commits in it.
         sync_directories(path).map_err(|error| fault("sync the parent of", &shown, &error))?;

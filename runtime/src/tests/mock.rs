@@ -135,6 +135,7 @@ impl<B: Behaviour> Protocol for Mock<B> {
         let info = RequestInfo {
             gone: B::WATCHES.then_some(GONE),
             name: "ask",
+            docs: "",
             tag: ASK,
             role: 0,
             resend: self.resend,

@@ -1,12 +1,13 @@
-//! Channels: sockets that use TLS if the deployment requires it, transparently to their users.
+//! Channels: sockets that use TLS, or prove a secret, as the deployment requires, transparently to their users.
 
+use super::proof::Handshake;
 use super::tls::{Credentials, Session};
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, Secret};
 use anabranch_core::host::{Fill, Sock, append_by};
 use anabranch_core::session::hello::{Dialler, Refusal};
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,40 +33,78 @@ impl fmt::Display for TlsError {
 }
 impl std::error::Error for TlsError {}
 
-/// A process's TLS credentials, or none if the deployment is unencrypted.
+/// What a process shows to the others. An `insecure` deployment has neither.
 #[derive(Clone)]
-pub(crate) struct Security(Option<Arc<Credentials>>);
+pub(crate) struct Security {
+    tls: Option<Arc<Credentials>>,
+    secret: Option<Secret>,
+    holder: Dialler,
+}
 
 impl Security {
     /// Loads the credentials that the deployment requires of `holder`: a node, a client or an operator.
     pub fn new(deployment: &Deployment, holder: Dialler) -> Result<Security, TlsError> {
-        let credentials = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
-        Ok(Security(credentials.transpose()?.map(Arc::new)))
+        let tls = deployment.tls.as_ref().map(|folder| Credentials::open(deployment, folder, holder));
+        let secret = deployment.needs_secret().then(|| deployment.secret.clone());
+        Ok(Security { tls: tls.transpose()?.map(Arc::new), secret, holder })
     }
 
     /// A warning if the certificate expires soon.
     pub fn warning(&self) -> Option<String> {
-        self.0.as_ref()?.warning()
+        self.tls.as_ref()?.warning()
     }
 
-    /// Wraps an accepted connection.
-    pub fn accepted<S>(&self, socket: S) -> io::Result<Channel<S>> {
-        let session = self.0.as_ref().map(Session::accepted).transpose()?;
-        Ok(Channel { socket, session: session.map(Box::new) })
+    /// Wraps a connection that a node has accepted at `address`.
+    pub fn accepted<S>(&self, socket: S, address: SocketAddr) -> io::Result<Channel<S>> {
+        let node = if let Dialler::Node(node) = self.holder { node } else { u32::MAX };
+        let session = self.tls.as_ref().map(Session::accepted).transpose()?;
+        let handshake = self.secret.as_ref().map(|secret| Handshake::new(secret, false, node, address));
+        Ok(Channel { socket, session: session.map(Box::new), handshake: handshake.map(Box::new) })
     }
 
-    /// Wraps an outgoing connection to `node`.
-    pub fn dialled<S>(&self, socket: S, node: u32) -> io::Result<Channel<S>> {
-        let session = self.0.as_ref().map(|own| Session::dialled(own, node)).transpose()?;
-        Ok(Channel { socket, session: session.map(Box::new) })
+    /// Wraps an outgoing connection to `node` at `address`.
+    pub fn dialled<S>(&self, socket: S, node: u32, address: SocketAddr) -> io::Result<Channel<S>> {
+        let session = self.tls.as_ref().map(|own| Session::dialled(own, node)).transpose()?;
+        let handshake = self.secret.as_ref().map(|secret| Handshake::new(secret, true, node, address));
+        Ok(Channel { socket, session: session.map(Box::new), handshake: handshake.map(Box::new) })
     }
 
     /// Like [`Security::dialled`], with a blocking socket for tools.
     pub fn blocking(&self, socket: TcpStream, node: u32) -> io::Result<Box<dyn ReadWrite>> {
-        match &self.0 {
+        let address = socket.peer_addr()?;
+        match &self.tls {
             Some(own) => own.blocking(socket, node),
-            None => Ok(Box::new(socket)),
+            None => Ok(Box::new(self.dialled(Blocking(socket), node, address)?)),
         }
+    }
+}
+
+struct Blocking(TcpStream);
+
+impl Sock for Blocking {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into)
+    }
+    fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.write_vectored(from)
+    }
+    fn connected(&mut self) -> io::Result<bool> {
+        Ok(true)
+    }
+}
+
+impl Read for Channel<Blocking> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        Sock::read(self, into)
+    }
+}
+
+impl Write for Channel<Blocking> {
+    fn write(&mut self, from: &[u8]) -> io::Result<usize> {
+        Sock::write(self, &[IoSlice::new(from)])
+    }
+    fn flush(&mut self) -> io::Result<()> {
+        Sock::flush(self).map(drop)
     }
 }
 
@@ -73,38 +112,48 @@ impl Security {
 pub(crate) trait ReadWrite: Read + Write + Send {}
 impl<T: Read + Write + Send> ReadWrite for T {}
 
-/// A socket, with optional TLS.
+/// A socket, with TLS or the proof of a secret if the deployment requires that.
 pub(crate) struct Channel<S> {
     pub socket: S,
     session: Option<Box<Session>>,
+    /// Until it is over.
+    handshake: Option<Box<Handshake>>,
 }
 
 impl<S: Sock> Sock for Channel<S> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if let Some(handshake) = &mut self.handshake {
+            if let Some(count) = handshake.read(&mut self.socket, into)? {
+                return Ok(count);
+            }
+            self.handshake.take_if(|handshake| handshake.is_over());
+        }
         match &mut self.session {
             Some(session) => session.read(&mut self.socket, into),
             None => self.socket.read(into),
         }
     }
     fn append(&mut self, to: &mut Vec<u8>) -> io::Result<Fill> {
-        match &mut self.session {
-            Some(session) => append_by(to, |into| session.read(&mut self.socket, into)),
-            None => self.socket.append(to),
+        match (&self.session, &self.handshake) {
+            (None, None) => self.socket.append(to),
+            _ => append_by(to, |into| self.read(into)),
         }
     }
     fn write(&mut self, from: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &mut self.session {
-            Some(session) => session.write(&mut self.socket, from),
-            None => self.socket.write(from),
+        match (&mut self.session, &mut self.handshake) {
+            (Some(session), _) => session.write(&mut self.socket, from),
+            (_, Some(handshake)) if !handshake.is_over() => handshake.write(&mut self.socket, from),
+            _ => self.socket.write(from),
         }
     }
     fn connected(&mut self) -> io::Result<bool> {
         self.socket.connected()
     }
     fn flush(&mut self) -> io::Result<bool> {
-        match &mut self.session {
-            Some(session) => session.flush(&mut self.socket),
-            None => Ok(true),
+        match (&mut self.session, &mut self.handshake) {
+            (Some(session), _) => session.flush(&mut self.socket),
+            (_, Some(handshake)) => handshake.flush(&mut self.socket),
+            (None, None) => Ok(true),
         }
     }
     fn permits(&self, who: Dialler) -> Result<(), Refusal> {
@@ -113,7 +162,7 @@ impl<S: Sock> Sock for Channel<S> {
     fn verify(&self, node: u32) -> Result<(), String> {
         self.session.as_ref().map_or(Ok(()), |session| session.verify(node))
     }
-    fn other_end(&self) -> Option<std::net::SocketAddr> {
+    fn other_end(&self) -> Option<SocketAddr> {
         self.socket.other_end()
     }
 }

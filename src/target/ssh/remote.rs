@@ -5,12 +5,20 @@
 //! `pid.gateway`. A host needs only a shell with the usual tools, and `flock`.
 
 use crate::exit::{CommandError, Result};
-use crate::target::bundle::{Bundle, STORAGE_TLS};
+use crate::target::bundle::{Bundle, PRIVATE, STORAGE_TLS};
 use crate::target::{Host, Instance, Site, gateway, update};
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+
+/// All commands share one connection, since firewalls limit their rate. It ends a minute after its host has died.
+const OPTIONS: [&str; 4] = ["ControlMaster=auto", "ControlPersist=10", "ServerAliveInterval=15", "ServerAliveCountMax=4"];
+
+/// The exit code with which `ssh` reports its own failure.
+const SSH_FAILED: i32 = 255;
 
 /// Shell functions that take pid files. After a reboot, a pid may belong to another process.
 const FUNCTIONS: &str = r#"running() {
@@ -35,17 +43,19 @@ fi"#;
 
 /// Restarts the gateway whenever it exits.
 const GATEWAY: &str = r#"trap 'kill $child 2>/dev/null; wait; exit' TERM
+rm -f gateway.failed
 while :; do
     ./program gateway gateway/deployment.toml &
     child=$!
     wait $child
+    touch gateway.failed
     sleep 1
 done
 "#;
 
 /// Moves the uploaded files into place, and keeps the program that they replace.
 const INSTALL: &str = r#"if [ -e program.new ] && [ -e program ] && ! cmp -s program program.new; then ln -f program program.previous; fi
-for new in *.new tls/*.new storage-tls/*.new gateway/*.new; do if [ -e "$new" ]; then mv "$new" "${new%.new}"; fi; done"#;
+for new in *.new tls/*.new storage-tls/*.new keys/*.new gateway/*.new; do if [ -e "$new" ]; then mv "$new" "${new%.new}"; fi; done"#;
 
 pub(super) struct Remote<'a> {
     pub site: &'a Site<'a>,
@@ -60,6 +70,8 @@ pub(super) struct Remote<'a> {
     pub is_used: bool,
     /// The process that holds the directory's lock until its input ends.
     lock: Option<Child>,
+    /// The directory for the socket of the shared connection. Its path must be short.
+    sockets: Option<PathBuf>,
     /// The instances with nodes here that have not been restarted yet.
     outdated: Vec<&'a Instance>,
 }
@@ -69,6 +81,7 @@ impl<'a> Remote<'a> {
         let name = site.installation.name.as_ref().unwrap_or(&site.deployment.name);
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '_', "-");
         let outdated = site.instances.iter().filter(|instance| !host.share(instance).is_empty()).collect();
+        let sockets = PathBuf::from(format!("/tmp/anabranch-ssh-{:x}", RandomState::new().hash_one(0)));
         Remote {
             site,
             host,
@@ -77,6 +90,7 @@ impl<'a> Remote<'a> {
             had_gateway: false,
             is_used: false,
             lock: None,
+            sockets: DirBuilder::new().mode(0o700).create(&sockets).ok().map(|()| sockets),
             outdated,
         }
     }
@@ -115,12 +129,14 @@ impl<'a> Remote<'a> {
 
     /// Fails if the uploaded program would not start on the data.
     pub fn check_data(&self) -> Result<()> {
-        self.script("./program.new deploy deployment.toml.new --check").map(drop).map_err(|_| {
-            CommandError::failure(format!(
+                let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
+        match said.lines().any(|line| line == "failed") {
+            true => Err(CommandError::failure(format!(
                 "the new version would not start on {}, so no node was stopped; see above",
                 self.host.name
-            ))
-        })
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Allows the first start of the host's nodes.
@@ -138,7 +154,7 @@ impl<'a> Remote<'a> {
         self.run(
             "sh",
             Input::Text(&format!(
-                "cd; umask 077; mkdir -p {directory}/tls {directory}/{STORAGE_TLS} {directory}/gateway"
+                "cd; umask 077; cd {directory} && mkdir -p {}", PRIVATE.join(" ")
             )),
         )?;
         // An agent of an interrupted rescale may still be running the last upload.
@@ -149,14 +165,14 @@ impl<'a> Remote<'a> {
             )
         };
         put("program", Input::File(&self.site.program))?;
-        self.script("chmod 700 program.new\n./program.new --version || { rm program.new; exit 1; }")
-            .map_err(|_| {
-                CommandError::failure(format!(
-                    "the program does not run on {}, so no node was stopped; see above\n  \
+                let said = self.script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
+        if said.lines().any(|line| line == "failed") {
+            return Err(CommandError::failure(format!(
+                "the program does not run on {}, so no node was stopped; see above\n  \
                  help: build it for that host's processor and C library",
-                    self.host.name
-                ))
-            })?;
+                self.host.name
+            )));
+        }
         for (name, text) in &bundle.texts {
             put(name, Input::Text(text))?;
         }
@@ -172,7 +188,7 @@ impl<'a> Remote<'a> {
         let said = self.script(&format!(
             r#"{REFUSE_SINGLE_SUPERVISOR}
             {then}
-            for new in storage.toml.new {STORAGE_TLS}/*.new; do
+            for new in storage.toml.new {STORAGE_TLS}/*.new keys/*.new; do
                 if [ -e "$new" ] && [ ! -e "${{new%.new}}" ]; then cp -p "$new" "${{new%.new}}"; fi
             done
             for file in deployment.toml data/*/node; do if [ -e "$file" ]; then echo used; fi; done
@@ -225,7 +241,8 @@ impl<'a> Remote<'a> {
 
     pub fn restart_gateway(&self) -> Result<()> {
         let start = format!("{INSTALL}\nnohup sh gateway.sh </dev/null >>log 2>&1 &\necho $! >pid.gateway");
-        self.script(&format!("stop pid.gateway\n{}", if self.host.has_gateway { &start } else { "" }))
+        let check = "sleep 0.5; if [ -e gateway.failed ]; then echo 'the gateway does not run:' >&2; tail -n 3 log >&2; exit 1; fi";
+        self.script(&format!("stop pid.gateway\n{}", if self.host.has_gateway { format!("{start}\n{check}") } else { String::new() }))
             .map(drop)
     }
 
@@ -246,7 +263,13 @@ impl<'a> Remote<'a> {
         let mut words = self.site.args.ssh.split_whitespace();
         let mut ssh =
             Command::new(words.next().ok_or_else(|| CommandError::usage("`--ssh` names no program"))?);
-        ssh.args(words).arg(&self.host.name).arg(command);
+        ssh.args(words);
+        // The user's options come first, and so take precedence.
+        if Path::new(ssh.get_program()).ends_with("ssh") {
+            ssh.args(OPTIONS.iter().flat_map(|option| ["-o", option]));
+            ssh.args(self.sockets.iter().map(|sockets| format!("-oControlPath={}/%C", sockets.display())));
+        }
+        ssh.arg(&self.host.name).arg(command);
         Ok(ssh)
     }
 
@@ -270,6 +293,9 @@ impl<'a> Remote<'a> {
         let output = child.wait_with_output().map_err(|e| failed(e.to_string()))?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false if output.status.code() == Some(SSH_FAILED) => {
+                Err(failed(format!("`{program}` could not connect, or lost its connection; see above")))
+            }
             false => Err(failed(format!("`{program}` failed with {}; see above", output.status))),
         }
     }
@@ -279,6 +305,7 @@ impl Drop for Remote<'_> {
     fn drop(&mut self) {
         // Closes the input, and waits until the lock is released.
         let _ = self.lock.as_mut().map(Child::wait);
+        let _ = self.sockets.as_ref().map(std::fs::remove_dir_all);
     }
 }
 

@@ -76,6 +76,7 @@ fn is_in_memory(_: &Path) -> nix::Result<bool> {
 }
 
 fn database_at(path: &Path) -> Result<Database, DatabaseError> {
+    anabranch::private::open(path, std::fs::File::options().write(true).create(true))?;
     Database::builder().set_cache_size(CACHE).create(path)
 }
 

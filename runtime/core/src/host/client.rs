@@ -622,14 +622,7 @@ impl<S: Sock> Client<S> {
         let role = kind.role;
         let (resend, watched) = (kind.resend, kind.watched);
         let RoleLayout { instances, partitions } = self.layout.roles[usize::from(role)];
-        let room = self.frame_bytes.saturating_sub(64);
-        if args.len() > room {
-            let why =
-                format!("{} bytes of arguments exceed the frame limit, which leaves {room}", args.len());
-            self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) });
-            return;
-        }
-        let shard = match self.is_sharded.then(|| self.shard(tag, &args)).transpose() {
+                let shard = match self.admit(tag, &args) {
             Ok(shard) => shard,
             Err(why) => return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) }),
         };
@@ -743,6 +736,16 @@ impl<S: Sock> Client<S> {
     /// The nodes that the requests of a window go to.
     fn remotes_of(&self, window: usize) -> impl Iterator<Item = &Remote<S>> {
         self.remotes.iter().skip(window).step_by(self.windows.len()).flatten()
+    }
+
+    /// Checks that a request can ever be sent. Returns its shard, if the protocol is sharded.
+    #[inline(always)]
+    pub fn admit(&self, tag: u16, args: &[u8]) -> Result<Option<u32>, String> {
+        let room = self.frame_bytes.saturating_sub(64);
+        if args.len() > room {
+            return Err(format!("{} bytes of arguments exceed the frame limit, which leaves {room}", args.len()));
+        }
+        self.is_sharded.then(|| self.shard(tag, args)).transpose()
     }
 
     /// The shard that takes a request of a sharded protocol, or why there is none.

@@ -138,6 +138,8 @@ pub enum Refusal {
     Params,
     /// The node's state machine differs from that of another replica.
     Diverged,
+    /// One side does not prove the deployment's secret.
+    Secret,
 }
 
 impl fmt::Display for Refusal {
@@ -184,6 +186,10 @@ impl fmt::Display for Refusal {
                  nodes the `[params]` with which the deployment was first started",
             ),
             Refusal::Diverged => f.write_str("the node's state machine has diverged: see `anabranch status`"),
+            Refusal::Secret => f.write_str(
+                "the two sides do not have the same secret: this user must be able to read the nodes' file `NAME.secret`, \
+                 beside the deployment file or where its `secret` says; and both sides need the same `tls` and `insecure`",
+            ),
             Refusal::Noted => f.write_str("it has noted where this node is"),
             Refusal::Stopping => f.write_str("the node is stopping, or waits for the nodes that share its fate"),
             Refusal::Deployment => {
@@ -369,6 +375,7 @@ impl Refusal {
             Refusal::Clock { ahead_ms } => (20, ahead_ms as u64, 0),
             Refusal::Params => (21, 0, 0),
             Refusal::Diverged => (22, 0, 0),
+            Refusal::Secret => (23, 0, 0),
         };
         words(&[code, a, b])
     }
@@ -403,6 +410,7 @@ impl Refusal {
             Some([20, ahead_ms, _]) => Refusal::Clock { ahead_ms: ahead_ms as i64 },
             Some([21, ..]) => Refusal::Params,
             Some([22, ..]) => Refusal::Diverged,
+            Some([23, ..]) => Refusal::Secret,
             Some([11, kind, who]) => Dialler::decode(kind, who).map_or(Refusal::Malformed, Refusal::Right),
             _ => Refusal::Malformed,
         }

@@ -53,6 +53,8 @@ pub struct GatewaySettings {
     pub tls_cert: Option<PathBuf>,
     /// Its private key.
     pub tls_key: Option<PathBuf>,
+    /// Whether it needs no token, even outside loopback.
+    pub insecure: bool,
 }
 
 impl GatewaySettings {
@@ -125,12 +127,13 @@ impl Parser<'_> {
     fn gateway(&mut self, top: Table<'_, '_>) -> Option<GatewaySettings> {
         let section = top.get("gateway")?;
         let table = self.table(section)?;
-        self.known(table, "[gateway]", &["listen", "token_file", "tls_cert", "tls_key"]);
+        self.known(table, "[gateway]", &["listen", "token_file", "tls_cert", "tls_key", "insecure"]);
+        let insecure = table.get("insecure").is_some_and(|found| self.boolean(found));
         let mut text = |key: &str| table.get(key).and_then(|found| self.string(found));
         let listen = text("listen").unwrap_or_default().to_string();
         let [token_file, tls_cert, tls_key] =
             ["token_file", "tls_cert", "tls_key"].map(|key| text(key).map(PathBuf::from));
-        let gateway = GatewaySettings { listen, token_file, tls_cert, tls_key };
+        let gateway = GatewaySettings { listen, token_file, tls_cert, tls_key, insecure };
         let (host, port) = gateway.host_and_port();
         if host.is_empty()
             || port == 0

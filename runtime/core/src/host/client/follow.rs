@@ -86,9 +86,4 @@ impl<S: Sock> Client<S> {
             self.submit_shared(pending.tag, pending.args, to, pending.token, timeout, now);
         }
     }
-
-    /// Ends all open requests now, as their deadlines would.
-    pub fn expire_all(&mut self) {
-        self.all_tickets().for_each(|ticket| self.expire(ticket));
-    }
 }
