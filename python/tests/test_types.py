@@ -297,7 +297,15 @@ def test_a_model_may_have_a_time_in_the_repeated_hour_and_a_cached_property(fold
 
 @pytest.mark.parametrize(
     "annotation",
-    [Unresolved, list[Unresolved] | None, UnresolvedModel, Opaque, Callable[[], int], Iterator[int]],
+    [
+        Unresolved,
+        list[Unresolved] | None,
+        UnresolvedModel,
+        Opaque,
+        dict[tuple[int, int], int],
+        Callable[[], int],
+        Iterator[int],
+    ],
 )
 @pytest.mark.parametrize("place", ["step", "argument", "result"])
 def test_an_annotation_that_cannot_be_honoured_is_refused_before_any_effect(annotation, place):

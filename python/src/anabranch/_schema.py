@@ -146,7 +146,7 @@ class _Rewriter:
             is_number = getattr(key, "__supertype__", key) in (int, float, bool)
             self._conversions += is_number
             return _generic(
-                cls, _with(inner(key, checks=checks or is_number), WrapValidator(_key)), inner(value)
+                cls, _with(inner(key, checks=checks or is_number), WrapValidator(_key)), *map(inner, value)
             )
         if not checks:
             return annotation
