@@ -284,9 +284,14 @@ fn what_cannot_be_converted_changes_nothing() {
     site.refuses("original", "scaled", "no data directory of gate.1");
     site.file("wide", "till_scaled", "name = 'd'\nroles.gate = { instances = 1, partitions = 3 }");
     site.file("narrow", "till_scaled", "name = 'd'\nroles.gate = { instances = 1, partitions = 2 }");
-    ["wide", "narrow"].into_iter().for_each(|name| drop(site.start(name)));
+    drop(site.start("narrow"));
+    site.serve("wide", async |client| {
+        for user in 0..30 {
+            call(&client, "pay", &[user, 1]).await;
+        }
+    });
     fs::rename(site.path("data-wide/gate.0.2"), site.path("data-narrow/gate.0.2")).unwrap();
-    site.refuses("narrow", "wide", "has run with 1 instances of 3 partitions");
+    site.refuses("narrow", "wide", "gate.0.2 has rows, but `gate` has run with 1 instances of 2 partitions");
     site.file("unused", "till", "roles.gate.instances = 2");
     let said = site.attempt("unused", "scaled", &[]).unwrap_err();
     assert!(said.contains("has no data directory"), "{said}");

@@ -53,6 +53,9 @@ impl Story {
         for (old, new) in [("one", "two"), ("two", "four")] {
             let rescale = format!("rescale {old}.toml --to {new}.toml --target ssh");
             load.is_served();
+            if old == "two" {
+                refuses_hosts_that_disagree(&mut hosts, self.roles, &rescale);
+            }
             // The hosts are a moment into moving their directories, and no new node has started.
             assert!(hosts.kill_at(new, &rescale, "switching", Duration::from_millis(2)));
             hosts.run(new, &format!("{rescale} --undo")).unwrap();
@@ -75,6 +78,18 @@ impl Story {
         load.is_served();
         Some((load.finish(), hosts))
     }
+}
+
+/// Makes one host's node list claim other numbers of partitions, as after a start with the wrong deployment file.
+fn refuses_hosts_that_disagree(hosts: &mut Hosts, roles: &[(&str, u32)], rescale: &str) {
+    let (role, instances) = roles[roles.len() - 1];
+    let address = hosts.address(role, 0, 0);
+    let list = hosts.dir.join(address).join("anabranch/one/data/nodes");
+    let text = std::fs::read_to_string(&list).unwrap();
+    std::fs::write(&list, format!("{text}{role}: {instances} instances with 3 partitions each\n")).unwrap();
+    let said = hosts.run("four", rescale).unwrap_err();
+    assert!(said.contains("disagree") && said.contains("Nothing was changed"), "{said}");
+    std::fs::write(&list, text).unwrap();
 }
 
 /// The number of rows of a table at all nodes of a role.

@@ -270,8 +270,10 @@ fn stale_handshakes_change_nothing() {
 fn a_client_whose_clock_is_far_off_is_told_so() {
     let minutes = |n: u64| Duration::from_secs(60 * n);
     for (clock, refusal) in [(56, None), (64, None), (66, Some("s ahead of")), (54, Some("s behind"))] {
-        let mut town = echo(&[1, 1]);
+        let protocol = Mock { text: "machine m", resend: true, ..Mock::new(Echo, &["front", "back"]) };
+        let mut town = Town::new(protocol.shared(), &[1, 1]);
         town.clocks = [(0, minutes(60)), (1, minutes(60))].into();
+        (0..2).for_each(|node| town.start(node, 1, 100 + u64::from(node)));
         let client = town.client(7);
         town.clients[client].number_by_time(minutes(clock));
         town.pass(50);

@@ -459,7 +459,7 @@ impl Scope<'_> {
         let exceeds = self.exceeds(a, b, if method == "add" { u128::checked_add } else { u128::checked_mul });
         (exceeds || self.range(a).max(self.range(b)) == Range::Unbounded)
             && !(is_below_limit(a) || is_below_limit(b) || self.is_tested(&checked))
-            && !(number(b) == Some(1) && !self.compared(a, LESS).is_empty())
+            && (number(b) != Some(1) || self.compared(a, LESS).is_empty())
     }
 
     fn underflows(&self, a: &syn::Expr, b: &syn::Expr) -> bool {

@@ -353,11 +353,11 @@ mod tests {
     fn keys_that_differ_only_in_high_bits_are_spread() {
         for shift in [22, 40, 48, 52] {
             let bucket = |n: u64| {
-                let mut near = Near::default();
+                let mut near = Near { secret: SPREAD, ..Near::default() };
                 near.word(n << shift);
                 near.hash() % 8192
             };
-            // Keys that fell into buckets at random would fill 3,200 of them.
+            // Keys with equal lowest bits start in an eighth of the buckets.
             let filled = std::collections::BTreeSet::from_iter((0..4096).map(bucket)).len();
             assert!(filled > 500, "{filled} with a shift of {shift}");
         }
