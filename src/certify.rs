@@ -29,7 +29,8 @@ pub fn run(args: &Certify, protocols: &Protocols) -> Result {
     let (_, deployment) = load(&args.deployment, protocols)?;
     let beside = args.deployment.with_file_name("tls");
     let folder = args.out.as_ref().or(deployment.tls.as_ref()).unwrap_or(&beside);
-    let made = fs::create_dir_all(folder).and_then(|()| anabranch::private::ignore_in_git(folder, &["*.key", "*.pem"]));
+    let made = fs::create_dir_all(folder)
+        .and_then(|()| anabranch::private::ignore_in_git(folder, &["*.key", "*.pem"]));
     made.map_err(|e| failed(folder, &e))?;
     let authority = authority(folder)?;
     let holders = deployment.certificate_holders();

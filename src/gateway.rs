@@ -58,11 +58,12 @@ pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result 
             return Err(CommandError::usage(format!("the gateway has no address\n  help: {help}")));
         }
     };
-        let (settings, timeout) = (settings.unwrap_or_default(), Duration::from_millis(timeout));
+    let (settings, timeout) = (settings.unwrap_or_default(), Duration::from_millis(timeout));
     let beside = |file: Option<PathBuf>| Some(args.deployment.with_file_name("").join(file?));
     let defaults = Defaults {
         token_file: beside(settings.token_file),
-        last_token_file: Some(token_file(&args.deployment, &deployment)).filter(|it| it.exists() && !settings.insecure),
+        last_token_file: Some(token_file(&args.deployment, &deployment))
+            .filter(|it| it.exists() && !settings.insecure),
         tls_cert: beside(settings.tls_cert),
         tls_key: beside(settings.tls_key),
         insecure: settings.insecure,
@@ -77,7 +78,8 @@ pub fn run(args: &Gateway, flags: &ArgMatches, protocols: &Protocols) -> Result 
         let failed =
             |error| CommandError::failure(format!("the gateway cannot listen at {address}: {error}"));
         let listener = anabranch::listen_at(address).map_err(failed)?;
-        let listener = listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)).map_err(failed)?;
+        let listener =
+            listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)).map_err(failed)?;
         println!(
             "serving {} at {}://{}/",
             protocol.name(),
@@ -128,17 +130,21 @@ impl Server {
         let name = request.uri().path().trim_start_matches('/');
         match (request.method(), self.requests.iter().find(|info| info.name == name)) {
             // The request lives until its response, and so counts against the server's memory for its arguments too.
-            (&Method::POST, Some(info)) => match text(&request).map(|text| self.format().read_columns(&info.args, text)) {
-                Ok(Ok(arguments)) => self.call(info, arguments.into()).await,
-                Ok(Err(why)) => error(StatusCode::BAD_REQUEST, &why),
-                Err(why) => error(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why),
-            },
+            (&Method::POST, Some(info)) => {
+                match text(&request).map(|text| self.format().read_columns(&info.args, text)) {
+                    Ok(Ok(arguments)) => self.call(info, arguments.into()).await,
+                    Ok(Err(why)) => error(StatusCode::BAD_REQUEST, &why),
+                    Err(why) => error(StatusCode::UNSUPPORTED_MEDIA_TYPE, &why),
+                }
+            }
             (_, Some(_)) => {
                 let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "a request must be sent with POST");
                 response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
                 response
             }
-            (&Method::GET, None) if name == "openapi.json" => outcome::json(StatusCode::OK, self.description.clone()),
+            (&Method::GET, None) if name == "openapi.json" => {
+                outcome::json(StatusCode::OK, self.description.clone())
+            }
             (_, None) => {
                 let names = Vec::from_iter(self.requests.iter().map(|info| format!("/{}", info.name)));
                 let why =
@@ -161,7 +167,9 @@ impl Server {
             }
             Err(CallError::Refused(refusal)) => {
                 let schema = info.error.as_ref().unwrap_or(&Schema::Unit);
-                self.format().write(schema, &mut Reader::new(&refusal), &mut json).map(|()| outcome::refused(&json))
+                self.format()
+                    .write(schema, &mut Reader::new(&refusal), &mut json)
+                    .map(|()| outcome::refused(&json))
             }
             Err(CallError::NotSent(why)) => Ok(match client.permanent_error(info.tag, arguments).await {
                 Some(why) => error(StatusCode::BAD_REQUEST, &why),
@@ -183,13 +191,16 @@ fn route(info: &RequestInfo, arguments: &[u8]) -> Option<u64> {
 /// The body without a byte order mark, or why it is not UTF-8.
 fn text(request: &Request<Bytes>) -> std::result::Result<&str, String> {
     let body = request.body();
-    if let Some(encoding) = request.headers().get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity") {
+    if let Some(encoding) = request.headers().get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity")
+    {
         return Err(format!("the body has the encoding {encoding:?}: send it uncompressed"));
     }
     match body[..] {
         [] => Ok("{}"),
         [0x1f, 0x8b, ..] => Err("the body is compressed with gzip: send it uncompressed".into()),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => Err("the body is in UTF-16 or UTF-32: send UTF-8".into()),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
+            Err("the body is in UTF-16 or UTF-32: send UTF-8".into())
+        }
         _ => match str::from_utf8(body) {
             Ok(text) => Ok(text.strip_prefix(BOM).unwrap_or(text)),
             Err(why) => Err(format!("byte {} of the body is not UTF-8: send UTF-8", why.valid_up_to())),

@@ -63,7 +63,9 @@ pub fn access(flags: &ArgMatches, address: SocketAddr, defaults: Defaults) -> Re
     let from_file = |path: PathBuf| Token::from_file(&path).map_err(CommandError::usage);
     let token = match defaults.token_file.filter(|_| file(flags, "token-file").is_none()) {
         Some(path) => Some(from_file(path)?),
-        None => front_token(flags)?.map(Ok).or_else(|| defaults.last_token_file.map(from_file)).transpose()?,
+        None => {
+            front_token(flags)?.map(Ok).or_else(|| defaults.last_token_file.map(from_file)).transpose()?
+        }
     };
     let mut access = token.into_iter().fold(Access::default(), Access::with_token);
     if flags.get_flag("insecure") || defaults.insecure {

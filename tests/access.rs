@@ -51,7 +51,8 @@ fn a_handshake_cannot_be_relayed_to_another_node() {
 fn data_is_private() {
     let dir = Workdir::new();
     dir.write("d.toml", &two_pc(3));
-    let serve = |name, command: &str| dir.serve(name, &format!("sh -c 'umask 022; exec anabranch {command}'"));
+    let serve =
+        |name, command: &str| dir.serve(name, &format!("sh -c 'umask 022; exec anabranch {command}'"));
     let _servers = [
         serve("nodes", "deploy d.toml"),
         serve("kv", "kv --nodes 1 --port 0"),
@@ -70,9 +71,17 @@ fn git_ignores_keys() {
     let dir = Workdir::new();
     dir.write("d.toml", &format!("tls = 'tls'\ngateway.listen = '127.0.0.1:8080'\n{}", two_pc(4)));
     dir.run("git init -q; anabranch certify d.toml; anabranch certify d.toml --out next");
-    dir.run("anabranch deploy d.toml --target kubernetes --out out; cmp orders.token out/gateway/orders.token");
+    dir.run(
+        "anabranch deploy d.toml --target kubernetes --out out; cmp orders.token out/gateway/orders.token",
+    );
+    dir.write("plain/d.toml", &two_pc(4));
+    dir.run("anabranch deploy plain/d.toml --target systemd --out plain/out; test -s plain/orders.secret");
     let files = dir.run("git ls-files --others --exclude-standard");
-    assert!(files.contains("kubernetes.yaml") && [".pem", ".key", "token"].iter().all(|key| !files.contains(key)), "{files}");
+    assert!(
+        files.contains("kubernetes.yaml")
+            && [".pem", ".key", "token", "secret"].iter().all(|key| !files.contains(key)),
+        "{files}"
+    );
 }
 
 #[test]
@@ -80,8 +89,10 @@ fn a_target_copies_the_secret_and_generates_a_token() {
     let dir = Workdir::new();
     dir.write("d.toml", &format!("gateway.listen = '127.77.5.1:8080'\n{}", two_pc(5)));
     dir.run("anabranch deploy d.toml --target systemd --out out");
-    let _servers =
-        [dir.serve("nodes", "anabranch deploy d.toml"), dir.serve("gateway", "anabranch gateway out/gateway/deployment.toml")];
+    let _servers = [
+        dir.serve("nodes", "anabranch deploy d.toml"),
+        dir.serve("gateway", "anabranch gateway out/gateway/deployment.toml"),
+    ];
     dir.run("anabranch status out/client.toml --wait 1min");
     let commit = r#"curl -s 127.77.5.1:8080/commit -d '{"payload": ""}'"#;
     dir.until(commit, "the token is missing");

@@ -60,9 +60,11 @@ fn statuses_tell_the_outcomes_apart() {
         curl(&dir, "127.91.0.1:8080/submit --data-binary @saved")
     };
     assert_eq!(saved(r"printf '\357\273\277'; cat").0, 200);
-    for (command, status, why) in
-        [("gzip", 415, "gzip"), ("iconv -t UTF-16", 415, "UTF-16"), ("head -c 17000000 /dev/zero", 413, "at most")]
-    {
+    for (command, status, why) in [
+        ("gzip", 415, "gzip"),
+        ("iconv -t UTF-16", 415, "UTF-16"),
+        ("head -c 17000000 /dev/zero", 413, "at most"),
+    ] {
         let response = saved(command);
         assert!(response.0 == status && response.1["why"].as_str().unwrap().contains(why), "{response:?}");
     }
@@ -74,11 +76,17 @@ fn statuses_tell_the_outcomes_apart() {
 #[test]
 fn a_request_that_no_shard_takes_is_invalid() {
     let dir = Workdir::new();
-    let roles = ["proposer", "acceptor", "replica"].map(|role| format!("roles.{role} = {{ instances = 1, partitions = 2 }}\n"));
+    let roles = ["proposer", "acceptor", "replica"]
+        .map(|role| format!("roles.{role} = {{ instances = 1, partitions = 2 }}\n"));
     dir.write("d.toml", &format!("protocol = 'multi_paxos_sharded'\n{}", roles.concat()));
-    let _servers = [dir.serve("nodes", "anabranch deploy d.toml"), dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.4:8080")];
+    let _servers = [
+        dir.serve("nodes", "anabranch deploy d.toml"),
+        dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.4:8080"),
+    ];
     let ask = |shard| {
-        format!(r#"127.91.0.4:8080/membership -d '{{"acceptors": ["acceptor.0"], "replicas": [], "count": true, "shard": {shard}}}'"#)
+        format!(
+            r#"127.91.0.4:8080/membership -d '{{"acceptors": ["acceptor.0"], "replicas": [], "count": true, "shard": {shard}}}'"#
+        )
     };
     dir.until(&format!("curl -so /dev/null -w '%{{http_code}}' {}", ask(1)), "200");
     assert_eq!(curl(&dir, &ask(2)).0, 400);
@@ -89,7 +97,11 @@ fn a_request_that_no_shard_takes_is_invalid() {
     assert_eq!(command["$ref"], "#/components/schemas/Command");
     assert!(description["components"]["schemas"]["CommandPut"].is_object(), "{description}");
     assert_ne!(submit["description"], "");
-    assert!(["400", "401", "403", "413", "424", "503"].iter().all(|status| submit["responses"][status].is_object()));
+    assert!(
+        ["400", "401", "403", "413", "424", "503"]
+            .iter()
+            .all(|status| submit["responses"][status].is_object())
+    );
 }
 
 #[test]
@@ -120,7 +132,8 @@ fn it_follows_restarted_nodes_and_drains() {
 fn idle_connections_keep_no_client_out() {
     let dir = Workdir::new();
     dir.write("d.toml", PAXOS);
-    let _gateway = dir.serve("gateway", "sh -c 'ulimit -n 128; exec anabranch gateway d.toml --http 127.91.0.6:8080'");
+    let _gateway =
+        dir.serve("gateway", "sh -c 'ulimit -n 128; exec anabranch gateway d.toml --http 127.91.0.6:8080'");
     dir.until("curl -s 127.91.0.6:8080/healthz", "ok");
     let _idle = Vec::from_iter((0..120).map(|_| std::net::TcpStream::connect("127.91.0.6:8080").unwrap()));
     assert_eq!(curl(&dir, "-m 60 127.91.0.6:8080/openapi.json").0, 200);

@@ -204,8 +204,10 @@ impl<S: Sock> Core<S> {
         }
         for node in self.client.dials(now) {
             let address = self.address(node);
-            let channel =
-                self.hosts.next(address).and_then(|at| self.security.dialled(connect(node, at)?, node as u32, at));
+            let channel = self
+                .hosts
+                .next(address)
+                .and_then(|at| self.security.dialled(connect(node, at)?, node as u32, at));
             self.client.dialled(node, channel, now);
         }
     }

@@ -48,7 +48,8 @@ impl QueryError {
     pub fn concerns_certificate(&self) -> bool {
         match self {
             QueryError::Connect(
-                ConnectError::Tls(_) | ConnectError::Refused { refusal: Refusal::Right(_) | Refusal::Secret, .. },
+                ConnectError::Tls(_)
+                | ConnectError::Refused { refusal: Refusal::Right(_) | Refusal::Secret, .. },
             ) => true,
             QueryError::Declined(_) | QueryError::Connect(ConnectError::Io(_)) => {
                 ["certificate", "ended the handshake"].iter().any(|words| self.to_string().contains(words))
@@ -109,7 +110,9 @@ impl Control {
         };
         let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, Duration::from_secs(3));
         let socket = located
-            .and_then(|all| all[1..].iter().fold(connect(&all[0]), |first, at| first.or_else(|e| connect(at).or(Err(e)))))
+            .and_then(|all| {
+                all[1..].iter().fold(connect(&all[0]), |first, at| first.or_else(|e| connect(at).or(Err(e))))
+            })
             .map_err(unreachable)?;
         socket.set_read_timeout(Some(patience))?;
         // A process is listening, so do not report the node as not running.

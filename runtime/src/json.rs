@@ -72,12 +72,17 @@ pub fn object(columns: &[(&'static str, Schema)], row: &Value, roles: &[&str]) -
 
 /// Converts a value to JSON. Ids, addresses, and integers that not every JSON parser represents exactly become strings.
 pub fn to_json(schema: &Schema, value: &Value, roles: &[&str]) -> serde_json::Value {
-        let (format, mut wire, mut text) = (Format { roles, ..Format::default() }, Vec::new(), String::new());
+    let (format, mut wire, mut text) = (Format { roles, ..Format::default() }, Vec::new(), String::new());
     if let (true, [Value::Str(text)]) = (is_json(schema), value.columns()) {
         return serde_json::from_str(text).unwrap_or_else(|_| json!(&**text));
     }
-    let written = schema.encode(value, &mut wire).ok().and_then(|()| format.write(schema, &mut Reader::new(&wire), &mut text).ok());
-    written.and_then(|()| serde_json::from_str(&text).ok()).unwrap_or_else(|| json!(schema.print(value, roles)))
+    let written = schema
+        .encode(value, &mut wire)
+        .ok()
+        .and_then(|()| format.write(schema, &mut Reader::new(&wire), &mut text).ok());
+    written
+        .and_then(|()| serde_json::from_str(&text).ok())
+        .unwrap_or_else(|| json!(schema.print(value, roles)))
 }
 
 /// Whether this is the schema of [`Json`].
@@ -114,7 +119,7 @@ fn is_unnamed(fields: &[(String, Schema)]) -> bool {
 /// # Errors
 /// If the JSON does not match the schema. The message names the field.
 pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, String> {
-        let (text, mut wire) = (json.to_string(), Vec::new());
+    let (text, mut wire) = (json.to_string(), Vec::new());
     if is_json(schema) {
         return Ok(Value::tuple([Value::str(&text)]));
     }
@@ -208,7 +213,8 @@ mod tests {
 
     #[test]
     fn a_number_is_an_integer_only_if_it_is_exactly_one() {
-        for (text, n) in [("1200.0", 1200), ("1.2e3", 1200), ("-0.0", 0), ("-9223372036854775808", i64::MIN)] {
+        for (text, n) in [("1200.0", 1200), ("1.2e3", 1200), ("-0.0", 0), ("-9223372036854775808", i64::MIN)]
+        {
             assert_eq!(read_one(text), Ok(n));
         }
         for text in ["1.5", "1200.00000000000000001", "1e-400", "9007199254740993.0", "9223372036854775808"] {
@@ -218,7 +224,11 @@ mod tests {
 
     #[test]
     fn ambiguous_text_is_refused() {
-        for text in [r#""Foot", "x": "Foot""#, r#"{"Taxi": "a", "Taxi": "b"}"#, r#"{"Bus": {"line": 1, "l\u0069ne": 2}}"#] {
+        for text in [
+            r#""Foot", "x": "Foot""#,
+            r#"{"Taxi": "a", "Taxi": "b"}"#,
+            r#"{"Bus": {"line": 1, "l\u0069ne": 2}}"#,
+        ] {
             assert!(read_one::<Way>(text).is_err(), "{text}");
         }
         assert!(read_one::<Json>(r#"[{"a": 1, "a": 2}]"#).is_err_and(|why| why.contains("twice")));

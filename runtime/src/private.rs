@@ -35,11 +35,18 @@ pub(crate) fn random_text() -> String {
 }
 
 /// Writes a new secret or token to a file, unless that exists. Processes that do so at once end with the same one.
+/// In a git work tree, it is added to `.gitignore`.
 pub fn create_secret(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let directory = std::path::absolute(path)?.with_file_name("");
+    fs::create_dir_all(&directory)?;
+    if directory.ancestors().any(|above| above.join(".git").exists()) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_default = [".secret", ".token"].into_iter().find(|end| name.ends_with(end));
+        ignore_in_git(&directory, &[&is_default.map_or(format!("/{name}"), |end| format!("*{end}"))])?;
+    }
     let new = path.with_added_extension(format!("{:x}.new", u64::from_le_bytes(random())));
     let mut file = open(&new, File::options().write(true).create_new(true))?;
     let written = writeln!(file, "{}", random_text()).and_then(|()| file.sync_all());
@@ -52,7 +59,8 @@ pub fn create_secret(path: &Path) -> io::Result<()> {
 pub fn ignore_in_git(directory: &Path, patterns: &[&str]) -> io::Result<()> {
     let path = directory.join(".gitignore");
     let before = fs::read_to_string(&path).unwrap_or_default();
-    let missing = Vec::from_iter(patterns.iter().copied().filter(|new| before.lines().all(|old| old != *new)));
+    let missing =
+        Vec::from_iter(patterns.iter().copied().filter(|new| before.lines().all(|old| old != *new)));
     if missing.is_empty() {
         return Ok(());
     }

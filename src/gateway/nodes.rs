@@ -16,7 +16,12 @@ pub(super) struct Nodes(watch::Receiver<Result<Client, String>>);
 
 impl Nodes {
     /// Connects in the background, so that the gateway may start before the nodes.
-    pub fn follow(protocol: &'static dyn Protocol, file: PathBuf, tls: Option<PathBuf>, timeout: Duration) -> Nodes {
+    pub fn follow(
+        protocol: &'static dyn Protocol,
+        file: PathBuf,
+        tls: Option<PathBuf>,
+        timeout: Duration,
+    ) -> Nodes {
         let (publish, current) = watch::channel(Err("the nodes cannot be reached".into()));
         tokio::spawn(async move {
             let mut connected = None;
@@ -47,15 +52,22 @@ impl Nodes {
 
 /// The addresses that a supervisor has chosen, and when the deployment file and the certificates were written.
 fn sources(file: &Path, tls: Option<&Path>) -> (Option<Vec<SocketAddr>>, Vec<Option<SystemTime>>) {
-    let certificates = tls.into_iter().flat_map(|tls| ["authority.pem", "client.pem"].map(|name| tls.join(name)));
-    let written = certificates.chain([file.into()]).map(|file| file.metadata().and_then(|it| it.modified()).ok());
+    let certificates =
+        tls.into_iter().flat_map(|tls| ["authority.pem", "client.pem"].map(|name| tls.join(name)));
+    let written =
+        certificates.chain([file.into()]).map(|file| file.metadata().and_then(|it| it.modified()).ok());
     (Running::read(file).map(|running| running.addresses), written.collect())
 }
 
-async fn connect(protocol: &'static dyn Protocol, file: PathBuf, timeout: Duration) -> Result<Client, String> {
+async fn connect(
+    protocol: &'static dyn Protocol,
+    file: PathBuf,
+    timeout: Duration,
+) -> Result<Client, String> {
     // Host names are resolved here.
     let loaded = tokio::task::spawn_blocking(move || Deployment::load_running(&file, protocol)).await;
     let deployment = loaded.map_err(|error| error.to_string())?.map_err(|errors| errors.to_string())?;
-    let client = Client::connect_within(protocol, &deployment, (timeout / 2).min(Duration::from_secs(2))).await;
+    let client =
+        Client::connect_within(protocol, &deployment, (timeout / 2).min(Duration::from_secs(2))).await;
     client.map(|client| client.with_timeout(timeout)).map_err(|error| error.to_string())
 }

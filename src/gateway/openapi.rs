@@ -15,7 +15,10 @@ const ERRORS: [(StatusCode, &str); 9] = [
     (StatusCode::NOT_FOUND, "There is no such request."),
     (StatusCode::METHOD_NOT_ALLOWED, "The method is not POST."),
     (StatusCode::PAYLOAD_TOO_LARGE, "The body is too long. The request was not sent."),
-    (StatusCode::UNSUPPORTED_MEDIA_TYPE, "The body is compressed, or is not UTF-8. The request was not sent."),
+    (
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "The body is compressed, or is not UTF-8. The request was not sent.",
+    ),
     (UNKNOWN, "The request may or may not have been executed. Repeating it makes a new request."),
     (NOT_SENT, "The request was not sent, and may be repeated."),
 ];
@@ -24,7 +27,8 @@ pub(super) fn describe(protocol: &dyn Protocol) -> Value {
     let mut schemas = Schemas { roles: protocol.roles(), named: Map::new() };
     let outcomes = [StatusCode::BAD_REQUEST, NOT_SENT, UNKNOWN].map(outcome::name);
     let error = schemas.name("GatewayError", error(json!({ "type": "string", "enum": outcomes })));
-    let path = |info: &RequestInfo| (format!("/{}", info.name), json!({ "post": schemas.operation(info, &error) }));
+    let path =
+        |info: &RequestInfo| (format!("/{}", info.name), json!({ "post": schemas.operation(info, &error) }));
     let paths = Map::from_iter(protocol.requests().iter().map(path));
     json!({
         "openapi": "3.1.0",
@@ -61,7 +65,8 @@ impl Schemas<'_> {
         let name = Some(camel_case(name)).filter(|name| !name.is_empty()).unwrap_or_else(|| "Type".into());
         let numbered = (2..).map(|number| format!("{name}{number}"));
         let mut names = [name.clone()].into_iter().chain(numbered);
-        let name = names.find(|name| self.named.get(name).is_none_or(|known| *known == schema)).unwrap_or_default();
+        let name =
+            names.find(|name| self.named.get(name).is_none_or(|known| *known == schema)).unwrap_or_default();
         let reference = json!({ "$ref": format!("#/components/schemas/{name}") });
         self.named.insert(name, schema);
         reference
@@ -69,20 +74,24 @@ impl Schemas<'_> {
 
     fn operation(&mut self, info: &RequestInfo, any_error: &Value) -> Value {
         let content = |schema: &Value| json!({ "application/json": { "schema": schema } });
-        let response = |description: &str, schema| json!({ "description": description, "content": content(schema) });
+        let response =
+            |description: &str, schema| json!({ "description": description, "content": content(schema) });
         let titled = |mut schema: Value, suffix: &str| {
             schema["title"] = (camel_case(info.name) + suffix).into();
             schema
         };
-        let (arguments, reply) = (titled(self.object(&info.args), "Request"), titled(self.object(&info.reply), "Reply"));
-        let errors = ERRORS.map(|(status, description)| (status.as_str().into(), response(description, any_error)));
+        let (arguments, reply) =
+            (titled(self.object(&info.args), "Request"), titled(self.object(&info.reply), "Reply"));
+        let errors =
+            ERRORS.map(|(status, description)| (status.as_str().into(), response(description, any_error)));
         let mut responses = Map::from_iter(errors);
         responses.insert("200".into(), response("The response.", &reply));
         let mut refusal = titled(error(json!({ "const": outcome::name(REFUSED) })), "Refusal");
         if let Some(error) = &info.error {
             refusal["properties"]["error"] = self.schema(error);
             refusal["required"] = json!(["outcome", "why", "error"]);
-            responses.insert(REFUSED.as_str().into(), response("The protocol refused the request.", &refusal));
+            responses
+                .insert(REFUSED.as_str().into(), response("The protocol refused the request.", &refusal));
         }
         json!({
             "operationId": info.name,
@@ -121,8 +130,7 @@ impl Schemas<'_> {
             return json!({ "type": "string", "const": name });
         }
         let properties = json!({ name: self.fields(fields) });
-        let schema =
-            json!({ "type": "object", "properties": properties, "required": [name], "additionalProperties": false });
+        let schema = json!({ "type": "object", "properties": properties, "required": [name], "additionalProperties": false });
         self.name(&format!("{of} {name}"), schema)
     }
 
@@ -144,7 +152,9 @@ impl Schemas<'_> {
             Schema::Str => json!({ "type": "string" }),
             Schema::Duration => text("A duration, such as `500ms`."),
             Schema::Bytes => json!({ "type": "string", "format": "byte", "contentEncoding": "base64" }),
-            Schema::Addr(role) => text(&format!("An instance, such as `{}.0`.", self.roles[usize::from(*role)])),
+            Schema::Addr(role) => {
+                text(&format!("An instance, such as `{}.0`.", self.roles[usize::from(*role)]))
+            }
             Schema::Id | Schema::Req => text(&format!("An `{of}`, as a response has given it.")),
             Schema::Tuple(items) => self.array(items.iter()),
             Schema::List(item) => json!({ "type": "array", "items": self.schema(item) }),

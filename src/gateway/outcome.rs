@@ -33,5 +33,10 @@ pub(super) fn error(status: StatusCode, why: &str) -> Answer {
 
 /// `error` is the protocol's error, as JSON.
 pub(super) fn refused(error: &str) -> Answer {
-    json(REFUSED, format!("{{\"outcome\":\"refused\",\"why\":\"the protocol refused the request\",\"error\":{error}}}\n"))
+    json(
+        REFUSED,
+        format!(
+            "{{\"outcome\":\"refused\",\"why\":\"the protocol refused the request\",\"error\":{error}}}\n"
+        ),
+    )
 }

@@ -136,7 +136,10 @@ pub fn read_plan(path: &Path) -> Result<Plan> {
     let text = source::read_normalized(path)?;
     plan::parse(&text).map_err(|e| {
         let place = e.line_column(&text).map_or(String::new(), |(line, column)| format!(":{line}:{column}"));
-        let at = e.place.as_ref().map(|place| anabranch::core::saved::syntax_error(&text, place.start, &e.message));
+        let at = e
+            .place
+            .as_ref()
+            .map(|place| anabranch::core::saved::syntax_error(&text, place.start, &e.message));
         CommandError::usage(format!("{}{place}: {}", path.display(), at.unwrap_or(e.message)))
     })
 }

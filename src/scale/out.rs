@@ -159,8 +159,11 @@ impl Out {
         // The link serves `--manifest-path`, and scripts that expect the program in `target`.
         let (link, config) = (out.join("target"), out.join(".cargo/config.toml"));
         let configs = package.directory.ancestors().filter(|directory| !resolved(out).starts_with(directory));
-        let configs = configs.flat_map(|directory| ["config.toml", "config"].map(|name| directory.join(".cargo").join(name)));
-        let cargo_home = std::env::var_os("CARGO_HOME").map(Into::into).or_else(|| Some(std::env::home_dir()?.join(".cargo")));
+        let configs = configs
+            .flat_map(|directory| ["config.toml", "config"].map(|name| directory.join(".cargo").join(name)));
+        let cargo_home = std::env::var_os("CARGO_HOME")
+            .map(Into::into)
+            .or_else(|| Some(std::env::home_dir()?.join(".cargo")));
         for config in configs.filter(|config| config.exists() && config.parent() != cargo_home.as_deref()) {
             println!(
                 "warning: the measurements were built with {}, which does not apply in {}\n  \

@@ -83,7 +83,8 @@ impl Bundle {
         change(&mut table, "tls", "tls");
         // Containers have TLS or are `insecure`.
         site.deployment.create_secret().map_err(|error| CommandError::failure(error.to_string()))?;
-        let secrets = Vec::from_iter(site.deployment.secret_file().map(|file| (SECRET.to_string(), file.into())));
+        let secrets =
+            Vec::from_iter(site.deployment.secret_file().map(|file| (SECRET.to_string(), file.into())));
         table.remove("secret");
         table.extend(secrets.iter().map(|_| ("secret".to_string(), SECRET.into())));
         let (client, gateway) = (for_clients(table.clone()), Gateway::of(site, &table)?);
@@ -126,7 +127,8 @@ impl Bundle {
         let (directory, secret) = (file.with_file_name(""), table.remove("secret"));
         if !table.contains_key("tls") && table.get("insecure") != Some(&true.into()) {
             let named = secret.as_ref().and_then(Value::as_str).map(|secret| directory.join(secret));
-            self.secrets.push((STORAGE_SECRET.into(), named.unwrap_or_else(|| Secret::file_in(&directory, &name))));
+            self.secrets
+                .push((STORAGE_SECRET.into(), named.unwrap_or_else(|| Secret::file_in(&directory, &name))));
             table.insert("secret".into(), STORAGE_SECRET.into());
         }
         // A client looks in `data_dir` for nodes that have moved, and must not find the files of this deployment's

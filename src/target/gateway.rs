@@ -64,10 +64,16 @@ impl Gateway {
         } else if settings.token_file.is_none() {
             let token = token_file(&site.args.deployment, site.deployment);
             let name = token.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            private::ignore_in_git(&base, &[&name]).and_then(|()| private::create_secret(&token)).map_err(|error| {
-                CommandError::failure(format!("the gateway's token {} cannot be written: {error}", token.display()))
+            private::create_secret(&token).map_err(|error| {
+                CommandError::failure(format!(
+                    "the gateway's token {} cannot be written: {error}",
+                    token.display()
+                ))
             })?;
-            eprintln!("note: unless it is given ANABRANCH_TOKEN, the gateway requires the token in {}", token.display());
+            eprintln!(
+                "note: unless it is given ANABRANCH_TOKEN, the gateway requires the token in {}",
+                token.display()
+            );
             secrets.push((format!("gateway/{name}"), token));
         }
         table.insert("gateway".into(), own.into());

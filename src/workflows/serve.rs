@@ -28,8 +28,7 @@ struct Endpoints {
 pub fn attach_flags(command: Command) -> Command {
     let deployment =
         "Be a worker and the HTTP API of this running deployment, instead of opening a data directory";
-    let token =
-        "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN, or on loopback one that this user's apps share";
+    let token = "File with the token to send to functions; the default is the value of ANABRANCH_FUNCTION_TOKEN, or on loopback one that this user's apps share";
     let authority =
         "Trust these PEM certificates for https:// functions, instead of the system's authorities";
     command
@@ -96,7 +95,9 @@ fn definitions(endpoints: &Endpoints) -> Vec<Definition> {
 /// The token that this user's Python apps expect if they are given none. It is created if necessary.
 fn local_token() -> Result<Token> {
     let state = std::env::var_os("XDG_STATE_HOME").filter(|state| !state.is_empty()).map(PathBuf::from);
-    let directory = state.unwrap_or_else(|| std::env::home_dir().unwrap_or_default().join(".local/state")).join("anabranch");
+    let directory = state
+        .unwrap_or_else(|| std::env::home_dir().unwrap_or_default().join(".local/state"))
+        .join("anabranch");
     let path = directory.join("function-token");
     let created = private::create_dir(&directory).and_then(|()| private::create_secret(&path));
     created.map_err(|error| format!("{}: {error}", path.display())).and_then(|()| Token::from_file(&path)).map_err(|why| {

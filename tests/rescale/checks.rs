@@ -129,7 +129,8 @@ fn history(operations: &[Operation], access: impl Fn(&Operation) -> Option<Acces
 
 /// Reads, and writes of distinct values.
 pub fn commands(client: usize, number: usize, rng: &mut Rng) -> (&'static str, serde_json::Value) {
-    let (key, value) = (bytes(&format!("key {}", rng.below(KEYS))), bytes(&(1 + client + number * CLIENTS).to_string()));
+    let (key, value) =
+        (bytes(&format!("key {}", rng.below(KEYS))), bytes(&(1 + client + number * CLIENTS).to_string()));
     (
         "submit",
         json!({ "command": if rng.percent(50) { json!({ "Get": key }) } else { json!({ "Put": [key, value] }) } }),
@@ -147,12 +148,9 @@ pub fn check_commands(mut operations: Vec<Operation>, gateway: &str) {
         let command = &operation.arguments["command"];
         Some(match command["Get"].as_str() {
             Some(key) => ("read", key.into(), 0, earlier),
-            None => (
-                "swap",
-                command["Put"][0].as_str()?.into(),
-                text(&command["Put"][1])?.parse().ok()?,
-                earlier,
-            ),
+            None => {
+                ("swap", command["Put"][0].as_str()?.into(), text(&command["Put"][1])?.parse().ok()?, earlier)
+            }
         })
     };
     assert_linearizable(&operations, access);

@@ -210,7 +210,8 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             .find(|(request, _)| *request == id)
             .map(|(_, gone)| message_tag(protocol, gone));
         let gone = gone.map_or(quote!(None), |tag| quote!(Some(#tag)));
-        let docs = Vec::from_iter(r.docs.iter().map(|line| line.strip_prefix(' ').unwrap_or(line))).join("\n");
+        let docs =
+            Vec::from_iter(r.docs.iter().map(|line| line.strip_prefix(' ').unwrap_or(line))).join("\n");
         Some(quote!(__core::node::RequestInfo {
             name: #name, docs: #docs, tag: #tag, role: #role, resend: #resend, early: #early, by: #by, route: #route, args: #args, reply: #reply,
             error: #error, gone: #gone, answered_by: ::std::vec![#(#answered),*],

@@ -22,7 +22,9 @@ pub fn syntax_error(text: &str, offset: usize, message: &str) -> String {
     let start = text.get(..offset).and_then(|before| before.rfind('\n')).map_or(0, |end| end + 1);
     let describe = |c: char| match c {
         '\u{a0}' | '\u{2007}' | '\u{202f}' => Some((c, "a no-break space", "replace it by a space")),
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => Some((c, "an invisible character", "delete it")),
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
+            Some((c, "an invisible character", "delete it"))
+        }
         '\u{2018}'..='\u{201f}' => Some((c, "a typographic quote", "replace it by `\"`")),
         _ => (c.is_whitespace() && !c.is_ascii()).then_some((c, "an unusual space", "replace it by a space")),
     };
@@ -45,7 +47,9 @@ mod tests {
 
     #[test]
     fn a_look_alike_character_is_named() {
-        for (line, named) in [("b =\u{a0}1", "U+00A0"), ("b = “x”", "U+201C"), ("b = '\u{a0}' x # \u{a0}", "other")] {
+        for (line, named) in
+            [("b =\u{a0}1", "U+00A0"), ("b = “x”", "U+201C"), ("b = '\u{a0}' x # \u{a0}", "other")]
+        {
             assert!(syntax_error(&format!("a\u{200b}\n{line}"), 6, "other").contains(named), "{line}");
         }
     }

@@ -1,8 +1,8 @@
 //! A server's authentication and encryption.
 
-use crate::{Answer, Refusal};
 use crate::tls::Acceptor;
 use crate::token::Token;
+use crate::{Answer, Refusal};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
@@ -40,7 +40,7 @@ impl Access {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-        /// Allows serving other machines without a token. Everyone who can connect then has full access.
+    /// Allows serving other machines without a token. Everyone who can connect then has full access.
     pub fn insecure(self) -> Access {
         Access { is_insecure: true, ..self }
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-        fn serving_other_machines_needs_a_token() {
+    fn serving_other_machines_needs_a_token() {
         let [here, everywhere] = ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
         assert!(Access::default().check(here).is_ok() && Access::default().check(everywhere).is_err());
         let token = Token::new("secret").expect("a token");

@@ -67,7 +67,8 @@ impl Memory {
                 (refusal, taken, room) = (Some(too_long()), Vec::new(), None);
             }
             if refusal.is_none() && read > SMALL && room.is_none() {
-                let wanted = self.requests.clone().acquire_many_owned(kilobytes(length.unwrap_or(most), REQUESTS));
+                let wanted =
+                    self.requests.clone().acquire_many_owned(kilobytes(length.unwrap_or(most), REQUESTS));
                 room = timeout(PATIENCE, wanted).await.ok().and_then(Result::ok);
                 let why = "other large requests take the memory for bodies: try again later";
                 match room {

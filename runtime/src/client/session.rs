@@ -201,7 +201,7 @@ impl Client {
         self
     }
 
-        /// Why no retry of a request that was not sent can help, if none can.
+    /// Why no retry of a request that was not sent can help, if none can.
     #[doc(hidden)]
     pub async fn permanent_error(&self, tag: u16, args: Bytes) -> Option<String> {
         self.ask(|answer| Ask::Admit(tag, args, answer)).await.ok()?

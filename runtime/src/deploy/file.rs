@@ -124,7 +124,11 @@ pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<
     let mut parser = Parser::new(text);
     for error in syntax {
         let span = error.span().unwrap_or(0..0);
-        parser.error(span.clone(), anabranch_core::saved::syntax_error(text, span.start, error.message()), None);
+        parser.error(
+            span.clone(),
+            anabranch_core::saved::syntax_error(text, span.start, error.message()),
+            None,
+        );
     }
     // Stop here if the file is for another protocol: any further errors would mislead.
     if parser.errors.is_empty()

@@ -204,7 +204,10 @@ impl Names {
     pub fn all(&self, address: SocketAddr) -> io::Result<Vec<SocketAddr>> {
         let first = self.locate(address)?;
         let found = self.hosts.get(&address).map(|host| lock(&host.lookup).found.clone()).unwrap_or_default();
-        Ok([first].into_iter().chain(found.into_iter().skip(1).map(|other| with_port(other, address.port()))).collect())
+        Ok([first]
+            .into_iter()
+            .chain(found.into_iter().skip(1).map(|other| with_port(other, address.port())))
+            .collect())
     }
 
     /// Where to dial. Successive attempts take the addresses of a name in turn.
@@ -216,7 +219,9 @@ impl Names {
 
     /// An address for messages: as it was written, if it has a host name.
     pub fn show(&self, address: SocketAddr) -> String {
-        self.hosts.get(&address).map_or(address.to_string(), |host| format!("{}:{}", host.name, address.port()))
+        self.hosts
+            .get(&address)
+            .map_or(address.to_string(), |host| format!("{}:{}", host.name, address.port()))
     }
 }
 
@@ -248,7 +253,9 @@ impl Deployment {
     /// or has addresses of both families and TLS protects it.
     pub(crate) fn listen_address(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let (names, all) = (Names::of(self), self.addresses().unwrap_or_default());
-        let Some(host) = names.hosts.get(&address).filter(|_| address.port() != 0) else { return Ok(address) };
+        let Some(host) = names.hosts.get(&address).filter(|_| address.port() != 0) else {
+            return Ok(address);
+        };
         host.last();
         let is_protected = self.tls.is_some() || self.insecure;
         match host.awaited() {

@@ -30,7 +30,9 @@ impl Secret {
             Secret::Memory(text) => text.clone(),
         };
         match anabranch_core::saved::normalize(&text).trim() {
-            short if short.len() < SHORTEST => Err(io::Error::other(format!("it has fewer than {SHORTEST} characters"))),
+            short if short.len() < SHORTEST => {
+                Err(io::Error::other(format!("it has fewer than {SHORTEST} characters")))
+            }
             text => Ok(text.into()),
         }
     }
@@ -63,7 +65,10 @@ impl Deployment {
         let Some(path) = self.secret_file() else { return Ok(self.secret.clone()) };
         private::create_secret(path).and_then(|()| self.secret.read()).map(Secret::Memory).map_err(|error| {
             let help = "in the deployment file, set `secret` to a file that this user can read or create";
-            io::Error::new(error.kind(), format!("the secret {} cannot be used: {error}\n  help: {help}", path.display()))
+            io::Error::new(
+                error.kind(),
+                format!("the secret {} cannot be used: {error}\n  help: {help}", path.display()),
+            )
         })
     }
 }

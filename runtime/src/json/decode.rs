@@ -24,7 +24,9 @@ impl Format<'_> {
     /// # Errors
     /// If the text is no JSON, is ambiguous, or does not match. The message names the field.
     pub fn read_columns(&self, columns: &[(&str, Schema)], text: &str) -> Result<Vec<u8>, String> {
-        let raw = serde_json::from_str::<&RawValue>(text).map_err(|error| format!("this is no JSON: {error}"))?.get();
+        let raw = serde_json::from_str::<&RawValue>(text)
+            .map_err(|error| format!("this is no JSON: {error}"))?
+            .get();
         if !raw.starts_with('{') {
             return Err("the body must be a JSON object, with a member for each argument".into());
         }
@@ -71,12 +73,14 @@ impl Format<'_> {
                 let mut only = if first == b'"' { Some((string(raw)?.into_owned(), "{}")) } else { None };
                 let several = || format!("`{schema}` is an object with one member, not {}", shortened(raw));
                 if first == b'{' {
-                    each(raw, |name, inside| only.replace((name.into(), inside)).map_or(Ok(()), |_| Err(several())))?;
+                    each(raw, |name, inside| {
+                        only.replace((name.into(), inside)).map_or(Ok(()), |_| Err(several()))
+                    })?;
                 }
                 let (name, inside) = only.ok_or_else(several)?;
                 let index = variants.iter().position(|(known, _)| *known == name);
-                let index =
-                    index.ok_or_else(|| format!("there is no variant `{}` in `{schema}`", shortened(&name)))?;
+                let index = index
+                    .ok_or_else(|| format!("there is no variant `{}` in `{schema}`", shortened(&name)))?;
                 put_varint(index as u64, out);
                 self.read_fields(schema, &variants[index].1, inside, out)?;
             }
@@ -95,7 +99,9 @@ impl Format<'_> {
             (Schema::Str, _) => Value::str(text),
             (Schema::Bytes, Some(encoding)) => {
                 let bytes = (encoding.decode)(text);
-                Value::Bytes(bytes.ok_or_else(|| format!("{:?} is not {}", shortened(text), encoding.name))?.into())
+                Value::Bytes(
+                    bytes.ok_or_else(|| format!("{:?} is not {}", shortened(text), encoding.name))?.into(),
+                )
             }
             // `Schema::parse` would skip whitespace before a literal.
             (Schema::Bytes, None) if text.starts_with(char::is_whitespace) => {
@@ -106,14 +112,22 @@ impl Format<'_> {
                 return Err(format!("`{schema}` is an array, not the string {:?}", shortened(text)));
             }
             // Large integers, durations, bytes, ids and addresses.
-            _ => schema.parse(text, self.roles).map_err(|error| shortened(&error.to_string()).into_owned())?,
+            _ => {
+                schema.parse(text, self.roles).map_err(|error| shortened(&error.to_string()).into_owned())?
+            }
         };
         self.layout.map_or(Ok(()), |layout| layout.has_all(&value, self.roles))?;
         schema.encode(&value, out).map_err(|mismatch| shortened(&mismatch.to_string()).into_owned())
     }
 
     /// Reads the fields of the struct or enum `of`.
-    fn read_fields(&self, of: &Schema, fields: &[(String, Schema)], raw: &str, out: &mut Vec<u8>) -> Result<(), String> {
+    fn read_fields(
+        &self,
+        of: &Schema,
+        fields: &[(String, Schema)],
+        raw: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), String> {
         let mismatch = || format!("`{of}` is expected, not {}", shortened(raw));
         match (fields, is_unnamed(fields), raw.as_bytes()[0]) {
             ([(_, only)], true, _) => self.read(only, raw, out),
@@ -134,7 +148,12 @@ impl Format<'_> {
         parts.next().map_or(Ok(()), |_| Err(mismatch()))
     }
 
-    fn read_members(&self, fields: &[(impl AsRef<str>, Schema)], raw: &str, out: &mut Vec<u8>) -> Result<(), String> {
+    fn read_members(
+        &self,
+        fields: &[(impl AsRef<str>, Schema)],
+        raw: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), String> {
         let mut members = vec![None; fields.len()];
         each(raw, |name, member| {
             let at = fields.iter().position(|(known, _)| known.as_ref() == name).ok_or_else(|| {
@@ -160,7 +179,9 @@ fn twice(name: &str) -> String {
 
 fn string(raw: &str) -> Result<Cow<'_, str>, String> {
     match raw.contains('\\') {
-        true => serde_json::from_str::<String>(raw).map(Cow::from).map_err(|error| format!("in a string: {error}")),
+        true => serde_json::from_str::<String>(raw)
+            .map(Cow::from)
+            .map_err(|error| format!("in a string: {error}")),
         false => Ok(raw[1..raw.len() - 1].into()),
     }
 }
@@ -177,7 +198,9 @@ fn integer(raw: &str) -> Option<i128> {
 /// Appends JSON without whitespace and with sorted members, so that equal values have equal text.
 fn normalize(raw: &str, depth: usize, out: &mut String) -> Result<(), String> {
     let Some(end) = ['}', ']'].into_iter().find(|end| raw.ends_with(*end)) else {
-        return parse(raw.as_bytes()).map(|value| *out += &value.to_string()).map_err(|why| shortened(&why).into());
+        return parse(raw.as_bytes())
+            .map(|value| *out += &value.to_string())
+            .map_err(|why| shortened(&why).into());
     };
     let depth = depth.checked_sub(1).ok_or_else(|| format!("more than {DEPTH} levels are nested"))?;
     out.push_str(&raw[..1]);

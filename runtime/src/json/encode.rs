@@ -39,7 +39,8 @@ impl Format<'_> {
         match schema {
             _ if is_json(schema) => {
                 let text = String::decode(input)?;
-                *out += &serde_json::from_str::<&RawValue>(&text).map_or_else(|_| quoted(&text), ToString::to_string);
+                *out += &serde_json::from_str::<&RawValue>(&text)
+                    .map_or_else(|_| quoted(&text), ToString::to_string);
             }
             Schema::Option(_) if !bool::decode(input)? => *out += "null",
             Schema::Option(inner) => {
@@ -50,7 +51,9 @@ impl Format<'_> {
                     out.push('}');
                 }
             }
-            Schema::List(inner) => self.write_items(std::iter::repeat_n(&**inner, input.length()?), input, out)?,
+            Schema::List(inner) => {
+                self.write_items(std::iter::repeat_n(&**inner, input.length()?), input, out)?
+            }
             Schema::Tuple(parts) => {
                 input.take(parts.is_empty().into())?;
                 self.write_items(parts.iter(), input, out)?;
@@ -84,7 +87,12 @@ impl Format<'_> {
     }
 
     /// Named fields are an object, several unnamed fields an array, and a single unnamed field stands for itself.
-    fn write_fields(&self, fields: &[(String, Schema)], input: &mut Reader<'_>, out: &mut String) -> Result<(), WireError> {
+    fn write_fields(
+        &self,
+        fields: &[(String, Schema)],
+        input: &mut Reader<'_>,
+        out: &mut String,
+    ) -> Result<(), WireError> {
         match (fields, is_unnamed(fields)) {
             ([(_, only)], true) => self.write(only, input, out),
             (_, true) => self.write_items(fields.iter().map(|(_, field)| field), input, out),

@@ -44,7 +44,8 @@ pub(super) async fn serve(address: SocketAddr, board: Arc<Board>) {
 async fn listen(address: SocketAddr) -> TcpListener {
     let mut said = false;
     loop {
-        let bound = crate::listen_at(address).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+        let bound =
+            crate::listen_at(address).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
         match bound.and_then(TcpListener::from_std) {
             Ok(listener) => return listener,
             Err(error) if !std::mem::replace(&mut said, true) => {

@@ -143,7 +143,8 @@ impl FsDisk {
         let shown = path.display().to_string();
         let dangles =
             io::Error::other("it is a link to something that is not there: mount that, or remove the link");
-        let made = if path.is_symlink() && !path.exists() { Err(dangles) } else { crate::private::create_dir(path) };
+        let made =
+            if path.is_symlink() && !path.exists() { Err(dangles) } else { crate::private::create_dir(path) };
         made.map_err(|error| fault("create the directory", &shown, &error))?;
         // Otherwise a power failure could lose the directory, with the first commits in it.
         sync_directories(path).map_err(|error| fault("sync the parent of", &shown, &error))?;

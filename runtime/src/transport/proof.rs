@@ -92,11 +92,15 @@ impl Handshake {
                 0 => return Ok(Some(0)),
                 count => self.input.extend_from_slice(&buffer[self.input.len()..][..count]),
             }
-            let is_foreign = self.step != Step::AwaitDiallerProof && self.input.iter().zip(MAGIC).any(|(a, b)| a != b);
+            let is_foreign =
+                self.step != Step::AwaitDiallerProof && self.input.iter().zip(MAGIC).any(|(a, b)| a != b);
             if is_foreign || self.input.len() == length && self.advance().is_none() {
                 if self.step != Step::AwaitNodeProof {
                     let _ = socket.write(&[IoSlice::new(&refusal())]);
-                    return Err(io::Error::new(ErrorKind::InvalidData, "it does not prove the deployment's secret"));
+                    return Err(io::Error::new(
+                        ErrorKind::InvalidData,
+                        "it does not prove the deployment's secret",
+                    ));
                 }
                 (self.step, self.input) = (Step::Refused, refusal());
             }
@@ -113,7 +117,11 @@ impl Handshake {
         };
         match self.step {
             Step::AwaitOpening => {
-                message[NONCE_END..].chunks(8).zip(&self.node).any(|(wanted, own)| wanted == own).then_some(())?;
+                message[NONCE_END..]
+                    .chunks(8)
+                    .zip(&self.node)
+                    .any(|(wanted, own)| wanted == own)
+                    .then_some(())?;
                 self.output = [&MAGIC[..], &random::<16>()].concat();
                 self.transcript = [&message[..], &self.output].concat();
                 self.output.extend(HMAC::mac(signed("node", &self.transcript), &key));

@@ -8,14 +8,15 @@ use crate::exit::{CommandError, Result};
 use crate::target::bundle::{Bundle, PRIVATE, STORAGE_TLS};
 use crate::target::{Host, Instance, Site, gateway, update};
 use std::fs::{DirBuilder, File};
-use std::io::{BufRead, BufReader, Write};
 use std::hash::{BuildHasher, RandomState};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// All commands share one connection, since firewalls limit their rate. It ends a minute after its host has died.
-const OPTIONS: [&str; 4] = ["ControlMaster=auto", "ControlPersist=10", "ServerAliveInterval=15", "ServerAliveCountMax=4"];
+const OPTIONS: [&str; 4] =
+    ["ControlMaster=auto", "ControlPersist=10", "ServerAliveInterval=15", "ServerAliveCountMax=4"];
 
 /// The exit code with which `ssh` reports its own failure.
 const SSH_FAILED: i32 = 255;
@@ -129,7 +130,7 @@ impl<'a> Remote<'a> {
 
     /// Fails if the uploaded program would not start on the data.
     pub fn check_data(&self) -> Result<()> {
-                let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
+        let said = self.script("./program.new deploy deployment.toml.new --check || echo failed")?;
         match said.lines().any(|line| line == "failed") {
             true => Err(CommandError::failure(format!(
                 "the new version would not start on {}, so no node was stopped; see above",
@@ -153,9 +154,7 @@ impl<'a> Remote<'a> {
         let directory = &self.directory;
         self.run(
             "sh",
-            Input::Text(&format!(
-                "cd; umask 077; cd {directory} && mkdir -p {}", PRIVATE.join(" ")
-            )),
+            Input::Text(&format!("cd; umask 077; cd {directory} && mkdir -p {}", PRIVATE.join(" "))),
         )?;
         // An agent of an interrupted rescale may still be running the last upload.
         let put = |name: &str, content: Input<'_>| {
@@ -165,7 +164,8 @@ impl<'a> Remote<'a> {
             )
         };
         put("program", Input::File(&self.site.program))?;
-                let said = self.script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
+        let said = self
+            .script("chmod 700 program.new\n./program.new --version || { rm program.new; echo failed; }")?;
         if said.lines().any(|line| line == "failed") {
             return Err(CommandError::failure(format!(
                 "the program does not run on {}, so no node was stopped; see above\n  \
@@ -242,8 +242,11 @@ impl<'a> Remote<'a> {
     pub fn restart_gateway(&self) -> Result<()> {
         let start = format!("{INSTALL}\nnohup sh gateway.sh </dev/null >>log 2>&1 &\necho $! >pid.gateway");
         let check = "sleep 0.5; if [ -e gateway.failed ]; then echo 'the gateway does not run:' >&2; tail -n 3 log >&2; exit 1; fi";
-        self.script(&format!("stop pid.gateway\n{}", if self.host.has_gateway { format!("{start}\n{check}") } else { String::new() }))
-            .map(drop)
+        self.script(&format!(
+            "stop pid.gateway\n{}",
+            if self.host.has_gateway { format!("{start}\n{check}") } else { String::new() }
+        ))
+        .map(drop)
     }
 
     pub fn log_tail(&self) -> Result<String> {

@@ -188,7 +188,9 @@ impl Invocation {
         }
         let remote = self.function.remote.as_ref().ok_or("only HTTP functions take requests")?;
         let response = self.exchange(remote, &permit, &way).await;
-        if let (Err(Unanswered { why, has_run: true }), Permit::Step(step, _, Some(policy))) = (&response, &permit) {
+        if let (Err(Unanswered { why, has_run: true }), Permit::Step(step, _, Some(policy))) =
+            (&response, &permit)
+        {
             tracing::warn!(run = ?self.run, "an attempt of `{step}` counts as failed: {why}");
             let retry = policy.pause(self.retried.map_or(0, |(_, failed)| failed));
             let reply = json!({ "version": 2, "performed": { "step": step, "error": why, "retry": retry } });

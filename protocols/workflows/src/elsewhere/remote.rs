@@ -61,7 +61,11 @@ impl Remote {
     }
 
     /// Posts the request that `json` writes for the current timeout.
-    pub(super) async fn post(&self, json: impl FnOnce(f64) -> String, way: &Way) -> Result<Received, Unanswered> {
+    pub(super) async fn post(
+        &self,
+        json: impl FnOnce(f64) -> String,
+        way: &Way,
+    ) -> Result<Received, Unanswered> {
         let mut slot = pin!(async {
             let slot = self.slots.acquire().await.expect("nobody closes it");
             let pause = || self.wishes().not_before.filter(|until| *until > Instant::now());
@@ -85,7 +89,7 @@ impl Remote {
                 Err(_) => way.give_in_flight().await,
             }
         };
-                let is_late = began.elapsed() >= RUNNING_AFTER;
+        let is_late = began.elapsed() >= RUNNING_AFTER;
         let received = response.map_err(|_| {
             let remedy = "if a step needs longer, raise the function's `step_timeout`";
             Unanswered { why: format!("no response within {seconds}s; {remedy}"), has_run: true }
@@ -97,7 +101,10 @@ impl Remote {
         if matches!((received.status(), is_late), (504 | 524, _) | (502 | 503, true)) {
             let (status, seconds) = (self.endpoint.describe(&received), began.elapsed().as_secs());
             let remedy = "if the step needs longer, raise the proxy's time limit, or divide the step";
-            return Err(Unanswered { why: format!("{status}; a proxy gave up after {seconds}s: {remedy}"), has_run: true });
+            return Err(Unanswered {
+                why: format!("{status}; a proxy gave up after {seconds}s: {remedy}"),
+                has_run: true,
+            });
         }
         Ok(received)
     }

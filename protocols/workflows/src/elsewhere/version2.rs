@@ -122,7 +122,13 @@ async fn execute(
 }
 
 /// Lets the function perform an external step. Its response also holds the commands that follow.
-async fn perform(ctx: &mut Ctx, invocation: &mut Invocation, name: &str, policy: Option<Policy>, position: Position) {
+async fn perform(
+    ctx: &mut Ctx,
+    invocation: &mut Invocation,
+    name: &str,
+    policy: Option<Policy>,
+    position: Position,
+) {
     let (past, scope) = (ctx.past(), ctx.scope());
     for attempt in 1.. {
         let (asked, way, id) = (&*invocation, ctx.way(ASK), locked(&past).id(name));

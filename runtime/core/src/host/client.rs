@@ -622,7 +622,7 @@ impl<S: Sock> Client<S> {
         let role = kind.role;
         let (resend, watched) = (kind.resend, kind.watched);
         let RoleLayout { instances, partitions } = self.layout.roles[usize::from(role)];
-                let shard = match self.admit(tag, &args) {
+        let shard = match self.admit(tag, &args) {
             Ok(shard) => shard,
             Err(why) => return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) }),
         };
@@ -743,7 +743,10 @@ impl<S: Sock> Client<S> {
     pub fn admit(&self, tag: u16, args: &[u8]) -> Result<Option<u32>, String> {
         let room = self.frame_bytes.saturating_sub(64);
         if args.len() > room {
-            return Err(format!("{} bytes of arguments exceed the frame limit, which leaves {room}", args.len()));
+            return Err(format!(
+                "{} bytes of arguments exceed the frame limit, which leaves {room}",
+                args.len()
+            ));
         }
         self.is_sharded.then(|| self.shard(tag, args)).transpose()
     }
