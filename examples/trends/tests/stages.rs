@@ -24,7 +24,7 @@ fn each_alert_is_raised_once_despite_restarts() {
     runtime.block_on(async {
         let logs = Logs::connect(cluster.deployment()).await.expect("it connects");
         let stages = async {
-            for ms in 1.. {
+            for ms in 1..=u64::MAX {
                 let all = async { tokio::join!(words(&logs), counts(&logs), alerts(&logs)) };
                 // The timeout grows, so that the stages eventually finish.
                 let _ = tokio::time::timeout(Duration::from_millis(10 * ms), all).await;

@@ -104,9 +104,9 @@ fn no_proxy_moves_the_time() {
     let mut right = Client::new(address);
     right.ask("SET lock ada NX EX 3600\r\n", "+OK\r\n");
     for request in ["GET lock\r\n", "SET lock bob NX\r\n"] {
-        let (mut wrong, mut first) = (Client::new(ahead), [b'-']);
+        let (mut wrong, mut first) = (Client::new(ahead), *b"-");
         wrong.0.write_all(request.as_bytes()).expect("the edge reads");
-        assert!(wrong.0.read(&mut first).is_ok() && first == [b'-'], "neither an error nor the end");
+        assert!(wrong.0.read(&mut first).is_ok() && first == *b"-", "neither an error nor the end");
     }
     right.ask("GET lock\r\nSET code 1 PX 1\r\n", "$3\r\nada\r\n+OK\r\n");
     std::thread::sleep(Duration::from_millis(1000));

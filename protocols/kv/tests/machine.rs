@@ -286,7 +286,7 @@ fn a_scan_returns_each_existing_key_once() {
         let reply = ask(&mut store, 0, Op::Scan, &[&cursor, "MATCH", "key*", "COUNT", "50"]);
         let lines: Vec<&str> = reply.split("\r\n").collect();
         // The reply is `*2`, the cursor, the number of keys, and then each key after its length.
-        for key in lines[4..].chunks_exact(2) {
+        for key in lines[4..].as_chunks::<2>().0 {
             assert!(found.insert(key[1].to_string()), "{} was found again", key[1]);
         }
         cursor = lines[2].to_string();

@@ -160,8 +160,8 @@ fn settle(deployment: &Deployment, known: &Known, round: u64) {
     runtime().block_on(async {
         let client = Client::connect(deployment).await.expect("connect");
         let mut writers = tokio::task::JoinSet::new();
-        for writer in 0..WRITERS {
-            let (client, acknowledged) = (client.clone(), known.newest[writer].load(Ordering::Relaxed));
+        for (writer, newest) in known.newest.iter().enumerate() {
+            let (client, acknowledged) = (client.clone(), newest.load(Ordering::Relaxed));
             writers.spawn(async move {
                 let (began, mut right) = (Instant::now(), BTreeSet::new());
                 // Each read goes to a random shim.

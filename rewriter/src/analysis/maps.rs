@@ -61,8 +61,8 @@ pub fn source(s: &Sides<'_>, id: RuleId) -> Result<(), Violation> {
             found = Some((n, m.place));
         }
     }
-    let in_head = walk::mentions(rule).into_iter().skip(walk::body_mentions(&rule.body).len());
-    if let Some(m) = in_head.filter(|m| !s.is_static(m.rel)).last() {
+    let mut in_head = walk::mentions(rule).into_iter().skip(walk::body_mentions(&rule.body).len());
+    if let Some(m) = in_head.rfind(|m| !s.is_static(m.rel)) {
         let first = found.map_or(rule.place, |(_, place)| place);
         return Err(second(first, m.place, s.name(m.rel)));
     }

@@ -152,7 +152,7 @@ pub fn is_sum(p: &Protocol, rel: RelId) -> bool {
 /// The initial value of a variable, unless it is 0. Every partition starts with it, but only the first may count it into a sum.
 pub fn initial(relation: &Relation) -> Option<&Expr> {
     let RelationKind::Var(Some(value)) = &relation.kind else { return None };
-    Some(value).filter(|_| value.tokens.0.to_string() != "0")
+    (value.tokens.0.to_string() != "0").then_some(value)
 }
 
 /// The value that a partition writes to reset a sum: the new value in the first partition, and the initial value in the

@@ -66,7 +66,7 @@ impl World {
         let mut protocol = Mock::new(Relay::default(), &["front", "back"]);
         protocol.by = Some(0);
         let mut town = Town::new(protocol.shared(), &[2, 1]);
-        town.cut_off = Some(Duration::from_secs(1)).filter(|_| !seed.is_multiple_of(4));
+        town.cut_off = (!seed.is_multiple_of(4)).then_some(Duration::from_secs(1));
         town.breach = if let Fault::Breaks(breach) = fault { Some(breach) } else { None };
         let mut world = World {
             town,

@@ -362,7 +362,7 @@ mod tests {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let proxy = format!("http://me:pw@{}", listener.local_addr().unwrap());
-            let rules = Matcher::builder().all(proxy).no("inner.invalid").build();
+            let rules = Matcher::builder().all(proxy).no("inner.invalid").build_lossy();
             let endpoint = |url| Endpoint::with_proxies(url, None, &rules).unwrap();
             assert!(endpoint("http://inner.invalid/").proxy.is_none() && endpoint(URL).proxy.is_none());
             let respond = async |response: &str| {

@@ -153,7 +153,7 @@ pub(super) fn read(
     });
     let contents = contents.map_err(|error| RescaleError::Rebuild(node.into(), error))?;
     if is_stopped {
-        let list = Some(&list).filter(|_| deployment.storage.is_none());
+        let list = deployment.storage.is_none().then_some(&list);
         store::check_final(&mut disk, list, node, &folder, !contents.catalog.is_empty()).map_err(failed)?;
     }
     let relations = contents.catalog.relation_names().zip(&contents.relations).map(|(relation, rows)| {

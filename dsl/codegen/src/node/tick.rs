@@ -97,7 +97,7 @@ impl Cx<'_> {
                 out.extend(quote!(self.#net.clear();));
             }
         }
-        for (name, _) in self.fields.borrow().iter() {
+        for name in self.fields.borrow().keys() {
             let name = format_ident!("{name}");
             out.extend(quote!(if !self.#name.is_empty() { self.#name.clear(); }));
         }

@@ -223,7 +223,7 @@ impl Resolver {
             return;
         }
         // Declare the name even if the role is unknown, to avoid follow-on errors.
-        let role = Some(role.unwrap_or(RoleId(0))).filter(|_| !self.protocol.roles.is_empty());
+        let role = (!self.protocol.roles.is_empty()).then_some(role.unwrap_or(RoleId(0)));
         let mut relation = plain(&ast.name.to_string(), role, kind, ast.key, place);
         relation.docs = ast.docs.clone();
         relation.delivery = ast.delivery;
@@ -257,7 +257,7 @@ impl Resolver {
         if !self.names.declare(&ast.name, errors) {
             return;
         }
-        let role = Some(role.unwrap_or(RoleId(0))).filter(|_| !self.protocol.roles.is_empty());
+        let role = (!self.protocol.roles.is_empty()).then_some(role.unwrap_or(RoleId(0)));
         let key = &columns[..ast.key.unwrap_or(columns.len())];
         let done = key.iter().cloned().chain(results).collect();
         let failed = key.iter().cloned().chain([self.column("why", "String", place)]).collect();

@@ -78,7 +78,7 @@ pub use row::{Row, Unhashed};
 pub use words::seed_hashes;
 
 /// A few rows, without an allocation up to two.
-pub type Few<R> = smallvec::SmallVec<[R; 2]>;
+pub type Few<R> = smallvec::SmallVec<R, 2>;
 
 /// Clears a per-tick list. Most are already empty, so the code that drops rows is not inlined.
 #[inline(always)]

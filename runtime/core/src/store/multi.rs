@@ -200,7 +200,7 @@ pub struct SmallSet<T>(SmallOrLarge<T>);
 
 #[derive(Clone, Debug)]
 enum SmallOrLarge<T> {
-    Small(SmallVec<[(T, i64); 2]>),
+    Small(SmallVec<(T, i64), 2>),
     Large(Box<Map<T, i64>>),
 }
 

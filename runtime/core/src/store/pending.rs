@@ -2,7 +2,7 @@
 
 use super::positions::{FEW, HashAt, Positions};
 use super::row::{Row, hash_row};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// Added and retracted derivations. The net change of each row is +1, −1 or 0.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ fn kept(
     all: usize,
     hash_at: HashAt<'_>,
     equal: &dyn Fn(u32, u32) -> bool,
-) -> SmallVec<[bool; FEW]> {
+) -> SmallVec<bool, FEW> {
     let mut distinct: Vec<u32> = Vec::new();
     let first = |at: u32| {
         if all <= FEW {
@@ -101,11 +101,11 @@ fn kept(
             None => *distinct.push_mut(at),
         }
     };
-    let firsts: SmallVec<[u32; FEW]> = (0..all as u32).map(first).collect();
+    let firsts: SmallVec<u32, FEW> = (0..all as u32).map(first).collect();
     index.clear();
     let changes =
         || firsts.iter().enumerate().map(|(at, &first)| (first as usize, if at < plus { 1 } else { -1 }));
-    let mut sums: SmallVec<[i32; FEW]> = smallvec![0; all];
+    let mut sums: SmallVec<i32, FEW> = std::iter::repeat_n(0, all).collect();
     changes().for_each(|(first, sign)| sums[first] += sign);
     debug_assert!(sums.iter().all(|sum| sum.abs() <= 1), "a row that should have one derivation has more");
     changes().map(|(first, sign)| (sums[first] == sign).then(|| sums[first] = 0).is_some()).collect()

@@ -126,7 +126,7 @@ impl Planner<'_> {
                 found.iter().map(|node| node.name.instance + 1).chain(new.map(|new| new.instances));
             let partitions = self.written?.get(name).copied().unwrap_or(1);
             let fits = found.iter().all(|node| node.name.partition.unwrap_or(0) < partitions);
-            Some((instances.max()?, partitions)).filter(|_| fits)
+            fits.then_some((instances.max()?, partitions))
         };
         let sized = Vec::from_iter(found.iter().filter_map(|node| Some((node, node.size?))));
         if let Some(pair) = sized.windows(2).find(|pair| pair[0].1 != pair[1].1) {
