@@ -166,6 +166,19 @@ def test_a_change_to_a_row_must_be_stored(then, is_lost, stored, in_transaction)
     assert ("the row 'k' of `t` was changed and not stored" in response["body"]) == is_lost
 
 
+@pytest.mark.parametrize("changed", [0, 1])
+@pytest.mark.parametrize("written", [0, 1])
+def test_storing_one_read_of_a_row_does_not_store_another(changed, written):
+    def function(ctx, _):
+        table = ctx.table("t")
+        reads = [table["k"], table["k"]]
+        reads[changed]["guests"].append("ada")
+        table["k"] = {**reads[written], "free": 1}
+
+    read = did("get t", {"guests": [], "free": 2}, key="k")
+    assert ("not stored" in respond(function, steps=[TYPED, read, read])["body"]) == (changed != written)
+
+
 def test_a_changed_row_may_be_returned_or_aborted():
     def function(ctx, _):
         with suppress(FinalError), ctx.transaction():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections import Counter
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,9 +20,9 @@ from zoneinfo import ZoneInfo
 import pydantic
 import pytest
 import typing_extensions
-from support import PATIENCE, TYPED, post, reply, respond
+from support import PATIENCE, TYPED, mock_server, post, reply, respond
 
-from anabranch import App, FinalError
+from anabranch import App, Client, FinalError, UnrecordableError
 
 if TYPE_CHECKING:
     from anabranch import Context
@@ -151,6 +151,54 @@ class UnresolvedModel(pydantic.BaseModel):
     context: Context
 
 
+class Coins(pydantic.BaseModel):
+    amount: int
+
+
+class Cheque(Coins):
+    number: str
+
+
+@dataclass
+class PlainCoins:
+    amount: int
+
+
+@dataclass
+class PlainCheque(PlainCoins):
+    number: str
+
+
+class Created(pydantic.BaseModel):
+    kind: Literal["created"]
+
+
+class Renamed(pydantic.BaseModel):
+    kind: Literal["renamed"]
+    name: str
+
+
+class Blob(pydantic.BaseModel):
+    data: bytes
+
+
+class Base64Blob(Blob, ser_json_bytes="base64", val_json_bytes="base64"):
+    pass
+
+
+class Aliased(pydantic.BaseModel):
+    count: int = pydantic.Field(0, validation_alias="n")
+
+
+class Loose(pydantic.BaseModel):
+    value: Any = None
+    _visits: int = 0
+
+    def visited(self):
+        self._visits += 1
+        return self
+
+
 class Opaque:
     pass
 
@@ -217,6 +265,12 @@ def step(annotation, value):
         (Annotated[int, pydantic.Field(gt=0)], 1, 1),
         (pydantic.JsonValue, {"a": [1]}, {"a": [1]}),
         (PurePosixPath, PurePosixPath("/a"), "/a"),
+        (Coins | Cheque, Cheque(amount=1, number="4"), {"amount": 1, "number": "4"}),
+        (list[Coins] | list[Cheque], [Cheque(amount=1, number="4")], [{"amount": 1, "number": "4"}]),
+        (Blob, Blob(data=b"abcd"), {"data": "abcd"}),
+        (Base64Blob, Base64Blob(data=b"\x80"), {"data": "gA=="}),
+        (defaultdict[str, list[int]], defaultdict(list, a=[1]), {"a": [1]}),
+        (OrderedDict[str, int], OrderedDict(a=1, b=2), {"a": 1, "b": 2}),
     ],
 )
 def test_a_value_is_plain_json_and_has_its_type_at_first_and_on_replay(annotation, value, wire):
@@ -226,8 +280,81 @@ def test_a_value_is_plain_json_and_has_its_type_at_first_and_on_replay(annotatio
 
 
 def test_json_may_stand_for_a_declared_type():
-    _, seen = step(Order, {"item": "cup", "price": 2, "due": "2020-01-02T12:00:00Z", "unknown": 1})
+    _, seen = step(Order, {"item": "cup", "price": 2, "due": "2020-01-02T12:00:00Z"})
     assert seen == [Order("cup", Decimal(2), NOON)] * 2
+    assert step(Receipt, {"paidAt": "2020-01-02T12:00:00Z"})[1] == [Receipt(paidAt=NOON)] * 2
+    assert step(dict[int, Decimal], {"2": "1", "1": "2"})[1] == [{2: 1, 1: 2}] * 2
+    assert step(pydantic.RootModel[list[int]], [1])[1][0].root == [1]
+
+
+def received(annotation, data):
+    """A function's argument, or the error that ends its run."""
+    seen = []
+
+    def function(ctx, argument):
+        seen.append(argument)
+
+    function.__annotations__ = {"argument": annotation}
+    commands = reply(respond(function, arguments=data))["commands"]
+    return seen[0] if seen else commands[-1]["error"]
+
+
+@pytest.mark.parametrize(("coins", "cheque"), [(Coins, Cheque), (PlainCoins, PlainCheque)])
+@pytest.mark.parametrize("unknown", [{}, {"unknown": 1}])
+def test_a_union_drops_no_key_that_a_member_declares(coins, cheque, unknown):
+    union = Decimal | coins | cheque | None
+    assert received(union, {"amount": 1, **unknown}) == coins(amount=1)
+    assert received(union, {"amount": 1, "number": "4", **unknown}) == cheque(amount=1, number="4")
+    assert "in `number`" in received(union, {"amount": 1, "number": 4, **unknown})
+
+
+def test_a_literal_field_takes_precedence_over_keys():
+    assert received(Renamed | Created, {"kind": "created", "name": "a"}) == Created(kind="created")
+
+
+def test_a_run_without_a_marker_keeps_its_member_of_a_union():
+    app = App("t", typed=True)
+
+    @app.function
+    def t(ctx, payment: Coins | Cheque):
+        ctx.sleep(1)
+        return type(payment).__name__
+
+    steps = [{"step": "sleep", "value": None}]
+    response = post(app, function="t", arguments={"amount": 1, "number": "4"}, steps=steps)
+    assert reply(response)["commands"] == [{"do": "return", "value": "Coins"}]
+
+
+def test_a_model_does_not_take_base64_for_text():
+    assert received(Blob, {"data": "hello"}) == Blob(data=b"hello")
+    assert "text or Base64" in received(Blob, {"data": "aGVsbG8="})
+    assert received(Base64Blob, {"data": "YWJjZA=="}) == Base64Blob(data=b"abcd")
+
+
+@pytest.mark.parametrize("value", [Blob(data=b"abcd"), [Aliased(n=3)], {"a": Secret(password="word")}])
+def test_a_model_that_would_change_is_not_sent_by_name(value):
+    with mock_server(lambda *_: (200, "{}")) as port, Client(f"http://127.0.0.1:{port}") as client:
+        with pytest.raises(UnrecordableError):
+            client.start("t", "run", value)
+        with pytest.raises(UnrecordableError):
+            client.signal("run", "go", value)
+
+
+def test_a_call_by_name_follows_the_annotations_of_its_own_app(serve):
+    app = App("t")
+
+    @app.function
+    def price(ctx, amount: Decimal = Decimal(12)) -> Decimal:
+        return amount
+
+    @app.function
+    def t(ctx, _):
+        prices = [ctx.call("t.price"), ctx.spawn("t.price").join(), ctx.call("t.price", type=Any)]
+        return [str(2 * one) for one in prices]
+
+    client = serve(app)
+    assert client.run(t, "a", None, timeout=PATIENCE) == ["24", "24", "1212"]
+    assert client.run(price, "b", None, timeout=PATIENCE) == 12
 
 
 @pytest.mark.parametrize(
@@ -247,6 +374,20 @@ def test_json_may_stand_for_a_declared_type():
         (int, "1", "valid integer"),
         (Row, {"at": date(2020, 1, 2), "more": (1, 2)}, "tuple"),
         (Annotated[int, pydantic.Field(gt=0)], 0, "greater than 0"),
+        (bytes, "John", "declared type"),
+        (dict[bytes, int], {"John": 1}, "declared type"),
+        (Page[bytes], {"items": ["John"]}, "`value.items.0`"),
+        (Blob, {"data": b"hello"}, "`value.data`"),
+        (Blob, Blob(data=b"\xff"), "not UTF-8"),
+        (Order, {"item": "cup", "price": 1, "dew": None}, "`value.dew`"),
+        (list[Coins], [{"amount": 1, "number": "4"}], "`value.0.number`"),
+        (Aliased, {"count": 3}, "`value.count`"),
+        (Row | dict[str, str], {"at": "2020-01-02"}, "another member"),
+        (OrderedDict[str, int], OrderedDict(b=1, a=2), "state"),
+        (deque[int], deque([1], maxlen=2), "state"),
+        (defaultdict[str, int], defaultdict(lambda: 5), "state"),
+        (Loose, Loose().visited(), "state"),
+        (Loose, Loose(value=(1, 2)), "`value.value`"),
         (None, {7: 1200}, "the key 7"),
         (None, [{"a": {1: "a", "1": "b"}}], "the key 1"),
         (None, (1, 2), "tuple"),
@@ -305,6 +446,7 @@ def test_a_model_may_have_a_time_in_the_repeated_hour_and_a_cached_property(fold
         dict[tuple[int, int], int],
         Callable[[], int],
         Iterator[int],
+        defaultdict[str, Order],
     ],
 )
 @pytest.mark.parametrize("place", ["step", "argument", "result"])

@@ -192,7 +192,7 @@ def _deadline(timeout: Timeout) -> float:
 
 
 def _call(function: Function[Any, Any] | str, key: Key, argument: Any) -> tuple[str, str]:
-    return _path("call", name_of(function), key), argument_codec(function, RULES).encode(argument)
+    return _path("call", name_of(function), key), argument_codec(function, argument, RULES).encode(argument)
 
 
 def _path(*segments: Key) -> str:

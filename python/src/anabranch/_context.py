@@ -147,7 +147,7 @@ class Context(BaseContext):
         codec = self._codec(self._rules.codec, type)
         record = self._replay.step(f"signal {name}", lambda: dumps(command | self._repeat(repeat)))
         if not record.get("late"):
-            return codec.decode(value_of(record), f"the signal `{name}`")
+            return codec.decode(value_of(record), f"the signal `{name}`", is_foreign=True)
         if default is ... and self._rules.strict:
             raise TimedOutError(
                 None, f"no signal `{name}` came in time; catch this error, or pass `default=`"
@@ -162,8 +162,8 @@ class Context(BaseContext):
     def call(self, function: str, argument: Any = None, *, type: Any = None) -> Any: ...
     def call(self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None) -> Any:
         """Runs a function as a child run, or inside the open transaction, and returns its result."""
-        codec = self._codec(result_codec, function, type, self._rules)
-        return codec.decode(self._invoke("call", function, argument), f"the result of `{name_of(function)}`")
+        data, codec = self._invoke("call", function, argument, type)
+        return codec.decode(data, f"the result of `{name_of(function)}`")
 
     @overload
     def spawn(self, function: Function[A, R], argument: A) -> Child[R]: ...
@@ -177,8 +177,8 @@ class Context(BaseContext):
         self, function: Function[Any, Any] | str, argument: Any = None, *, type: Any = None
     ) -> Child[Any]:
         """Starts a child run."""
-        codec = self._codec(result_codec, function, type, self._rules)
-        return Child(self._invoke("spawn", function, argument), self._replay, codec)
+        key, codec = self._invoke("spawn", function, argument, type)
+        return Child(key, self._replay, codec)
 
     @overload
     def first(self, *awaited: Awaited, repeat: bool = False) -> Awaited: ...
@@ -262,14 +262,19 @@ class Context(BaseContext):
     def _announce(self, kind: str, **fields: float) -> None:
         self._replay.step(kind, lambda: dumps({"do": kind, **fields}), waits=False)
 
-    def _invoke(self, kind: str, function: Function[Any, Any] | str, argument: Any) -> Any:
-        name, codec = name_of(function), self._codec(argument_codec, function, self._rules)
+    def _invoke(self, kind: str, function: Any, argument: Any, declared: Any) -> tuple[Any, Codec]:
+        """The step's value, and the codec of the function's result."""
+        name = name_of(function)
+        if isinstance(function, str) and self._rules.strict and name in self._host.functions:
+            function = self._host.functions[name][0]
+        result = self._codec(result_codec, function, declared, self._rules)
+        codec = self._codec(argument_codec, function, argument, self._rules)
         self._replay.rows.passed_on(argument)
 
         def command() -> str:
             return f'{{"do":"{kind}","function":{dumps(name)},"arguments":{codec.encode(argument)}}}'
 
-        return value_of(self._replay.step(f"{kind} {name}", command))
+        return value_of(self._replay.step(f"{kind} {name}", command)), result
 
     def _repeat(self, repeat: bool) -> dict[str, Any]:
         if not repeat:

@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Callable, Iterator
 from contextvars import copy_context
+from copy import deepcopy
 from dataclasses import replace
 from typing import Any
 
@@ -118,11 +119,14 @@ def _prepare(function: Function[Any, Any], replay: Replay) -> tuple[Any, Codec]:
     """The argument, and the result's codec, whose annotation is refused before any step if it is faulty."""
     request = replay.request
     argument, result = (function._codec(part, replay.rules, is_own=True) for part in ("argument", "return"))
+    what, is_new = f"the argument of `{function.name}`", _is_new(request)
     try:
-        return argument.decode(fresh(request.argument), f"the argument of `{function.name}`"), result
+        return argument.decode(fresh(request.argument), what, is_foreign=is_new), result
     except DecodeError as error:
+        if request.argument is None and function._defaults:
+            return deepcopy(function._defaults[0]), result
         # If the run has begun, the code has changed. Ending the run would skip its compensation.
-        if not _is_new(request):
+        if not is_new:
             raise
         raise FinalError(str(error)) from error
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ._conversion import Codec, Rules
-from ._hints import annotation_of
+from ._hints import annotation_of, signature
 from ._json import text_of
 
 if TYPE_CHECKING:
@@ -34,6 +35,12 @@ class Function(Generic[A, R]):
         """Runs the body as a helper of the calling function, with the caller's tables."""
         return self.body(ctx, argument)
 
+    @cached_property
+    def _defaults(self) -> list[Any]:
+        """The argument's default, if it has one."""
+        parameters = list(signature(self.body).parameters.values())[1:2]
+        return [one.default for one in parameters if one.default is not one.empty]
+
     def _codec(self, part: str, rules: Rules, *, is_own: bool = False) -> Codec:
         """For the `argument` or the `return` value. The app's option takes precedence over a caller's rules."""
         rules = rules if is_own or self.typed is None else Rules(self.typed, rules.strict)
@@ -57,8 +64,8 @@ def name_of(function: Function[Any, Any] | str) -> str:
     return text_of(function, "a function that has no `@app.function`")
 
 
-def argument_codec(function: Function[Any, Any] | str, rules: Rules) -> Codec:
-    if isinstance(function, Function):
+def argument_codec(function: Function[Any, Any] | str, argument: Any, rules: Rules) -> Codec:
+    if isinstance(function, Function) and not (argument is None and function._defaults):
         return function._codec("argument", rules)
     return rules.for_unknown_receiver()
 

@@ -112,7 +112,8 @@ class Handler:
             return known
         if len(abandoned) >= THREADS:
             return Response(500, f"too many threads are lost; {next(iter(abandoned.values())).body}")
-        return Job(self, function, request, Host(threads, loop, self._request_limit or platform_limit))
+        host = Host(threads, loop, self._request_limit or platform_limit, self._functions)
+        return Job(self, function, request, host)
 
     def response(self, replay: Replay) -> Response:
         request, failure = replay.request, replay.failure

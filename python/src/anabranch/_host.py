@@ -3,10 +3,10 @@
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from ._threads import Threads
 
@@ -23,6 +23,8 @@ class Host:
     loop: asyncio.AbstractEventLoop | None
     """The server's loop, to which the user's async clients may be bound."""
     request_limit: int | None
+    functions: Mapping[str, tuple[Any, Threads]]
+    """Those of the app, by name."""
 
     def schedule(self, awaitable: Awaitable[R]) -> Future[R]:
         """Runs async code for a caller in another thread."""

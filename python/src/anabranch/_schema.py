@@ -9,7 +9,7 @@ import dataclasses
 import json
 import types
 import typing
-from collections import abc
+from collections import abc, defaultdict
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -20,8 +20,9 @@ from uuid import UUID
 
 import pydantic.dataclasses
 import typing_extensions as extensions
-from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, WrapSerializer, WrapValidator
+from pydantic import AfterValidator, Field, PlainSerializer, PlainValidator, WrapSerializer, WrapValidator
 from pydantic import TypeAdapter as Adapter
+from pydantic_core import PydanticCustomError
 
 from ._hints import Scope, fields_of, scope_of, signature, unresolved
 from ._values import Accept, difference, has_form, is_model, parts, plain
@@ -47,13 +48,14 @@ PARSERS: dict[type, Callable[[Any], Any]] = {
     UUID: UUID,
     bytes: partial(base64.b64decode, validate=True),
 }
+WRITE = PlainSerializer(lambda value: plain(value))
 QUALIFIERS = (extensions.Required, extensions.NotRequired, extensions.ReadOnly, typing.Final)
 
 
 def adapter_of(annotation: Any, module: str, accept: Accept, checks: bool) -> Adapter[Any] | None:
     """None if values stay as they are. Raises `TypeError` if the annotation cannot be honoured."""
     try:
-        rewriter = _Rewriter(accept)
+        rewriter = _Rewriter(accept, checks)
         rewritten = rewriter.rewrite(annotation, Scope(module), checks)
         return None if rewritten is rewriter.anything else Adapter(rewritten)
     except NameError as error:
@@ -72,9 +74,10 @@ def dump(adapter: Adapter[Any], value: Any) -> Any:
 
 
 class _Rewriter:
-    def __init__(self, accept: Accept) -> None:
+    def __init__(self, accept: Accept, is_strict: bool) -> None:
         self.anything: Any = Annotated[Any, PlainSerializer(lambda value: plain(value, accept))]
         self._accept = accept
+        self._is_strict = is_strict
         self._named: dict[Any, Any] = {}
         self._conversions = 0
 
@@ -145,9 +148,14 @@ class _Rewriter:
                 raise TypeError(f"{key} cannot be a key in JSON")
             is_number = getattr(key, "__supertype__", key) in (int, float, bool)
             self._conversions += is_number
-            return _generic(
-                cls, _with(inner(key, checks=checks or is_number), WrapValidator(_key)), *map(inner, value)
-            )
+            items = [inner(item) for item in value]
+            if cls is defaultdict:
+                # pydantic infers the factory from the annotation, and cannot once that is rewritten.
+                factory = get_origin(value[0]) or value[0]
+                if factory not in (list, dict, set, tuple, int, float, bool, str, Decimal):
+                    raise TypeError(f"a defaultdict has no obvious default for {value[0]}")
+                items = [_with(items[0], Field(default_factory=factory))]
+            return _generic(cls, _with(inner(key, checks=checks or is_number), WrapValidator(_key)), *items)
         if not checks:
             return annotation
         if cls in (set, frozenset):
@@ -164,14 +172,14 @@ class _Rewriter:
             self._conversions += 1
         else:
             later = cache(lambda: Adapter(self._named[key]))
-            validator = pydantic.PlainValidator(lambda data: later().validate_python(data))
+            validator = PlainValidator(lambda data, info: _validate(later(), data, info.context))
             self._named[key] = _with(Any, validator, PlainSerializer(lambda value: dump(later(), value)))
             self._named[key] = build()
         return self._named[key]
 
     def _form(self, base: Any, parse: Callable[[Any], Any]) -> Any:
         self._conversions += 1
-        return _with(base, BeforeValidator(_guarded(parse)), PlainSerializer(lambda value: plain(value)))
+        return _with(base, pydantic.BeforeValidator(_guarded(parse, "form")), WRITE)
 
     def _union(self, members: tuple[Any, ...], scope: Scope, checks: bool) -> Any:
         others = [member for member in members if member is not NONE]
@@ -179,28 +187,41 @@ class _Rewriter:
             return _generic(typing.Optional, self.rewrite(others[0], scope, checks))
         if not checks and all(self.rewrite(member, scope, False) is self.anything for member in others):
             return self.anything
-        union = _generic(typing.Union, *(self.rewrite(member, scope, True) for member in members))
+        options = [self.rewrite(member, scope, True) for member in members]
+        union = _generic(typing.Union, *options)
         if any(isinstance(rule, pydantic.Tag) for member in others for rule in get_args(member)):
             return union
-        in_order = cache(lambda: Adapter(_with(union, Field(union_mode="left_to_right"))))
+        adapters = cache(lambda: [Adapter(option) for option in options])
         classes = [get_origin(member) or member for member in members]
 
-        def read(data: Any, best_fit: Callable[[Any], Any]) -> Any:
-            try:
-                return in_order().validate_python(data, extra="forbid")
-            except pydantic.ValidationError:
-                return best_fit(data)
+        def read(data: Any, best_fit: Callable[[Any], Any], forbids: bool = False) -> Any:
+            misfits = {}
+            for adapter in adapters():
+                try:
+                    return adapter.validate_python(data, extra="forbid", context=self._is_strict)
+                except pydantic.ValidationError as error:
+                    misfits[adapter] = error
+            closest = _closest(misfits) if self._is_strict else None
+            return best_fit(data) if closest is None else _validate(closest, data, forbids)
 
         def write(value: Any, handler: Callable[[Any], Any]) -> Any:
             data = handler(value)
-            if type(value) in classes and type(read(data, lambda _: value)) is not type(value):
-                raise ValueError(
-                    f"this {type(value).__name__} would come back as another member of its union; "
-                    "reorder the members, or give them a `Literal` field"
-                )
+            if (cls := type(value)) in classes:
+                restored = read(data, lambda _: value)
+                if (
+                    type(restored) is not cls
+                    or self._is_strict
+                    and cls is dict
+                    and difference(value, restored)
+                ):
+                    raise ValueError(
+                        f"this {cls.__name__} would come back as another member of its union; "
+                        "reorder the members, or give them a `Literal` field"
+                    )
             return data
 
-        return _with(union, WrapValidator(read), WrapSerializer(write))
+        validator = WrapValidator(lambda data, best_fit, info: read(data, best_fit, info.context))
+        return _with(union, validator, WrapSerializer(write))
 
     def _model(self, cls: Any) -> Any:
         """A model keeps its own configuration, and is read as pydantic reads JSON."""
@@ -208,13 +229,14 @@ class _Rewriter:
         if not cls.__pydantic_complete__:
             cls.model_rebuild()
 
-        def read(data: Any) -> Any:
-            model, again = (cls.model_validate_json(json.dumps(data)) for _ in range(2))
+        def read(data: Any, info: Any) -> Any:
+            extra = "forbid" if info.context and cls.model_config.get("extra") != "allow" else None
+            model, again = (cls.model_validate_json(json.dumps(data), extra=extra) for _ in range(2))
             if path := difference(model, again, path=cls.__name__):
                 raise ValueError(f"`{path}` {NO_STABLE_DEFAULT}")
             return model
 
-        return _with(Any, pydantic.PlainValidator(read), PlainSerializer(lambda value: plain(value)))
+        return _with(Any, PlainValidator(read), WRITE)
 
     def _record(self, cls: Any, args: tuple[Any, ...], checks: bool) -> Any:
         self._conversions += 1
@@ -253,6 +275,25 @@ class _Rewriter:
             AfterValidator(_guarded(partial(_instance, cls))),
             WrapSerializer(lambda value, write: write(parts(value)) if type(value) is cls else plain(value)),
         )
+
+
+def _validate(adapter: Adapter[Any], data: Any, forbids: bool) -> Any:
+    """While a union tries a member, it `forbids` unknown keys. The context tells nested validators so."""
+    return adapter.validate_python(data, extra="forbid" if forbids else None, context=forbids)
+
+
+def _closest(misfits: dict[Adapter[Any], pydantic.ValidationError]) -> Adapter[Any] | None:
+    """The member of a union that knows the most keys, even if it is invalid: another would drop some."""
+    ranks, errors = {}, {one: [(e["type"], e["loc"]) for e in misfits[one].errors()] for one in misfits}
+    unknown = {path for one in errors.values() for kind, path in one if kind == "extra_forbidden"}
+    for adapter, found in errors.items():
+        has_other_shape = any(
+            not path and kind not in ("value_error", "assertion_error") for kind, path in found
+        )
+        has_other_tag = any(kind == "literal_error" and path[:1] not in unknown for kind, path in found)
+        if not has_other_shape and not has_other_tag:
+            ranks[adapter] = (sum(kind == "extra_forbidden" for kind, _ in found), len(found))
+    return min(ranks, key=ranks.__getitem__, default=None)
 
 
 def _instance(cls: Any, values: dict[str, Any]) -> Any:
@@ -303,14 +344,16 @@ def _key(text: Any, read: Callable[[Any], Any]) -> Any:
         return read(json.loads(text))
 
 
-def _guarded(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
+def _guarded(convert: Callable[[Any], Any], kind: Any = "value_error") -> Callable[[Any], Any]:
     """pydantic tries the next member of a union only after a `ValueError`."""
 
     def guarded(data: Any) -> Any:
         try:
             return convert(data)
         except Exception as error:
-            raise ValueError(f"{data!r:.60} is not valid: {error}") from error
+            raise PydanticCustomError(
+                kind, "{why}", {"why": f"{data!r:.60} is not valid: {error}"}
+            ) from error
 
     return guarded
 

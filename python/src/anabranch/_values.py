@@ -2,9 +2,10 @@
 
 import base64
 import dataclasses
+import re
 import sys
-from collections import deque
-from collections.abc import Callable, Mapping
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum
@@ -14,6 +15,8 @@ from uuid import UUID
 from ._json import dumps
 
 LEAVES = frozenset({type(None), bool, int, float, str})
+BASE64 = re.compile(rb"[A-Za-z0-9+/]+={0,2}")
+USE_BASE64 = "give the model `ser_json_bytes` and `val_json_bytes` of 'base64', or use a dataclass"
 FORMS: dict[type, Callable[[Any], Any]] = {
     datetime: lambda value: value.isoformat(),
     date: date.isoformat,
@@ -66,7 +69,10 @@ def plain(value: Any, accept: Accept = Accept.CLASSES) -> Any:
         if isinstance(value, Enum):
             return plain(value.value)
         if is_model(cls):
-            return value.model_dump(mode="json", by_alias=True, round_trip=True)
+            try:
+                return value.model_dump(mode="json", by_alias=True, round_trip=True)
+            except UnicodeDecodeError:
+                raise ValueError(f"`bytes` in {cls.__name__} are not UTF-8; {USE_BASE64}") from None
         if dataclasses.is_dataclass(cls):
             return plain(parts(value))
         for base, form in FORMS.items():
@@ -107,29 +113,86 @@ def parts(value: Any) -> Mapping[Any, Any] | None:
     return None
 
 
-def difference(one: Any, other: Any, *, from_json: bool = False, path: str = "value") -> str | None:
-    """The path of the first difference. With `from_json`, JSON in `one` may stand for another type."""
-    cls = type(one)
-    if (
-        from_json
-        and cls is not type(other)
-        and (cls in LEAVES or cls in (list, dict) and has_form(type(other)))
-    ):
+def within(value: Any) -> Iterator[Any]:
+    """The value and all that it holds, except JSON's leaves. Each object comes once."""
+    pending, seen = [value], {}
+    while pending:
+        if type(part := pending.pop()) not in LEAVES and id(part) not in seen:
+            seen[id(part)] = part
+            yield part
+            pending += part if isinstance(part, set | frozenset | Mapping) else ()
+            pending += (parts(part) or {}).values()
+
+
+def check_bytes(value: Any) -> None:
+    """A model has `bytes` as UTF-8, and all else has Base64. Sender and receiver may not mean the same."""
+    for model in (part for part in within(value) if is_model(type(part))):
+        for one in within(model):
+            is_base64 = isinstance(one, bytes) and len(one) % 4 == 0 and BASE64.fullmatch(one)
+            if is_base64 and f'"{one.decode()}"' in dumps(plain(model)):
+                raise ValueError(f"{one!r:.60} in {type(model).__name__} may be text or Base64; {USE_BASE64}")
+
+
+def difference(
+    one: Any, other: Any, *, from_json: bool = False, exact: bool = False, path: str = "value"
+) -> str | None:
+    """The path of the first difference. With `from_json`, JSON in `one` may stand for another type.
+
+    With `exact`, such JSON must lose nothing, and state that JSON does not hold counts too.
+    """
+
+    def first(one: Any, other: Any, path: str, in_model: bool) -> str | None:
+        cls = type(one)
+        is_same = cls is type(other)
+        stands_in = (
+            from_json and not is_same and (cls in LEAVES or cls in (list, dict) and has_form(type(other)))
+        )
+        if stands_in and exact and getattr(other, "__pydantic_root_model__", False):
+            return first(one, other.root, path, in_model)
+        ours, theirs = parts(one), parts(other)
+        if stands_in and (not exact or ours is None or theirs is None):
+            return path if exact and isinstance(other, bytes) else None
+        if ours is None or theirs is None:
+            return None if ours is theirs and _is_equal(one, other) else path
+        # An annotation may turn one builtin container into another, but a model has done so already.
+        if not is_same and (has_form(cls) or exact and in_model and not isinstance(one, Mapping)):
+            return path
+        if exact and is_same and _differs_in_state(one, other):
+            return path
+        if stands_in:
+            fields = getattr(type(other), "model_fields", {})
+            theirs = {**theirs, **{fields[name].alias: theirs[name] for name in fields if name in theirs}}
+        elif len(ours) != len(theirs):
+            return path
+        elif from_json and ours.keys() != theirs.keys() and all(type(key) is str for key in ours):
+            if exact and any(isinstance(key, bytes) for key in theirs):
+                return path
+            theirs = dict(zip(sorted(ours), theirs.values(), strict=True))
+        in_model = in_model or is_model(cls)
+        for key, part in ours.items():
+            if (
+                found := first(part, theirs[key], f"{path}.{key}", in_model)
+                if key in theirs
+                else f"{path}.{key}"
+            ):
+                return found
         return None
-    ours, theirs = parts(one), parts(other)
-    if ours is None or theirs is None:
-        return None if ours is theirs and _is_equal(one, other) else path
-    # An annotation may turn one builtin container into another, but a record must keep its class.
-    if cls is not type(other) and has_form(cls) or len(ours) != len(theirs):
-        return path
-    if ours.keys() == theirs.keys():
-        pairs = [(key, ours[key], theirs[key]) for key in ours]
-    elif from_json and all(type(key) is str for key in ours):
-        pairs = list(zip(ours, ours.values(), theirs.values(), strict=True))
-    else:
-        return path
-    found = (difference(a, b, from_json=from_json, path=f"{path}.{key}") for key, a, b in pairs)
-    return next(filter(None, found), None)
+
+    return first(one, other, path, False)
+
+
+def _differs_in_state(one: Any, other: Any) -> bool:
+    """Whether two containers of one class differ in more than their parts."""
+    if isinstance(one, OrderedDict):
+        return list(one) != list(other)
+    name = (
+        "__pydantic_private__"
+        if is_model(type(one))
+        else "maxlen"
+        if isinstance(one, deque)
+        else "default_factory"
+    )
+    return bool(difference(getattr(one, name, None), getattr(other, name, None)))
 
 
 def _is_equal(one: Any, other: Any) -> bool:
@@ -138,7 +201,8 @@ def _is_equal(one: Any, other: Any) -> bool:
         return one.utcoffset() == other.utcoffset() and one.replace(tzinfo=None) == other.replace(tzinfo=None)
     if isinstance(one, Decimal):
         return isinstance(other, Decimal) and one.compare_total(other) == 0
-    if one.__eq__(other) is NotImplemented and type(one) is type(other):
+    equals: Any = type(one).__eq__
+    if type(one) is type(other) and equals(one, other) is NotImplemented:
         # The class compares by identity.
         return getattr(one, "__dict__", None) == getattr(other, "__dict__", None)
     return bool(one == other)
