@@ -86,10 +86,7 @@ fn can_change(original: &Original, limits: &Limits) -> bool {
 
 /// Says how long the builds will take. Without a stored profile, there is one more copy to build.
 pub fn build_time(bench: &Bench<'_>, has_profile: bool) -> String {
-    let built = std::fs::read_dir(bench.package.target.join("release/deps"));
-    let is_verifier =
-        |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("libanabranch_verifier-");
-    let is_first = !built.into_iter().flatten().flatten().any(is_verifier);
+    let is_first = !bench.package.target.join("release/build/anabranch-verifier").exists();
     // The measured copy has the rules twice.
     let (copies, expansions) = if has_profile { (1.0, 2.0) } else { (2.0, 3.0) };
     let own = copies * COPY + expansions * RULE * bench.original.base.rules.len() as f64;
