@@ -85,22 +85,26 @@ pub struct Remote {
     /// Number of replica slots that may be sent the same request. Zero for a log lane, where a resend would execute
     /// twice.
     replicas: u32,
-    /// The place that the shard must have, until it is known to have it.
-    pub(crate) unverified: Option<Placement>,
+    /// The place that the shard must have.
+    pub(crate) placement: Option<Placement>,
+    /// The nodes' incarnations now, and when the placement was last verified. A shard may come back empty.
+    boots: u64,
+    verified_boots: Option<u64>,
 }
 
 impl Lane for Remote {
     async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
-        if let Some(placement) = self.unverified {
+        if let Some(placement) = self.placement.filter(|_| self.verified_boots != Some(self.boots)) {
             placement.verify(self).await?;
-            self.unverified = None;
+            self.verified_boots = Some(self.boots);
         }
         self.send(command).await
     }
 
     async fn now(&mut self) -> Result<u64, CallError<Bytes>> {
         for _ in 0..500 {
-            if let Some(now) = self.client.agreed_time_ms().await {
+            if let Some((now, boots)) = self.client.agreed_time_ms().await {
+                self.boots = boots;
                 return Ok(now);
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -148,7 +152,16 @@ pub async fn connect(
                     tracing::warn!("{error}; trying again")
                 }
                 Err(ConnectError::Unreachable { .. }) => {}
-                client => return client.map(|client| Remote { client, request, replicas, unverified: None }),
+                client => {
+                    return client.map(|client| Remote {
+                        client,
+                        request,
+                        replicas,
+                        placement: None,
+                        boots: 0,
+                        verified_boots: None,
+                    });
+                }
             }
         }
     };

@@ -55,7 +55,8 @@ impl Placement {
         Err(format!(
             "the deployment that is given as shard {position} of {count}, counted from 0, {why}\n  \
              help: pass `--deployment` once for each shard, always in the same order. If this list is right, and an \
-             earlier one was wrong or a shard is lost, pass `--reassign` once"
+             earlier one was wrong or a shard is lost, pass `--reassign` once. To change the number of shards, \
+             restore a backup into a new store"
         ))
     }
 
@@ -78,7 +79,8 @@ async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, String
 /// Checks that `shards` are those of one store, in order, and records that if they do not know it yet. With `reassign`,
 /// the recorded places do not count, only the keys.
 ///
-/// A shard that does not respond is checked before its first command, provided that the others are confirmed.
+/// Each of several shards is checked again before its first command, and after a restart of one of its nodes. So one
+/// that does not respond does not hold up the others, provided that they are confirmed.
 pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), String> {
     let (count, mut fresh) = (shards.len() as u64, RandomState::new().hash_one(0));
     let place = |store, position: usize, is_confirmed| Placement {
@@ -113,9 +115,9 @@ pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), 
             |position: usize, is_confirmed| stored[position] == Some(place(fresh, position, is_confirmed));
         let is_done = (0..shards.len()).all(|at| is_at(at, true) || is_confirmed && reports[at].is_err());
         if is_done {
-            for (position, lanes) in shards.iter_mut().enumerate().filter(|(at, _)| reports[*at].is_err()) {
+            for (position, lanes) in shards.iter_mut().enumerate().filter(|_| count > 1) {
                 let lanes = lanes.log.iter_mut().chain(&mut lanes.reads);
-                lanes.for_each(|lane| lane.unverified = Some(place(fresh, position, true)));
+                lanes.for_each(|lane| lane.placement = Some(place(fresh, position, true)));
             }
             return Ok(());
         }

@@ -156,6 +156,31 @@ fn a_proxy_needs_the_shards_of_one_store_in_order() {
 }
 
 #[test]
+fn a_running_proxy_refuses_a_shard_that_comes_back_empty() {
+    let protocol = anabranch_kv::protocol(false);
+    let start = |deployment| LocalCluster::start(Arc::new(protocol), deployment).expect("start");
+    let [first, second] = [(); 2].map(|()| start(anabranch_kv::deployment(protocol, "kv", 1, 0, None)));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
+    let connect = |cluster: &LocalCluster| runtime.block_on(edge::connect(protocol, cluster.deployment()));
+    let mut shards = [&first, &second].map(|cluster| connect(cluster).expect("nodes answer"));
+    runtime.block_on(anabranch_kv::placement::settle(&mut shards, false)).expect("a new store");
+    let lane = &mut shards[1].log[0];
+    let mut submit = || {
+        runtime.block_on(async {
+            let now = lane.now().await?;
+            lane.submit(Command::encoded(now, [].into_iter())).await
+        })
+    };
+    submit().expect("it has its place");
+    let deployment = second.deployment().clone();
+    second.stop();
+    let _empty = start(deployment);
+    // The first batch may leave before the lane has seen the restart.
+    _ = submit();
+    assert!(matches!(submit(), Err(CallError::NotSent(why)) if why.contains("is new")));
+}
+
+#[test]
 fn the_scaled_protocol_gives_the_same_replies() {
     let (_cluster, address) = start(true, None);
     Client::new(address).ask("SET a 1\r\nINCR a\r\nGET a\r\n", "+OK\r\n:2\r\n$1\r\n2\r\n");

@@ -54,7 +54,7 @@ enum Ask {
     /// Reports why a request can never be sent.
     Admit(u16, Bytes, oneshot::Sender<Option<String>>),
     /// Reports the nodes' agreed time.
-    Time(oneshot::Sender<Option<u64>>),
+    Time(oneshot::Sender<Option<(u64, u64)>>),
     /// Reports, once it is known, whether all responses so far are committed.
     Barrier(oneshot::Sender<bool>),
     /// Adds these dependencies, and reports all of the session's dependencies.
@@ -181,9 +181,10 @@ impl Client {
     }
 
     /// For a [service whose requests set its time](Protocol::request_time): the time that a majority of its nodes has
-    /// reached, in milliseconds since 1970. `None` until a node has told it.
+    /// reached, in milliseconds since 1970. `None` until a node has told it. The second value changes whenever a node
+    /// has restarted.
     #[doc(hidden)]
-    pub async fn agreed_time_ms(&self) -> Option<u64> {
+    pub async fn agreed_time_ms(&self) -> Option<(u64, u64)> {
         self.ask(Ask::Time).await.ok()?
     }
 
@@ -443,8 +444,8 @@ impl Task {
                     let _ = answer.send(self.core.speculative());
                 }
                 Poll::Ready(Some(Ask::Time(answer))) => {
-                    let _ =
-                        answer.send(self.core.client.agreed_epoch_ms().map(|ms| ms + now.as_millis() as u64));
+                    let time = self.core.client.agreed_epoch_ms().map(|ms| ms + now.as_millis() as u64);
+                    let _ = answer.send(time.map(|time| (time, self.core.client.boots())));
                 }
                 Poll::Ready(Some(Ask::Rest(on, answer))) => {
                     let _ = answer.send(self.core.client.depend_on(&on));

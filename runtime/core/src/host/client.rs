@@ -445,6 +445,11 @@ impl<S: Sock> Client<S> {
         self.remotes.iter().flatten().filter_map(known).min().map(|(_, epoch)| epoch)
     }
 
+    /// A value that changes whenever this client meets a new incarnation of a node.
+    pub fn boots(&self) -> u64 {
+        self.remotes.iter().flatten().filter_map(|remote| remote.last_boot).fold(0, u64::wrapping_add)
+    }
+
     /// The session's number. Further shards have [sessions of their own](shard_session).
     pub fn session(&self) -> u64 {
         self.windows[0].session
