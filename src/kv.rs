@@ -60,7 +60,8 @@ pub fn run(args: &Kv, more: &MoreKv) -> Result {
         args.group.iter().for_each(|group| logs::name_deployment(group));
         node::launched(&protocols);
     }
-    let args = &Kv { dir: args.dir.clone().or_else(|| (!args.memory).then(|| "kv".into())), ..args.clone() };
+    let args =
+        &Kv { dir: args.dir.clone().or_else(|| (!args.memory).then(|| "kv-data".into())), ..args.clone() };
     let protocol = anabranch_kv::protocol(args.scaled);
     let mut edge = Proxy {
         listener: listen(args.port)?,

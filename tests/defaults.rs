@@ -27,7 +27,10 @@ fn host(dir: &Workdir, number: u32) -> [Server; 3] {
 fn hosts(address: u8) -> Workdir {
     let dir = Workdir::new();
     for number in 0..3 {
-        dir.write(&format!("{number}/d.toml"), &file("multi_paxos", address, &PAXOS, 1));
+        dir.write(
+            &format!("{number}/d.toml"),
+            &format!("secret = '../d.secret'\n{}", file("multi_paxos", address, &PAXOS, 1)),
+        );
         dir.run(&format!(
             "anabranch init {number}/d.toml proposer.{number} acceptor.{number} replica.{number}"
         ));
@@ -58,6 +61,33 @@ fn two_emptied_hosts_do_not_serve_without_the_third() {
     let _third = host(&dir, 2);
     dir.until("anabranch inspect 2/d.toml acceptor.2", "acceptor.2: incarnation");
     dir.fails("anabranch init 0/d.toml acceptor.0", "has seen acceptor.0 run before");
+}
+
+#[test]
+fn nodes_on_a_volume_do_not_found_themselves() {
+    let dir = Workdir::new();
+    dir.write("d.toml", &format!("data_dir = 'volume/data'\n{}", file("multi_paxos", 8, &SMALL, 1)));
+    let _nodes = ["proposer.0", "acceptor.0", "replica.0"]
+        .map(|node| dir.serve(node, &format!("anabranch node d.toml {node}")));
+    dir.until("cat acceptor.0.log", "is not known to be new");
+    dir.fails(r#"anabranch call d.toml submit 'Get("x")' --timeout 3s"#, "");
+    dir.run("anabranch init d.toml; anabranch status d.toml --wait 1min");
+}
+
+#[test]
+fn a_copy_that_is_restored_in_place_is_refused() {
+    let dir = Workdir::new();
+    dir.write("d.toml", &file("multi_paxos", 9, &SMALL, 1));
+    dir.run("anabranch init d.toml");
+    let nodes = ["proposer.0", "acceptor.0", "replica.0"]
+        .map(|node| dir.serve(node, &format!("anabranch node d.toml {node}")));
+    let put = r#"anabranch call d.toml submit 'Put("x", "1")' --timeout 1min"#;
+    dir.run(&format!("anabranch status d.toml --wait 1min; {put}"));
+    dir.until("cp -a data/acceptor.0/. copy && echo copied", "copied");
+    dir.until(&format!("{put}; cmp -s copy/in-use data/acceptor.0/in-use || echo renewed"), "renewed");
+    drop(nodes);
+    dir.run("cp -a copy/. data/acceptor.0");
+    dir.fails("timeout 60 anabranch node d.toml acceptor.0", "is a copy");
 }
 
 #[test]
@@ -134,7 +164,7 @@ fn durable_state_that_is_not_stored_is_reported() {
 fn the_services_store_their_data_where_they_are_told() {
     let dir = Workdir::new();
     let _kv = dir.serve("kv", "anabranch kv --port 0 --nodes 1");
-    dir.until("ls kv", "replica.0");
+    dir.until("ls kv-data", "replica.0");
     let _shim = dir
         .serve("shim", "env ANABRANCH_STORAGE=file:named.redb anabranch read-atomic --http 127.76.7.1:7000");
     dir.until("ls", "named.redb");

@@ -384,6 +384,7 @@ struct Server {
 
 impl Server {
     fn serve(mut self, queue: &Receiver<Job>) {
+        let mut renewed = Instant::now();
         loop {
             // This thread holds a sender, so the only possible error is a timeout.
             let Ok(job) = queue.recv_timeout(CHECK) else {
@@ -405,11 +406,12 @@ impl Server {
                     self.tell(News::Group { batch, stable, took: begun.elapsed() });
                     // Mark after reporting, since no output waits for the mark.
                     self.log.mark();
-                    if self.log.first() != segment
-                        && let Err(error) =
-                            self.log.beside().and_then(|mut disk| in_use::renew(&mut disk, true))
-                    {
-                        tracing::warn!("the file `{}` stays as it was: {error}", in_use::FILE);
+                    if self.log.first() != segment || begun >= renewed + in_use::RENEWAL {
+                        renewed = begun;
+                        if let Err(error) = self.log.beside().and_then(|mut disk| in_use::refresh(&mut disk))
+                        {
+                            tracing::warn!("the file `{}` stays as it was: {error}", in_use::FILE);
+                        }
                     }
                 }
                 Job::Snapshot { record, tick, image, told } => {

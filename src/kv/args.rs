@@ -22,7 +22,7 @@ pub struct Kv {
     /// The nodes may be on other machines. Repeat the option for each shard, always in the same order.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "spare", "dir", "scaled", "shards"])]
     pub deployment: Vec<PathBuf>,
-    /// Data directory [default: kv]
+    /// Data directory [default: kv-data]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Keep the data only in memory; it is lost on exit

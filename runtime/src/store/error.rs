@@ -157,7 +157,7 @@ impl fmt::Display for StoreError {
             StoreError::Copied { node, folder } => write!(
                 f,
                 "{} is a copy that was not made after a graceful stop, so it may lack acknowledged writes\n  \
-                 help: run `anabranch replace DEPLOYMENT {node}`, so that the node recovers from the others\n  \
+                 help: run `anabranch replace DEPLOYMENT {node}`, if the node can recover from others\n  \
                  help: only if the node has not run since the copy was made, as when a directory is moved after a \
                  crash, confirm that by removing the file `{}` from it",
                 folder.display(),

@@ -81,6 +81,7 @@ pub(super) fn removed_role(protocol: &dyn Protocol, deployment: &Deployment) -> 
 /// Fails unless a node without state may start.
 ///
 /// A deployment on loopback founds itself once all its founders wait in one `data_dir`, since no node can then have data.
+/// That takes the default `data_dir`, because another may be a volume that is not mounted.
 pub(super) fn check_founded(
     protocol: &dyn Protocol,
     deployment: &Deployment,
@@ -97,6 +98,7 @@ pub(super) fn check_founded(
     check_sizes(protocol, deployment)?;
     let removed = removed_role(protocol, deployment);
     if removed.is_none()
+        && deployment.file.as_ref().is_none_or(|file| file.with_file_name("data") == deployment.data_dir)
         && deployment.roles.iter().flat_map(|role| &role.addresses).all(|at| at.ip().is_loopback())
     {
         if all.iter().all(|&other| other == node || has(other, WAITS) && !has_run(deployment, other)) {
