@@ -34,9 +34,9 @@ fn only_a_process_with_the_secret_is_admitted() {
 fn a_handshake_cannot_be_relayed_to_another_node() {
     let dir = Workdir::new();
     dir.write("d.toml", &two_pc(2));
+    dir.run("anabranch init d.toml participant.0");
     let _node = dir.serve("node", "anabranch node d.toml participant.0");
-    dir.run("anabranch init d.toml participant.0 || :");
-    dir.until("anabranch status d.toml participant.0", "incarnation");
+    dir.until("anabranch inspect d.toml participant.0", "incarnation");
     let listener = TcpListener::bind("127.77.2.1:7000").unwrap();
     let _client = dir.serve("client", "anabranch inspect d.toml coordinator.0");
     let (mut opening, mut answer) = ([0; 40], Vec::new());
@@ -58,11 +58,11 @@ fn data_is_private() {
         serve("kv", "kv --nodes 1 --port 0"),
         serve("shim", "read-atomic --http 127.77.3.1:8080"),
     ];
-    dir.run("anabranch status d.toml --wait 1min; anabranch call d.toml commit card --timeout 1min");
+    dir.run("anabranch status d.toml --wait 1min; anabranch call d.toml commit card --trace --timeout 1min");
     dir.until("ls events traces | grep -c participant", "2");
     dir.until("cat shim.log", "serving");
     dir.until("umask 022; anabranch kv backup all.backup --port $(grep -o 'redis-cli -p [0-9]*' kv.log | cut -c 14-)", "written");
-    let all = "*.secret kv/*.secret data/*.0 kv/*.0 events/* traces/* read-atomic.redb all.backup";
+    let all = "*.secret kv-data/*.secret data/*.0 kv-data/*.0 events/* traces/* read-atomic.redb all.backup";
     assert_eq!(dir.run(&format!("ls -d {all} >/dev/null; find {all} -perm /077")), "");
 }
 

@@ -96,7 +96,7 @@ fn a_request_that_no_shard_takes_is_invalid() {
     let command = &submit["requestBody"]["content"]["application/json"]["schema"]["properties"]["command"];
     assert_eq!(command["$ref"], "#/components/schemas/Command");
     assert!(description["components"]["schemas"]["CommandPut"].is_object(), "{description}");
-    assert_ne!(submit["description"], "");
+    assert_ne!(description["paths"]["/membership"]["post"]["description"], "");
     assert!(
         ["400", "401", "403", "413", "424", "503"]
             .iter()
@@ -117,7 +117,7 @@ fn it_follows_restarted_nodes_and_drains() {
     let _nodes = dir.serve("nodes", "anabranch deploy d.toml");
     dir.until(commit, r#"{"committed":true}"#);
 
-    let status = dir.run("anabranch status d.toml participant.0 --format json");
+    let status = dir.run("anabranch status d.toml --format json | grep -F participant.0 | tail -n 1");
     let participant = serde_json::from_str::<Value>(&status).unwrap()["stats"]["pid"].take();
     let said = dir.run(&format!(
         "kill -STOP {participant}; {} & sleep 1; kill {}; sleep 1; kill -CONT {participant}; wait",

@@ -11,7 +11,7 @@ const READY: &str = "anabranch status client/d.toml --wait 1min";
 fn hosts(net: u8, settings: &str) -> Workdir {
     let at = |host: u8| format!("'127.78.{net}.{host}:7000'");
     let text = format!(
-        "protocol = 'two_pc_scaled'\nparams.patience = '1min'\n{settings}\n\
+        "protocol = 'two_pc_scaled'\nsecret = '../d.secret'\nparams.patience = '1min'\n{settings}\n\
          roles.coordinator = {{ instances = 1, partitions = 2, addresses = [{}, {}] }}\n\
          roles.broadcaster.addresses = [{}]\nroles.participant = {{ instances = 1, addresses = [{}] }}\n",
         at(1),
@@ -148,7 +148,8 @@ fn a_rejected_certificate_does_not_count_as_a_stopped_node() {
 
 /// Starts scaled MultiPaxos with two partitions. Each node has its own loopback address and directory.
 fn paxos(net: u8) -> (Workdir, BTreeMap<String, Server>) {
-    let (mut text, mut nodes) = ("protocol = 'multi_paxos_scaled'\n".to_string(), Vec::new());
+    let (mut text, mut nodes) =
+        ("protocol = 'multi_paxos_scaled'\nsecret = '../d.secret'\n".to_string(), Vec::new());
     for (role, instances, partitions) in
         [("proposer", 2, 1), ("acceptor", 3, 2), ("replica", 1, 1), ("proxy", 2, 2), ("arbiter", 3, 1)]
     {

@@ -66,7 +66,7 @@ fn folder(name: &str) -> PathBuf {
 /// Writes the deployment file of a running cluster.
 fn file_of(cluster: &LocalCluster, folder: &Path) -> PathBuf {
     let deployment = cluster.deployment();
-    let mut text = format!("protocol = \"log\"\nname = \"{}\"\n", deployment.name);
+    let mut text = format!("protocol = 'log'\nname = '{0}'\nsecret = 'logs/{0}.secret'\n", deployment.name);
     for role in &deployment.roles {
         let addresses: Vec<String> = role.addresses.iter().map(|address| format!("\"{address}\"")).collect();
         text += &format!(

@@ -77,6 +77,8 @@ fn functions(port: &str) -> Arc<dyn Protocol> {
 /// A worker process. Its function pays like the HTTP function, and counts the executions of the steps around the
 /// payment.
 fn worker(folder: PathBuf, addresses: &[String]) {
+    // The secret is in the directory of the nodes.
+    let mut deployment = nodes(protocol([])).durable_in(&folder.with_file_name("data"));
     let charge = move |mut ctx: Ctx, _: u64| {
         let (folder, key) = (folder.clone(), ctx.key());
         async move {
@@ -88,7 +90,6 @@ fn worker(folder: PathBuf, addresses: &[String]) {
             ctx.add(CHARGES, &key, 1).await
         }
     };
-    let mut deployment = nodes(protocol([]));
     deployment.set_addresses(&Vec::from_iter(addresses.iter().map(|at| at.parse().expect("an address"))));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {

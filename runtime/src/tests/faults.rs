@@ -19,7 +19,9 @@ use std::time::Duration;
 #[test]
 fn garbage_closes_the_connection_and_harms_nothing_else() {
     let protocol = Mock::new(Echo, &["server"]).shared();
-    let cluster = cluster(&protocol, &[1]);
+    // With a secret, the garbage would not reach the parser of frames.
+    let deployment = Deployment { insecure: true, ..Deployment::local(protocol.as_ref(), &[1]) };
+    let cluster = LocalCluster::start(protocol.clone(), deployment).expect("start");
     let address = cluster.deployment().addresses().expect("addresses")[0];
     let mut client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())
         .expect("connect");

@@ -13,7 +13,7 @@ use crate::deploy::Secret;
 use crate::private::random;
 use anabranch_core::data::StableHasher;
 use anabranch_core::host::Sock;
-use anabranch_core::session::frame::{self, Header, Kind};
+use anabranch_core::session::frame::{self, FrameError, Header, Kind};
 use anabranch_core::session::hello::Refusal;
 use hmac_sha256::HMAC;
 use std::io::{self, ErrorKind, IoSlice};
@@ -94,6 +94,13 @@ impl Handshake {
             }
             let is_foreign =
                 self.step != Step::AwaitDiallerProof && self.input.iter().zip(MAGIC).any(|(a, b)| a != b);
+            if is_foreign && self.step == Step::AwaitOpening {
+                // Closing a socket with unread bytes would reset the connection.
+                let _ = socket.read(&mut [0; 4096]);
+            }
+            if is_foreign && let Err(error @ FrameError::Encrypted) = frame::parse(&self.input, 0) {
+                return Err(io::Error::new(ErrorKind::InvalidData, error));
+            }
             if is_foreign || self.input.len() == length && self.advance().is_none() {
                 if self.step != Step::AwaitNodeProof {
                     let _ = socket.write(&[IoSlice::new(&refusal())]);
