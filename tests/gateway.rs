@@ -129,6 +129,24 @@ fn it_follows_restarted_nodes_and_drains() {
 }
 
 #[test]
+fn large_bodies_take_a_bounded_memory() {
+    let dir = Workdir::new();
+    dir.write("d.toml", PAXOS);
+    dir.write("body", &format!(r#"{{"command": {{"Get": [{}0]}}}}"#, "0,".repeat(8_000_000)));
+    let gateway = dir.serve("gateway", "anabranch gateway d.toml --http 127.91.0.7:8080");
+    dir.until("curl -s 127.91.0.7:8080/healthz", "ok");
+    let statuses = dir.run(
+        "for _ in $(seq 24); do curl -so /dev/null -w '%{http_code}\\n' 127.91.0.7:8080/submit --data-binary @body & done; wait",
+    );
+    assert!(
+        statuses.contains("400") && statuses.lines().all(|it| ["400", "503"].contains(&it)),
+        "{statuses}"
+    );
+    let peak = dir.run(&format!("awk '/VmHWM/ {{ print $2 }}' /proc/{}/status", gateway.0.id()));
+    assert!(peak.trim().parse::<u32>().unwrap() < 300 << 10, "{peak} KiB");
+}
+
+#[test]
 fn idle_connections_keep_no_client_out() {
     let dir = Workdir::new();
     dir.write("d.toml", PAXOS);
