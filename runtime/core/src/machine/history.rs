@@ -4,6 +4,7 @@
 //! sum at its own last snapshot: their sums must differ by the same amount at both ends of the range.
 
 use crate::data::mix;
+use crate::wire::last_word;
 use std::collections::VecDeque;
 
 /// The sum is kept for this many of the latest slots, and for this many earlier ones that are multiples of [`STRIDE`].
@@ -17,8 +18,10 @@ pub(crate) type Point = (u64, u64);
 #[derive(Clone, Debug)]
 pub struct History {
     next: u64,
-    /// The sums up to that of `next`.
-    recent: VecDeque<u64>,
+    /// The sum before `next`.
+    sum: u64,
+    /// The latest sums, by slot modulo [`KEPT`].
+    recent: Box<[u64; KEPT]>,
     /// Never empty. The first is the oldest slot that can be compared.
     sparse: VecDeque<Point>,
 }
@@ -26,18 +29,30 @@ pub struct History {
 impl History {
     /// A history that begins before the slot `next`.
     pub fn new(next: u64) -> History {
-        History { next, recent: [0].into(), sparse: [(next, 0)].into() }
+        History { next, sum: 0, recent: Box::new([0; KEPT]), sparse: [(next, 0)].into() }
     }
 
     /// Adds the next slot.
+    #[inline]
     pub fn push(&mut self, digest: &[u8]) {
-        let hash = mix(self.next << 32 | u64::from(crc32fast::hash(digest)));
-        let sum = self.recent.back().map_or(hash, |sum| sum.wrapping_add(hash));
+        // Each step is a bijection, so a difference in one word always shows.
+        let step = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        let words = digest.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
+        let whole = words.fold(step(self.next, (digest.len() as u64) << 32), step);
+        self.sum = self.sum.wrapping_add(mix(whole ^ last_word(digest)));
         self.next += 1;
-        push_bounded(&mut self.recent, sum);
+        self.recent[self.next as usize % KEPT] = self.sum;
         if self.next.is_multiple_of(STRIDE) {
-            push_bounded(&mut self.sparse, (self.next, sum));
+            self.keep_sparse();
         }
+    }
+
+    #[cold]
+    fn keep_sparse(&mut self) {
+        if self.sparse.len() == KEPT {
+            self.sparse.pop_front();
+        }
+        self.sparse.push_back((self.next, self.sum));
     }
 
     /// The first slot that it covers, and the first that is not yet applied.
@@ -46,10 +61,10 @@ impl History {
     }
 
     fn sum(&self, slot: u64) -> Option<u64> {
-        let recent = self.recent.iter().nth_back(usize::try_from(self.next.checked_sub(slot)?).ok()?);
-        recent
-            .copied()
-            .or_else(|| Some(self.sparse[self.sparse.binary_search_by_key(&slot, |p| p.0).ok()?].1))
+        match slot >= self.sparse[0].0 && self.next.checked_sub(slot)? < KEPT as u64 {
+            true => Some(self.recent[slot as usize % KEPT]),
+            false => Some(self.sparse[self.sparse.binary_search_by_key(&slot, |p| p.0).ok()?].1),
+        }
     }
 
     /// The points to send to a replica whose history has this range.
@@ -66,13 +81,6 @@ impl History {
         offsets.sort_unstable();
         offsets.windows(2).find(|pair| pair[0].1 != pair[1].1).map(|pair| (pair[0].0, pair[1].0))
     }
-}
-
-fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
-    if queue.len() == KEPT {
-        queue.pop_front();
-    }
-    queue.push_back(item);
 }
 
 #[cfg(test)]

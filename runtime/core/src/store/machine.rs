@@ -41,6 +41,7 @@ struct Recorder {
 }
 
 impl Recorder {
+    #[inline]
     fn record<M: Machine>(&mut self, command: &M::Command, output: &M::Output) {
         // After shards are cloned, replicas may still apply commands of other shards, to data that only some have.
         if self.shard.1 == 1 || is_in(&M::key(command), self.shard) {
