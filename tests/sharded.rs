@@ -173,6 +173,7 @@ fn the_sharded_log_serves_the_command_and_storage() {
          roles.acceptor = { instances = 1, addresses = ['127.79.3.102:7000'] }\n\
          roles.replica = { instances = 1, addresses = ['127.79.3.103:7000'] }";
     cluster.dir.write("paxos.toml", paxos);
+    cluster.dir.run("anabranch init paxos.toml");
     for (command, response) in [("Put(\"k\", \"kept\")", "None"), ("Get(\"k\")", "kept")] {
         let serve = |node| cluster.dir.serve(node, &format!("anabranch node paxos.toml {node}"));
         let nodes = ["proposer.0", "acceptor.0", "replica.0"].map(serve);
