@@ -3,6 +3,7 @@
 mod calls;
 mod copies;
 mod costs;
+mod facts;
 mod flood;
 mod folders;
 mod replicas;
