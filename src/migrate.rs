@@ -16,6 +16,7 @@ use anabranch::core::count;
 use anabranch::core::disk::Disk;
 use anabranch::core::log::format2::{self, BACKUP_SUFFIX, Contents, Found, Owner};
 use anabranch::core::log::{Catalog, Identity};
+use anabranch::core::node::Purpose;
 use anabranch::core::node::{NodePosition, Protocol, Setup};
 use anabranch::deploy::Deployment;
 use anabranch::storage::FsDisk;
@@ -195,7 +196,7 @@ fn user_relations(
     }
     check_supported(protocol, deployment).map_err(CommandError::failure)?;
     let mut relations = Relation::all(protocol, owner.seat.role);
-    if owner.fingerprint == protocol.fingerprint() {
+    if owner.fingerprint == relation::format2_fingerprint(protocol) {
         relations.iter_mut().for_each(|relation| relation.derive_tag(protocol));
     }
     for text in &args.tags {
@@ -223,13 +224,11 @@ fn parse_tag<'a>(protocol: &dyn Protocol, text: &'a str) -> Option<(u16, &'a str
 
 /// Refuses programs whose format 2 data would decode, but would have another meaning in the current runtime.
 fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::result::Result<(), String> {
-    let logged = protocol.logged();
-    let outbox = logged.iter().find_map(|info| {
-        let has_era = info.columns.iter().any(|(column, _)| *column == "era");
-        let is_outbox = (info.name.ends_with("_kept") && has_era) || info.name.ends_with("_self_own");
-        info.name.rsplit_once("_log").filter(|_| is_outbox)
+    let channel = protocol.logged.iter().find_map(|info| match &info.purpose {
+        Purpose::Outbox(channel) => Some(channel),
+        _ => None,
     });
-    if let Some((message, _)) = outbox {
+    if let Some((message, _)) = channel.and_then(|channel| channel.rsplit_once("_log")) {
         return Err(format!(
             "`{message}` is a `logged` message, and the format 2 outboxes of such messages cannot be migrated\n  help: \
              read the rows with `inspect` of the old program, and write them to a new deployment"
@@ -241,9 +240,7 @@ fn check_supported(protocol: &dyn Protocol, deployment: &Deployment) -> std::res
         let has_state = |part: u16| Relation::all(protocol, part).iter().any(|r| r.kind != Kind::Event);
         let mut parts = (0..infos.len() as u16).filter(|part| whole(*part) == whole(role));
         let name = &size.name;
-        let is_sharded = protocol.text().contains(&format!("{name}.of("))
-            || protocol.requests().iter().any(|request| request.role == role && request.by.is_some());
-        if size.instances > 1 && is_sharded && parts.any(has_state) {
+        if size.instances > 1 && protocol.role(role).is_chosen_by_key && parts.any(has_state) {
             return Err(format!(
                 "`{name}.of(key)` and requests `by` a key choose other instances of `{name}` than they did with format 2, \
                  so the stored rows would not be found\n  help: `{name}.at(u64::from(anabranch::Data::route(&key)))` \

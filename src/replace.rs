@@ -161,7 +161,7 @@ fn hindrance(
     members: std::result::Result<Option<Vec<u32>>, String>,
 ) -> Option<(String, &'static str)> {
     let seat = survey.deployment().layout().seat(node).expect("an index of this layout");
-    if survey.is_stopped() && (votes(protocol, seat.role) || has_state(survey.deployment(), seat)) {
+    if survey.is_stopped() && (protocol.role(seat.role).votes || has_state(survey.deployment(), seat)) {
         let why = "no node of this deployment responds, so none can confirm that its state is recoverable";
         return Some((why.into(), "check that this is the right deployment file and start the other nodes"));
     }

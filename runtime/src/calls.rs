@@ -40,7 +40,7 @@ use crate::metrics::CallStats;
 use crate::slow;
 use anabranch_core::data::{Data, Schema};
 use anabranch_core::node::{
-    Batch, CallBounds, CallFuture, CallInfo, Equipped, Functions, Node, NodePosition, Protocol,
+    Batch, CallBounds, CallFuture, CallInfo, Customized, Descriptor, Functions, Node, NodePosition, Protocol,
 };
 use anabranch_core::wire::WireError;
 use std::any::{Any, TypeId};
@@ -180,8 +180,12 @@ pub fn equip(
     protocol: &'static dyn Protocol,
     functions: impl IntoIterator<Item = Function>,
 ) -> &'static dyn Protocol {
-    let functions = Box::new(Registry(functions.into_iter().collect()));
-    Box::leak(Box::new(Equipped { protocol, functions }))
+    with_functions(protocol, Arc::new(Registry(functions.into_iter().collect())))
+}
+
+fn with_functions(rules: &'static dyn Protocol, functions: Arc<dyn Functions>) -> &'static dyn Protocol {
+    let descriptor = Descriptor { functions: Some(functions), ..rules.descriptor().clone() };
+    Box::leak(Box::new(Customized { rules, descriptor }))
 }
 
 /// Gives `scaled` the functions of its original, the protocol named `original` in `protocols`.
@@ -190,12 +194,8 @@ pub fn equip_like(
     original: &str,
     protocols: &[&'static dyn Protocol],
 ) -> &'static dyn Protocol {
-    match protocols.iter().copied().filter(|p| p.name() == original).find_map(|p| p.functions()) {
-        Some(functions) => {
-            Box::leak(Box::new(Equipped { protocol: scaled, functions: Box::new(Borrowed(functions)) }))
-        }
-        None => scaled,
-    }
+    let functions = protocols.iter().filter(|p| p.name == original).find_map(|p| p.functions.clone());
+    functions.map_or(scaled, |functions| with_functions(scaled, functions))
 }
 
 /// Returns the mismatches between a protocol's calls and its functions.
@@ -204,30 +204,6 @@ pub(crate) fn check(protocol: &dyn Protocol) -> Vec<String> {
     match protocol.functions() {
         Some(functions) => functions.check(&calls),
         None => Registry(Vec::new()).check(&calls),
-    }
-}
-
-/// The functions of another protocol.
-struct Borrowed(&'static dyn Functions);
-
-impl Functions for Borrowed {
-    fn check(&self, calls: &[CallInfo]) -> Vec<String> {
-        self.0.check(calls)
-    }
-    fn call(&self, name: &str, id: u128, args: &[u8]) -> CallFuture {
-        self.0.call(name, id, args)
-    }
-    fn bounds(&self, name: &str) -> CallBounds {
-        self.0.bounds(name)
-    }
-    fn model(&self, name: &str, args: &[u8]) -> Option<Result<Vec<u8>, String>> {
-        self.0.model(name, args)
-    }
-    fn inside(&self, name: &str) -> Option<Schema> {
-        self.0.inside(name)
-    }
-    fn recovered(&self, node: &dyn Node) {
-        self.0.recovered(node);
     }
 }
 

@@ -250,14 +250,11 @@ impl Deployment {
     /// group commit. [`RoleDeployment::durability`] overrides these defaults.
     pub fn speculates(&self, protocol: &dyn Protocol) -> Vec<bool> {
         let role = |(number, role): (usize, &RoleDeployment)| {
-            let replicated = || {
-                runs_machine(protocol.text(), &role.name)
-                    || anabranch_core::node::votes(protocol, number as u16)
-            };
+            let info = &protocol.role_infos[number];
             let speculates = self.durability == Durability::Speculative
                 && match role.durability {
                     Some(own) => own == Durability::Speculative,
-                    None => !replicated(),
+                    None => !info.has_machine && !info.votes,
                 };
             vec![speculates; (role.instances * role.partitions) as usize]
         };
@@ -297,7 +294,7 @@ impl Deployment {
             self.params.get(param.name).or(param.default.as_ref())?.stable_hash(&mut hasher);
             Some((param.name, hasher.finish() | 1))
         };
-        let names = protocol.declarations().agreed_params;
+        let names = protocol.agreed_params;
         protocol.params().into_iter().filter(|param| names.contains(&param.name)).filter_map(hashed).collect()
     }
 
@@ -438,16 +435,6 @@ pub(crate) fn too_many_nodes(roles: &[RoleDeployment]) -> Option<String> {
              help: reduce `instances` or `partitions` of `{}`",
             largest.name
         )
-    })
-}
-
-/// Whether the rules of a role declare a state machine.
-fn runs_machine(text: &str, role: &str) -> bool {
-    let begin = format!("at {role} {{");
-    let mut own = text.lines().skip_while(|line| *line != begin).take_while(|line| *line != "}");
-    own.any(|line| {
-        let line = line.trim_start();
-        line.strip_prefix("durable ").unwrap_or(line).starts_with("machine ")
     })
 }
 

@@ -8,7 +8,7 @@ use crate::metrics::{DISK, NodeStats};
 use crate::replace::replaced_together;
 use crate::store;
 use anabranch_core::data::Schema;
-use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards, uses_majority};
+use anabranch_core::node::{NodeIndex, Protocol, RequestInfo, shard_of, shards};
 use anabranch_core::session::directory::Directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -289,7 +289,7 @@ impl<'a> Survey<'a> {
             Some(members) if members.contains(&seat(node).instance) => {
                 (others.filter(|other| members.contains(other)).count(), members.len())
             }
-            None if uses_majority(self.protocol, role) => {
+            None if self.protocol.role(role).uses_majority => {
                 (others.count(), layout.roles[usize::from(role)].instances as usize)
             }
             _ => return None,
@@ -570,7 +570,7 @@ impl<'a> Survey<'a> {
             nodes.all(|other| other != node.0 && !directory.is_absent(other))
         };
         let rest = (0..instances).filter(whole).count() as u32;
-        let needs = match uses_majority(*protocol, role) {
+        let needs = match protocol.role(role).uses_majority {
             true if rest <= instances / 2 => "a majority of them",
             false if rest == 0 => "one",
             _ => return Ok(()),

@@ -60,8 +60,9 @@ fn unreplicated_group(protocol: &dyn Protocol, deployment: &Deployment, role: &[
         .filter_map(|&node| layout.seat(node))
         .any(|seat| has_disk(protocol, deployment, seat).is_ok());
     // Several instances may also be shards, which cannot restore each other.
-    let is_replicated =
-        role.len() > 1 && (votes(protocol, first.role) || protocol.text().contains("replaced()"));
+    let recovers = |part: u16| protocol.whole(part) == first.role && protocol.role(part).reads_replaced;
+    let is_replicated = role.len() > 1
+        && (protocol.role(first.role).votes || (0..protocol.roles.len() as u16).any(recovers));
     let loss = match replaced_together(protocol, deployment, group[0]).len() {
         1 => "the state of its partition",
         _ => "the state of all of them",
@@ -82,7 +83,7 @@ fn shared_hosts(
     role: &[Instance],
     target: Option<Target>,
 ) -> Vec<String> {
-    let Some(addresses) = deployment.addresses().filter(|_| votes(protocol, role[0].role)) else {
+    let Some(addresses) = deployment.addresses().filter(|_| protocol.role(role[0].role).votes) else {
         return Vec::new();
     };
     let names_hosts = match target {

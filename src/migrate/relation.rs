@@ -6,6 +6,7 @@
 
 use anabranch::core::code::{PUT, log};
 use anabranch::core::data::{Bytes, Data, Schema};
+use anabranch::core::node::Purpose;
 use anabranch::core::node::{LoggedInfo, Protocol};
 use anabranch::core::sessions::REMEMBERED_FOR;
 use anabranch::core::value::Value;
@@ -58,36 +59,47 @@ pub struct Relation {
     pub target: Option<LoggedInfo>,
 }
 
+/// The fingerprint that format 2 stored for a program with this text and these types.
+pub fn format2_fingerprint(protocol: &dyn Protocol) -> u64 {
+    let requests = protocol.requests.iter().map(|r| format!("{} {:?} {:?} {:?}", r.name, r.args, r.reply, r.error));
+    let messages = protocol.messages.iter().map(|m| format!("{} {:?}", m.name, m.columns));
+    let params = protocol.params.iter().map(|p| format!("{} {:?}", p.name, p.schema));
+    let tables = protocol.tables.iter().map(|t| format!("{} {:?}", t.name, t.columns));
+    let mut hasher = anabranch::core::data::StableHasher::new(1);
+    hasher.bytes(protocol.text.as_bytes());
+    requests.chain(messages).chain(params).chain(tables).for_each(|text| hasher.bytes(text.as_bytes()));
+    hasher.finish()
+}
+
 impl Relation {
     /// The durable relations of a role in declaration order, assuming that their declarations are unchanged.
     pub fn all(protocol: &dyn Protocol, role: u16) -> Vec<Relation> {
-        let (tables, mut logged) = (protocol.tables(), protocol.logged());
-        // Format 2 had no `NAME.part`.
-        logged.retain(|info| info.role == role && !info.name.ends_with(".part"));
-        let is_machine = |name: &str| logged.iter().any(|info| info.name.strip_suffix(".load") == Some(name));
         let uses_sessions = |machine: &str| {
-            protocol.text().contains("Sessions")
-                && logged.iter().any(|info| info.name == machine && is_session_command(&info.columns[1].1))
+            protocol.machines.iter().any(|info| info.role == role && info.name == machine && info.has_sessions)
+                && protocol.logged.iter().any(|info| info.name == machine && is_session_command(&info.columns[1].1))
         };
         let mut relations = Vec::new();
-        for info in &logged {
+        for info in protocol.logged.iter().filter(|info| info.role == role) {
             let mut columns: Vec<Column> =
                 info.columns.iter().map(|(_, schema)| Column::plain(stored_schema(schema))).collect();
-            let kind = if let Some(machine) = info.name.strip_suffix(".load") {
-                if uses_sessions(machine) {
-                    let outcomes = reply_schemas(protocol);
-                    columns[1].upgrade = Box::new(move |snapshot| upgrade_sessions(&snapshot, &outcomes));
+            let kind = match &info.purpose {
+                // Format 2 had no snapshots in parts.
+                Purpose::MachineParts(_) => continue,
+                Purpose::MachineSnapshots(machine) => {
+                    if uses_sessions(machine) {
+                        let outcomes = reply_schemas(protocol);
+                        columns[1].upgrade = Box::new(move |snapshot| upgrade_sessions(&snapshot, &outcomes));
+                    }
+                    Kind::MachineSnapshot
                 }
-                Kind::MachineSnapshot
-            } else if is_machine(info.name) {
-                if uses_sessions(info.name) {
-                    columns[1].upgrade = Box::new(check_session_command);
+                Purpose::MachineCommands(machine) => {
+                    if uses_sessions(machine) {
+                        columns[1].upgrade = Box::new(check_session_command);
+                    }
+                    Kind::Command
                 }
-                Kind::Command
-            } else if tables.iter().any(|table| table.tag == info.tag) {
-                Kind::Table
-            } else {
-                Kind::Event
+                _ if protocol.tables.iter().any(|table| table.tag == info.tag) => Kind::Table,
+                _ => Kind::Event,
             };
             let target = Some(info.clone());
             relations.push(Relation { name: info.name, kind, tag: None, key: info.key, columns, target });
@@ -101,8 +113,7 @@ impl Relation {
     /// and `answer`. They follow `load`, whose tag is that of `next` plus 3.
     pub fn derive_tag(&mut self, protocol: &dyn Protocol) {
         let Some(target) = &self.target else { return };
-        let tables = protocol.tables();
-        let machines = tables.iter().filter(|t| t.name.ends_with(".next") && t.tag + 3 < target.tag).count();
+        let machines = protocol.machines.iter().filter(|machine| machine.next + 3 < target.tag).count();
         self.tag = Some(u64::from(target.tag) - 2 * machines as u64);
     }
 

@@ -1,9 +1,11 @@
 //! Generates the protocol's descriptor, through which the runtime, tools and tests inspect the protocol.
 
 use super::context::ident;
+use super::facts;
 use super::node::struct_name;
 use anabranch_lang::ir::{self, Constant, Head, Protocol, RelId, RelationKind};
 use anabranch_lang::plan::lower::translate::with_strings;
+use anabranch_lang::print;
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
@@ -18,65 +20,6 @@ pub fn request_tag(_: &Protocol, rel: RelId) -> u16 {
 /// A timer's tag: its number in the IR.
 pub fn timer_tag(rel: RelId) -> u16 {
     rel.0 as u16
-}
-
-/// The method `copies`, unless its default applies.
-fn copies(protocol: &Protocol) -> Option<TokenStream> {
-    let copies = anabranch_lang::expand::copies::durable_copies(protocol);
-    let infos = copies.iter().map(|copy| {
-        let (role, source, outbox) = (copy.role.0 as u16, &copy.source, &copy.outbox);
-        let (stored, rules) = (&copy.stored, &copy.rules);
-        quote!(__core::node::CopyInfo { role: #role, source: #source, outbox: #outbox, stored: &[#(#stored),*], rules: &[#(#rules),*] })
-    });
-    (!copies.is_empty())
-        .then(|| quote!(fn copies(&self) -> &'static [__core::node::CopyInfo] { &[#(#infos),*] }))
-}
-
-/// The method `totals`, unless its default applies.
-fn totals(protocol: &Protocol) -> Option<TokenStream> {
-    let totals = anabranch_lang::expand::totals::durable_totals(protocol);
-    let infos = totals.iter().map(|total| {
-        let (role, name, function) =
-            (total.role.0 as u16, &total.name, format!("{:?}", total.function).to_lowercase());
-        quote!(__core::node::TotalInfo { role: #role, name: #name, function: #function })
-    });
-    (!totals.is_empty())
-        .then(|| quote!(fn totals(&self) -> &'static [__core::node::TotalInfo] { &[#(#infos),*] }))
-}
-
-/// The method `declarations`.
-fn declarations(protocol: &Protocol) -> TokenStream {
-    let optional = |text: &Option<String>| text.as_ref().map_or(quote!(None), |text| quote!(Some(#text)));
-    let migrations = protocol.migrations.iter().map(|m| {
-        let (role, relation, column, to) = (&m.role, &m.relation, optional(&m.column), optional(&m.to));
-        quote!(__core::node::Migration { role: #role, relation: #relation, column: #column, to: #to })
-    });
-    let machines = protocol.machines.iter().map(|m| {
-        let (name, role, is_sharded) = (&m.name, m.role.0 as u16, protocol.is_sharded_by(m));
-        quote!(__core::node::MachineInfo { name: #name, role: #role, is_sharded: #is_sharded })
-    });
-    let agreed = protocol.params.iter().filter(|param| param.agreed).map(|param| &param.name);
-    quote! {
-        fn declarations(&self) -> __core::node::Declarations {
-            __core::node::Declarations {
-                migrations: &[#(#migrations),*],
-                machines: &[#(#machines),*],
-                agreed_params: &[#(#agreed),*],
-            }
-        }
-    }
-}
-
-/// The methods of a sharded protocol, and its check of the layout.
-fn sharded(protocol: &Protocol) -> Option<(TokenStream, TokenStream)> {
-    let per_shard =
-        (0u16..).zip(&protocol.relations).filter(|(_, r)| protocol.is_per_shard(r)).map(|(tag, _)| tag);
-    let methods = quote! {
-        fn is_sharded(&self) -> bool { true }
-        fn per_shard_requests(&self) -> &'static [u16] { &[#(#per_shard),*] }
-    };
-    let check = quote!(__core::code::check_shards(self.roles(), __layout, &mut __problems););
-    protocol.is_sharded().then_some((methods, check))
 }
 
 /// Generates the address types and type aliases at the top of the module.
@@ -164,9 +107,10 @@ fn entry(number: usize, relation: &ir::Relation) -> Option<TokenStream> {
     Some(quote!((#name, #tag, #role, #columns)))
 }
 
-/// Generates the descriptor and `protocol()`.
-pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
-    let name = &protocol.name;
+/// Generates the descriptor and `protocol()`. `protocol` is the expansion of `written`.
+pub fn descriptor(written: &Protocol, protocol: &Protocol) -> TokenStream {
+    let (name, text) = (&protocol.name, print::print(protocol));
+    let declaration = |relation: &ir::Relation| print::declaration_text(protocol, relation).unwrap_or_default();
     let roles = protocol.roles.iter().map(|r| &r.name);
     let role_count = protocol.roles.len();
     let of = |f: &dyn Fn(usize, &ir::Relation) -> Option<TokenStream>| -> Vec<TokenStream> {
@@ -212,14 +156,20 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let gone = gone.map_or(quote!(None), |tag| quote!(Some(#tag)));
         let docs =
             Vec::from_iter(r.docs.iter().map(|line| line.strip_prefix(' ').unwrap_or(line))).join("\n");
+        let declaration = declaration(r);
         Some(quote!(__core::node::RequestInfo {
-            name: #name, docs: #docs, tag: #tag, role: #role, resend: #resend, early: #early, by: #by, route: #route, args: #args, reply: #reply,
+            name: #name, docs: #docs, declaration: #declaration, tag: #tag, role: #role, resend: #resend, early: #early, by: #by, route: #route, args: #args, reply: #reply,
             error: #error, gone: #gone, answered_by: ::std::vec![#(#answered),*],
         }))
     });
-    let messages = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Message)));
+    let declared = |i: usize, r: &ir::Relation| {
+        let (entry, declaration) = (entry(i, r)?, r.call.map_or_else(|| declaration(r), |_| String::new()));
+        Some(quote!((#entry, #declaration)))
+    };
+    let messages = of(&|i, r| matches!(r.kind, RelationKind::Message).then(|| declared(i, r))?);
     let timers = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Timer(_))));
-    let events = of(&|i, r| entry(i, r).filter(|_| matches!(r.kind, RelationKind::Event) && r.durable));
+    let events = of(&|i, r| (matches!(r.kind, RelationKind::Event) && r.durable).then(|| declared(i, r))?);
+    let purposes = facts::Purposes::of(written);
     let calls = of(&|i, r| {
         let part = |part| protocol.of_call(r, part).map(|rel| (rel.0 as u16, protocol.relation(rel)));
         if r.call != Some(ir::Call::Made) {
@@ -258,7 +208,9 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
                 __first.map(|__first| __core::data::Data::to_value(&__first))
             }}
         });
+        let purpose = purposes.of_relation(protocol, id);
         Some(quote!(__core::node::LoggedInfo {
+            purpose: #purpose,
             name: #name, tag: #tag, role: #role, key: #key, columns: #columns, firsts: ::std::vec![#(#firsts),*],
         }))
     });
@@ -284,17 +236,6 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
     });
     let names: Vec<_> = protocol.params.iter().map(|p| ident(&p.name)).collect();
     let texts: Vec<_> = protocol.params.iter().map(|p| &p.name).collect();
-    let infos = protocol.roles.iter().map(|r| {
-        let whole = match r.part_of {
-            Some(whole) => {
-                let whole = whole.0 as u16;
-                quote!(Some(#whole))
-            }
-            None => quote!(None),
-        };
-        let (partitioned, shares_fate) = (r.partitioned, r.shares_fate);
-        quote!(__core::node::RoleInfo { whole: #whole, partitioned: #partitioned, shares_fate: #shares_fate })
-    });
     let role_numbers: Vec<_> = (0..role_count as u16).collect();
     let role_names: Vec<_> = protocol.roles.iter().map(|r| ident(&r.name)).collect();
     let requires = protocol.requires.iter().map(|e| {
@@ -323,32 +264,35 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
         let (node, number) = (struct_name(i), i as u16);
         quote!(#number => ::std::boxed::Box::new(__nodes::#node::new(&setup)),)
     });
-    let (copies, totals, declarations) = (copies(protocol), totals(protocol), declarations(protocol));
-    let (sharded, check_shards) = sharded(protocol).unzip();
+    let (facts, rules_hash) = (facts::fields(written, protocol), facts::rules_hash(protocol));
+    let check_shards = protocol
+        .is_sharded()
+        .then(|| quote!(__core::code::check_shards(__DESCRIPTOR.roles, __layout, &mut __problems);));
     quote! {
-        struct __Descriptor;
-        impl __core::node::Protocol for __Descriptor {
-            fn name(&self) -> &'static str { #name }
-            fn text(&self) -> &'static str { #text }
-            fn rule_place(&self, rule: u32) -> Option<&'static str> { Some(__rules(rule)) }
-            fn fingerprint(&self) -> u64 {
-                static FINGERPRINT: ::std::sync::OnceLock<u64> = ::std::sync::OnceLock::new();
-                *FINGERPRINT.get_or_init(|| __core::code::fingerprint(self))
-            }
-            fn roles(&self) -> &'static [&'static str] { &[#(#roles),*] }
-            fn role_infos(&self) -> ::std::vec::Vec<__core::node::RoleInfo> { ::std::vec![#(#infos),*] }
-            fn requests(&self) -> ::std::vec::Vec<__core::node::RequestInfo> { ::std::vec![#(#requests),*] }
-            fn messages(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { __core::describe::messages(const { &[#(#messages),*] }) }
-            fn timers(&self) -> ::std::vec::Vec<__core::node::TimerInfo> { __core::describe::timers(const { &[#(#timers),*] }) }
-            fn events(&self) -> ::std::vec::Vec<__core::node::MessageInfo> { __core::describe::messages(const { &[#(#events),*] }) }
-            fn calls(&self) -> ::std::vec::Vec<__core::node::CallInfo> { ::std::vec![#(#calls),*] }
-            fn logged(&self) -> ::std::vec::Vec<__core::node::LoggedInfo> { ::std::vec![#(#logged),*] }
-            #copies
-            #totals
-            #declarations
-            #sharded
-            fn params(&self) -> ::std::vec::Vec<__core::node::ParamInfo> { ::std::vec![#(#params),*] }
-            fn tables(&self) -> ::std::vec::Vec<__core::node::TableInfo> { __core::describe::tables(const { &[#(#tables),*] }) }
+        static __DESCRIPTOR: ::std::sync::LazyLock<__core::node::Descriptor> = ::std::sync::LazyLock::new(|| {
+            __core::code::with_fingerprint(#rules_hash, __core::node::Descriptor {
+                name: #name,
+                module: ::core::module_path!(),
+                text: #text,
+                rule_places: __RULES,
+                fingerprint: 0,
+                roles: &[#(#roles),*],
+                requests: ::std::vec![#(#requests),*],
+                messages: __core::describe::messages(const { &[#(#messages),*] }),
+                timers: __core::describe::timers(const { &[#(#timers),*] }),
+                events: __core::describe::messages(const { &[#(#events),*] }),
+                calls: ::std::vec![#(#calls),*],
+                logged: ::std::vec![#(#logged),*],
+                params: ::std::vec![#(#params),*],
+                tables: __core::describe::tables(const { &[#(#tables),*] }),
+                request_time: None,
+                functions: None,
+                #facts
+            })
+        });
+        struct __Protocol;
+        impl __core::node::Protocol for __Protocol {
+            fn descriptor(&self) -> &__core::node::Descriptor { &__DESCRIPTOR }
             fn check(
                 &self,
                 __layout: &__core::node::Layout,
@@ -377,8 +321,8 @@ pub fn descriptor(protocol: &Protocol, text: &str) -> TokenStream {
             }
             fn leaves(&self) -> &dyn __core::node::Leaves { &__leaves::__Leaves }
         }
-        /// The protocol's descriptor.
-        pub fn protocol() -> &'static dyn __core::node::Protocol { &__Descriptor }
+        /// The compiled protocol.
+        pub fn protocol() -> &'static dyn __core::node::Protocol { &__Protocol }
     }
 }
 
@@ -389,10 +333,10 @@ pub fn rule_texts(protocol: &Protocol) -> TokenStream {
         quote!(::core::concat!(::core::file!(), ":", #line))
     });
     quote! {
+        const __RULES: &[&str] = &[#(#lines),*];
         #[cold]
         fn __rules(__rule: u32) -> &'static str {
-            const RULES: &[&str] = &[#(#lines),*];
-            RULES.get(__rule as usize).copied().unwrap_or("a rule of the language's own")
+            __RULES.get(__rule as usize).copied().unwrap_or("a rule of the language's own")
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The macro's entry point: parses, checks, plans and generates. On errors, it emits them together with a stub.
 
-use super::{Options, expand_with, probes, stub};
+use super::{Options, module, probes, stub};
 use anabranch_lang::diag::{Diagnostic, Severity};
 use anabranch_lang::ir;
 use proc_macro2::{TokenStream, TokenTree};
@@ -53,18 +53,11 @@ fn generate_with(
             rule.place = protocol.rules[written.index()].place;
         }
     }
-    let protocol = &plain;
-    let plans: Vec<_> = (0..protocol.roles.len() as u32)
-        .map(|role| anabranch_lang::plan::lower::lower(protocol, ir::RoleId(role)))
+    let plans: Vec<_> = (0..plain.roles.len() as u32)
+        .map(|role| anabranch_lang::plan::lower::lower(&plain, ir::RoleId(role)))
         .collect();
-    let written: Vec<_> = (0..protocol.rules.len() as u32).map(|id| origins.of(ir::RuleId(id))).collect();
-    expand_with(
-        protocol,
-        &plans,
-        &anabranch_lang::print::print(protocol),
-        options,
-        probed.then_some(&written),
-    )
+    let written: Vec<_> = (0..plain.rules.len() as u32).map(|id| origins.of(ir::RuleId(id))).collect();
+    module(protocol, &plain, &plans, options, probed.then_some(&written))
 }
 
 /// The name of a role, and of the role that it is a part of.

@@ -18,6 +18,7 @@ mod descriptor;
 mod durability;
 mod entry;
 mod expr;
+mod facts;
 mod heads;
 mod indexes;
 mod joint;
@@ -59,20 +60,11 @@ impl Default for Options {
     }
 }
 
-/// Generates the module of a protocol. `text` is the protocol's canonical text.
-pub fn expand(
+/// Generates the module of `written`, given its expansion `protocol` and the plans of that.
+fn module(
+    written: &Protocol,
     protocol: &Protocol,
     plans: &[RolePlan],
-    text: &str,
-    options: &Options,
-) -> Result<TokenStream, Vec<Diagnostic>> {
-    expand_with(protocol, plans, text, options, None)
-}
-
-fn expand_with(
-    protocol: &Protocol,
-    plans: &[RolePlan],
-    text: &str,
     options: &Options,
     probes: Option<&probes::Written>,
 ) -> Result<TokenStream, Vec<Diagnostic>> {
@@ -100,7 +92,7 @@ fn expand_with(
         .map(|u| &u.0);
     let (types, params, rules) =
         (descriptor::types(protocol), descriptor::params(protocol), descriptor::rule_texts(protocol));
-    let (descriptor, leaves) = (descriptor::descriptor(protocol, text), leaves::leaves(protocol));
+    let (descriptor, leaves) = (descriptor::descriptor(written, protocol), leaves::leaves(protocol));
     let client = if options.client { client::client(protocol) } else { quote!() };
     Ok(quote! {
         #(#[doc = #docs])*

@@ -20,6 +20,7 @@ pub mod token;
 
 #[doc(hidden)]
 pub mod expr;
+pub mod facts;
 #[doc(hidden)]
 pub mod layout;
 #[doc(hidden)]

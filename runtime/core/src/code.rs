@@ -10,7 +10,7 @@ mod respond;
 mod send;
 
 use crate::data::{Data, StableHasher};
-use crate::node::{Batch, Protocol};
+use crate::node::{Batch, Descriptor};
 use crate::value::Value;
 pub use conflict::*;
 pub use ids::*;
@@ -63,24 +63,20 @@ pub fn items(row: &Value, n: usize) -> Option<&[Value]> {
     }
 }
 
-/// Hashes the protocol's canonical text and the schemas of all its types.
-pub fn fingerprint(protocol: &dyn Protocol) -> u64 {
-    let mut hasher = StableHasher::new(1);
-    let mut feed = |text: &str| hasher.bytes(text.as_bytes());
-    feed(protocol.text());
-    for r in protocol.requests() {
-        feed(&format!("{} {:?} {:?} {:?}", r.name, r.args, r.reply, r.error));
-    }
-    for m in protocol.messages() {
-        feed(&format!("{} {:?}", m.name, m.columns));
-    }
-    for p in protocol.params() {
-        feed(&format!("{} {:?}", p.name, p.schema));
-    }
-    for t in protocol.tables() {
-        feed(&format!("{} {:?}", t.name, t.columns));
-    }
-    hasher.finish()
+/// Sets the fingerprint: the hash of the rules, combined with the schemas of all types.
+pub fn with_fingerprint(rules_hash: u64, descriptor: Descriptor) -> Descriptor {
+    let mut hasher = StableHasher::new(rules_hash);
+    let Descriptor { requests, messages, events, calls, tables, logged, params, .. } = &descriptor;
+    let columns = (requests.iter().flat_map(|request| [&request.args, &request.reply]))
+        .chain(messages.iter().chain(events).map(|message| &message.columns))
+        .chain(calls.iter().map(|call| &call.args))
+        .chain(tables.iter().map(|table| &table.columns))
+        .chain(logged.iter().map(|relation| &relation.columns));
+    (columns.flatten().map(|(_, schema)| schema))
+        .chain(requests.iter().flat_map(|request| &request.error))
+        .chain(params.iter().map(|param| &param.schema))
+        .for_each(|schema| schema.stable_hash(&mut hasher));
+    Descriptor { fingerprint: hasher.finish(), ..descriptor }
 }
 
 /// The items of a `for` as a list.

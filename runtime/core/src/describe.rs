@@ -16,9 +16,12 @@ pub fn columns(columns: Columns) -> Vec<(&'static str, Schema)> {
     columns.iter().map(|(name, schema)| (*name, schema())).collect()
 }
 
-/// Describes messages or durable events.
-pub fn messages(all: &[Relation]) -> Vec<MessageInfo> {
-    all.iter().map(|&(name, tag, role, of)| MessageInfo { name, tag, role, columns: columns(of) }).collect()
+/// Describes messages or durable events. Each comes with its declaration.
+pub fn messages(all: &[(Relation, &'static str)]) -> Vec<MessageInfo> {
+    let info = |&((name, tag, role, of), declaration): &(Relation, &'static str)| {
+        MessageInfo { name, declaration, tag, role, columns: columns(of) }
+    };
+    all.iter().map(info).collect()
 }
 
 /// Describes timers.

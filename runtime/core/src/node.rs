@@ -6,6 +6,10 @@
 //! - hold a tick's messages and replies until its WAL record and all earlier ones are durable;
 //! - after a crash, call `restore`, `replay` for each record in order, and `begin`, all before the first tick.
 
+mod descriptor;
+
+pub use descriptor::*;
+
 use crate::id::Req;
 use crate::log::SnapshotChunks;
 use crate::machine::History;
@@ -326,7 +330,7 @@ pub trait Node: Send {
     /// Skips the ids up to this count, which a discarded copy of the node has already generated.
     fn skip_ids(&mut self, _upto: u64) {}
 
-    /// The number of [shards](Protocol::is_sharded) in its deployment.
+    /// The number of [shards](Descriptor::is_sharded) in its deployment.
     fn shards(&self) -> u32 {
         1
     }
@@ -366,87 +370,16 @@ pub trait Node: Send {
     /// Sets whether `forget` rules permanently skip some of their events, as the language permits. The tick's seed
     /// determines which ones. For simulators.
     fn lazy(&mut self, _on: bool) {}
-    /// The indices of the rules that have derived a fact since the last call. See [`Protocol::rule_place`].
+    /// The indices of the rules that have derived a fact since the last call. See [`Descriptor::rule_places`].
     fn fired(&mut self) -> Vec<u32> {
         Vec::new()
     }
 }
 
-/// A compiled protocol, as the runtime, the tools and the tests see it.
+/// A compiled protocol. `dyn Protocol` dereferences to its [`Descriptor`].
 pub trait Protocol: Send + Sync {
-    /// Its name.
-    fn name(&self) -> &'static str;
-    /// The Rust path of its module, starting with the crate name.
-    fn module(&self) -> &'static str {
-        std::any::type_name::<Self>().rsplit_once("::").map_or("", |(module, _)| module)
-    }
-    /// Its canonical text.
-    fn text(&self) -> &'static str;
-    /// The source location (`file:line`) of a rule, by its index in the canonical text.
-    fn rule_place(&self, _rule: u32) -> Option<&'static str> {
-        None
-    }
-    /// A hash of the canonical text and the schemas of all its types. Nodes compare fingerprints when they connect.
-    fn fingerprint(&self) -> u64;
-    /// Roles, in order.
-    fn roles(&self) -> &'static [&'static str];
-    /// The descriptions of the roles, in order. By default, no role is a part or partitioned.
-    fn role_infos(&self) -> Vec<RoleInfo> {
-        let plain = RoleInfo { whole: None, partitioned: false, shares_fate: false };
-        vec![plain; self.roles().len()]
-    }
-    /// Whether it is declared `sharded`. The partitions with one number then form a *shard*: an independent copy of the protocol.
-    fn is_sharded(&self) -> bool {
-        false
-    }
-    /// The tags of the requests of a sharded protocol that name their shard, instead of having a key.
-    fn per_shard_requests(&self) -> &'static [u16] {
-        &[]
-    }
-    /// Durable state that one part copies to another.
-    fn copies(&self) -> &'static [CopyInfo] {
-        &[]
-    }
-    /// Durable variables of which each partition holds a partial result.
-    fn totals(&self) -> &'static [TotalInfo] {
-        &[]
-    }
-    /// Its migrations, state machines and agreed parameters.
-    fn declarations(&self) -> Declarations {
-        Declarations::default()
-    }
-    /// For a service whose requests set its time: how to read that time. Nodes then check it against their clocks.
-    fn request_time(&self) -> Option<RequestTime> {
-        None
-    }
-    /// Requests.
-    fn requests(&self) -> Vec<RequestInfo>;
-    /// Messages.
-    fn messages(&self) -> Vec<MessageInfo>;
-    /// Parameters.
-    fn params(&self) -> Vec<ParamInfo>;
-    /// State relations by role.
-    fn tables(&self) -> Vec<TableInfo>;
-    /// Timers by role.
-    fn timers(&self) -> Vec<TimerInfo> {
-        Vec::new()
-    }
-    /// Durable events, which nodes emit to the application. Their tags are those in [`Outbox::events`].
-    fn events(&self) -> Vec<MessageInfo> {
-        Vec::new()
-    }
-    /// The external functions that nodes call. Their tags are those in [`Outbox::calls`].
-    fn calls(&self) -> Vec<CallInfo> {
-        Vec::new()
-    }
-    /// The implementations of the external functions, if the program has registered them.
-    fn functions(&self) -> Option<&dyn Functions> {
-        None
-    }
-    /// The relations that appear in WAL records: durable tables, events and state machines.
-    fn logged(&self) -> Vec<LoggedInfo> {
-        Vec::new()
-    }
+    /// What the compiler knows about it.
+    fn descriptor(&self) -> &Descriptor;
     /// Checks layout and parameters (`require`, types, missing ones); one message per problem.
     fn check(&self, layout: &Layout, params: &BTreeMap<String, Value>) -> Vec<String>;
     /// Creates a node. Call `check` first.
@@ -455,56 +388,54 @@ pub trait Protocol: Send + Sync {
     fn leaves(&self) -> &dyn Leaves;
 }
 
-/// Given a request's tag and encoded arguments, returns the time that it sets, in milliseconds since 1970, or 0.
-pub type RequestTime = fn(u16, &[u8]) -> u64;
-
-/// Declarations that concern a deployment, and no single tick.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Declarations {
-    /// The `rename` and `drop` statements, in order.
-    pub migrations: &'static [Migration],
-    /// The state machines, in the order of [`Leaves::machine`].
-    pub machines: &'static [MachineInfo],
-    /// The parameters that must have the same value at all nodes.
-    pub agreed_params: &'static [&'static str],
+impl std::ops::Deref for dyn Protocol + '_ {
+    type Target = Descriptor;
+    #[inline]
+    fn deref(&self) -> &Descriptor {
+        self.descriptor()
+    }
 }
 
-/// A `rename` or `drop` statement.
-#[derive(Clone, Copy, Debug)]
-pub struct Migration {
-    /// The role, with all its parts.
-    pub role: &'static str,
-    /// The stored relation. With a column, the relation's current name.
-    pub relation: &'static str,
-    /// The stored column.
-    pub column: Option<&'static str>,
-    /// The new name, or `None` to drop.
-    pub to: Option<&'static str>,
+/// Lets a reference act as a protocol: `protocol!` provides a static value, but runtimes hold shared pointers.
+impl<P: Protocol + ?Sized> Protocol for &P {
+    fn descriptor(&self) -> &Descriptor {
+        (**self).descriptor()
+    }
+    fn check(&self, layout: &Layout, params: &BTreeMap<String, Value>) -> Vec<String> {
+        (**self).check(layout, params)
+    }
+    fn node(&self, setup: Setup) -> Box<dyn Node> {
+        (**self).node(setup)
+    }
+    fn leaves(&self) -> &dyn Leaves {
+        (**self).leaves()
+    }
 }
 
-/// A state machine's description.
-#[derive(Clone, Copy, Debug)]
-pub struct MachineInfo {
-    /// Its name, which is also that of its commands in the WAL.
-    pub name: &'static str,
-    /// Its role.
-    pub role: u16,
-    /// Whether the keys of its commands route the requests of a sharded protocol.
-    pub is_sharded: bool,
+/// The nodes of a protocol with another descriptor, such as one that has a new name or the functions for its calls.
+pub struct Customized {
+    /// The protocol that creates the nodes.
+    pub rules: &'static dyn Protocol,
+    /// What replaces its descriptor.
+    pub descriptor: Descriptor,
 }
 
-/// A role's description.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RoleInfo {
-    /// The role that this part was split from. The part has the same instances and addresses as that role.
-    pub whole: Option<u16>,
-    /// Whether an instance may consist of several nodes.
-    pub partitioned: bool,
-    /// Whether its nodes restart together with those of the other parts of their instance that share fate.
-    pub shares_fate: bool,
+impl Protocol for Customized {
+    fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
+    }
+    fn check(&self, layout: &Layout, params: &BTreeMap<String, Value>) -> Vec<String> {
+        self.rules.check(layout, params)
+    }
+    fn node(&self, setup: Setup) -> Box<dyn Node> {
+        self.rules.node(setup)
+    }
+    fn leaves(&self) -> &dyn Leaves {
+        self.rules.leaves()
+    }
 }
 
-/// The number of shards of a deployment; 1 unless the protocol [is sharded](Protocol::is_sharded).
+/// The number of shards of a deployment; 1 unless the protocol [is sharded](Descriptor::is_sharded).
 pub fn shards(protocol: &dyn Protocol, layout: &Layout) -> u32 {
     layout.roles.first().filter(|_| protocol.is_sharded()).map_or(1, |role| role.partitions.max(1))
 }
@@ -513,24 +444,6 @@ pub fn shards(protocol: &dyn Protocol, layout: &Layout) -> u32 {
 #[inline]
 pub fn shard_of(node: NodeIndex, shards: u32) -> u32 {
     if shards > 1 { node.0 % shards } else { 0 }
-}
-
-/// Whether the protocol uses `majority()` of `role`, or of the role that it is a part of.
-pub fn uses_majority(protocol: &dyn Protocol, role: u16) -> bool {
-    let (text, whole) = (protocol.text(), protocol.role_infos()[usize::from(role)].whole);
-    let whole_word = |at: usize| !text[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
-    [Some(role), whole].into_iter().flatten().any(|role| {
-        let asked = format!("{}.majority()", protocol.roles()[usize::from(role)]);
-        text.match_indices(&asked).any(|(at, _)| whole_word(at))
-    })
-}
-
-/// Whether the protocol counts votes of `role`, or of the role that it is a part of: it uses the role's `majority()`,
-/// or has a list of its members.
-pub fn votes(protocol: &dyn Protocol, role: u16) -> bool {
-    let whole = protocol.role_infos()[usize::from(role)].whole.unwrap_or(role);
-    let members = format!("Vec<{}>", protocol.roles()[usize::from(whole)]);
-    uses_majority(protocol, role) || protocol.text().contains(&members)
 }
 
 /// The groups of nodes that share fate: the parts and partitions of one instance whose roles declare it.
@@ -563,7 +476,7 @@ mod fate {
 
     #[test]
     fn groups_are_the_parts_and_partitions_of_an_instance() {
-        let role = |whole, shares_fate| RoleInfo { whole, partitioned: true, shares_fate };
+        let role = |whole, shares_fate| RoleInfo { whole, partitioned: true, shares_fate, ..RoleInfo::default() };
         let roles = [role(None, true), role(None, false), role(Some(0), true), role(Some(0), false)];
         let mut layout = Layout::of(&[2, 3, 2, 2]);
         layout.roles[2].partitions = 2;
@@ -573,137 +486,6 @@ mod fate {
         assert_eq!(fate_of(&roles, &layout, NodeIndex(6)), nodes(&[0, 5, 6]));
         assert_eq!(fate_of(&roles, &layout, NodeIndex(9)), nodes(&[9]));
         assert!(fate_groups(&[role(None, true)], &Layout::of(&[3])).is_empty(), "nobody to share with");
-    }
-}
-
-/// Computes a request's routing value ([`partition_of`]) from its id and encoded arguments. Returns `None` if the
-/// arguments are malformed, or if a request to a sharded protocol has no key.
-pub type RequestRoute = fn(Req, &mut Reader<'_>) -> Option<u64>;
-
-/// Computes the routing value ([`partition_of`]) of a row, given as a tuple. `None` if the row does not fit the table.
-pub type RowRoute = fn(&Value) -> Option<u64>;
-
-/// A request's description.
-#[derive(Clone, Debug)]
-pub struct RequestInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its doc comment.
-    pub docs: &'static str,
-    /// Its tag on the wire.
-    pub tag: u16,
-    /// The role that receives it.
-    pub role: u16,
-    /// Whether a client may retry it at any instance.
-    pub resend: bool,
-    /// Whether replies and refusals leave without waiting for the responding node's WAL.
-    pub early: bool,
-    /// The argument whose stable hash chooses the instance.
-    pub by: Option<usize>,
-    /// Selects the partition, if the role is partitioned.
-    pub route: Option<RequestRoute>,
-    /// Arguments, without the `Req`.
-    pub args: Vec<(&'static str, crate::data::Schema)>,
-    /// The columns of the reply.
-    pub reply: Vec<(&'static str, crate::data::Schema)>,
-    /// Type of a refusal.
-    pub error: Option<crate::data::Schema>,
-    /// The roles with a rule that responds to it. A client connects to all of them.
-    pub answered_by: Vec<u16>,
-    /// The tag of the message that reports that the client has gone, if a rule reads that message.
-    pub gone: Option<u16>,
-}
-
-/// Encodes the message which reports that the client of `req` has gone. `tag` is [`RequestInfo::gone`].
-pub fn gone(tag: u16, req: Req, args: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    crate::wire::put_varint(tag.into(), &mut out);
-    crate::data::Data::encode(&req, &mut out);
-    out.extend_from_slice(args);
-    out
-}
-
-/// A message's description.
-#[derive(Clone, Debug)]
-pub struct MessageInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its tag on the wire.
-    pub tag: u16,
-    /// The role that receives it.
-    pub role: u16,
-    /// Columns.
-    pub columns: Vec<(&'static str, crate::data::Schema)>,
-}
-
-/// Describes an external function that nodes call. Its results arrive as messages at the calling node.
-#[derive(Clone, Debug)]
-pub struct CallInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its tag in [`Outbox::calls`].
-    pub tag: u16,
-    /// The role that calls it.
-    pub role: u16,
-    /// How many leading arguments form the key, which the result messages include.
-    pub key: usize,
-    /// Arguments, the key included.
-    pub args: Vec<(&'static str, crate::data::Schema)>,
-    /// Columns of the result.
-    pub reply: Vec<(&'static str, crate::data::Schema)>,
-    /// The tag of the success message, which carries the key and the result.
-    pub done: u16,
-    /// The tag of the failure message, which carries the key and the error.
-    pub failed: u16,
-}
-
-impl CallInfo {
-    /// Parses a row of [`Outbox::calls`]. Returns the call, its encoded key, and all its encoded arguments.
-    pub fn of<'c, 'r>(
-        calls: &'c [CallInfo],
-        row: &'r [u8],
-    ) -> Result<(&'c CallInfo, &'r [u8], &'r [u8]), WireError> {
-        let mut input = Reader::new(row);
-        let tag = input.varint()?;
-        let call = calls.iter().find(|call| u64::from(call.tag) == tag);
-        let call = call.ok_or(WireError::UnknownTag(u16::try_from(tag).unwrap_or(u16::MAX)))?;
-        let args = input.rest();
-        for (_, schema) in &call.args[..call.key] {
-            schema.decode(&mut input)?;
-        }
-        Ok((call, &args[..args.len() - input.rest().len()], args))
-    }
-
-    /// An id that is equal exactly for calls with the same deployment, name and key, on any node. It depends only on
-    /// values, so it survives changes of types and of the wire format.
-    pub fn id(&self, deployment: u64, mut key: &[u8]) -> Result<u128, WireError> {
-        let mut halves = [5, 6].map(crate::data::StableHasher::new);
-        for half in &mut halves {
-            half.word(deployment);
-            half.bytes(self.name.as_bytes());
-        }
-        for (_, schema) in &self.args[..self.key] {
-            let mut input = Reader::new(key);
-            let value = schema.decode(&mut input)?;
-            key = input.rest();
-            halves.iter_mut().for_each(|half| value.stable_hash(half));
-        }
-        Ok(u128::from(halves[0].finish()) << 64 | u128::from(halves[1].finish()))
-    }
-
-    /// Encodes the message that completes a call, from the encoded result columns or an error.
-    pub fn answer(&self, key: &[u8], result: Result<&[u8], &str>) -> Vec<u8> {
-        let mut out = Vec::with_capacity(8 + key.len() + result.map_or(0, <[u8]>::len));
-        let tag = if result.is_ok() { self.done } else { self.failed };
-        crate::wire::put_varint(tag.into(), &mut out);
-        out.extend_from_slice(key);
-        match result {
-            // A function that returns `()` does not know whether the protocol declares that as a column.
-            Ok([]) if self.reply.len() == 1 => crate::data::Data::encode(&(), &mut out),
-            Ok(result) => out.extend_from_slice(result),
-            Err(why) => crate::data::Data::encode(&why.to_string(), &mut out),
-        }
-        out
     }
 }
 
@@ -738,105 +520,6 @@ pub struct CallBounds {
     pub early: bool,
 }
 
-/// A parameter's description.
-#[derive(Clone, Debug)]
-pub struct ParamInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its type as written.
-    pub ty: &'static str,
-    /// Its shape.
-    pub schema: crate::data::Schema,
-    /// Its default.
-    pub default: Option<Value>,
-}
-
-/// A state relation's description.
-#[derive(Clone, Debug)]
-pub struct TableInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its tag in WAL records.
-    pub tag: u16,
-    /// Its role.
-    pub role: u16,
-    /// Survives a crash.
-    pub durable: bool,
-    /// Only the verifier keeps its rows.
-    pub ghost: bool,
-    /// Whether each row belongs to a partition, and to which.
-    pub routing: TableRouting,
-    /// Columns.
-    pub columns: Vec<(&'static str, crate::data::Schema)>,
-}
-
-/// A table or view of which another part keeps a durable copy. The copy receives each row when it is new.
-#[derive(Clone, Copy, Debug)]
-pub struct CopyInfo {
-    /// The role that has the original.
-    pub role: u16,
-    /// The name of the original.
-    pub source: &'static str,
-    /// The table in which that role keeps rows until they have arrived.
-    pub outbox: &'static str,
-    /// The relations in the WAL from which the original is derived, or the original itself.
-    pub stored: &'static [&'static str],
-    /// The rules of the views that derive it; none for a table.
-    pub rules: &'static [&'static str],
-}
-
-/// A durable variable of which each partition holds a partial result.
-#[derive(Clone, Copy, Debug)]
-pub struct TotalInfo {
-    /// Its role.
-    pub role: u16,
-    /// Its name.
-    pub name: &'static str,
-    /// What combines the partial results: `sum`, `max` or `min`. A sum counts the initial value once.
-    pub function: &'static str,
-}
-
-/// A relation whose changes are written to the WAL.
-#[derive(Clone, Debug)]
-pub struct LoggedInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its tag in WAL records.
-    pub tag: u16,
-    /// Its role.
-    pub role: u16,
-    /// How many columns the record of a deletion has.
-    pub key: usize,
-    /// Columns.
-    pub columns: Vec<(&'static str, crate::data::Schema)>,
-    /// For each column, the declared default for stored rows that lack the column.
-    pub firsts: Vec<Option<Value>>,
-}
-
-/// Which partitions keep the rows of a table.
-#[derive(Clone, Copy, Debug)]
-pub enum TableRouting {
-    /// Not declared. Rows cannot be moved when the number of partitions changes.
-    Unsaid,
-    /// Each row is stored in one partition.
-    By(RowRoute),
-    /// Every partition has the same rows.
-    All,
-}
-
-/// A timer's description.
-#[derive(Clone, Debug)]
-pub struct TimerInfo {
-    /// Its name.
-    pub name: &'static str,
-    /// Its tag in [`TimerRow::timer`].
-    pub tag: u16,
-    /// Its role.
-    pub role: u16,
-    /// Columns.
-    pub columns: Vec<(&'static str, crate::data::Schema)>,
-}
-
 /// What expressions may refer to besides their variables.
 #[derive(Clone, Debug)]
 pub struct Env {
@@ -858,105 +541,4 @@ pub trait Leaves: Send + Sync {
     fn matches(&self, leaf: u32, value: &Value, env: &Env) -> Option<Option<Vec<Value>>>;
     /// Creates a state machine, given its index in the IR.
     fn machine(&self, machine: u32) -> Option<Box<dyn crate::machine::ErasedMachine>>;
-}
-
-/// Delegates all methods of `Protocol` except `functions` to another protocol.
-macro_rules! delegate_to {
-    ($this:ident, $to:expr) => {
-        fn name(&$this) -> &'static str {
-            $to.name()
-        }
-        fn module(&$this) -> &'static str {
-            $to.module()
-        }
-        fn text(&$this) -> &'static str {
-            $to.text()
-        }
-        fn rule_place(&$this, rule: u32) -> Option<&'static str> {
-            $to.rule_place(rule)
-        }
-        fn fingerprint(&$this) -> u64 {
-            $to.fingerprint()
-        }
-        fn roles(&$this) -> &'static [&'static str] {
-            $to.roles()
-        }
-        fn role_infos(&$this) -> Vec<RoleInfo> {
-            $to.role_infos()
-        }
-        fn is_sharded(&$this) -> bool {
-            $to.is_sharded()
-        }
-        fn per_shard_requests(&$this) -> &'static [u16] {
-            $to.per_shard_requests()
-        }
-        fn copies(&$this) -> &'static [CopyInfo] {
-            $to.copies()
-        }
-        fn requests(&$this) -> Vec<RequestInfo> {
-            $to.requests()
-        }
-        fn messages(&$this) -> Vec<MessageInfo> {
-            $to.messages()
-        }
-        fn params(&$this) -> Vec<ParamInfo> {
-            $to.params()
-        }
-        fn tables(&$this) -> Vec<TableInfo> {
-            $to.tables()
-        }
-        fn timers(&$this) -> Vec<TimerInfo> {
-            $to.timers()
-        }
-        fn events(&$this) -> Vec<MessageInfo> {
-            $to.events()
-        }
-        fn calls(&$this) -> Vec<CallInfo> {
-            $to.calls()
-        }
-        fn totals(&$this) -> &'static [TotalInfo] {
-            $to.totals()
-        }
-        fn declarations(&$this) -> Declarations {
-            $to.declarations()
-        }
-        fn request_time(&$this) -> Option<RequestTime> {
-            $to.request_time()
-        }
-        fn logged(&$this) -> Vec<LoggedInfo> {
-            $to.logged()
-        }
-        fn check(&$this, layout: &Layout, params: &BTreeMap<String, Value>) -> Vec<String> {
-            $to.check(layout, params)
-        }
-        fn node(&$this, setup: Setup) -> Box<dyn Node> {
-            $to.node(setup)
-        }
-        fn leaves(&$this) -> &dyn Leaves {
-            $to.leaves()
-        }
-    };
-}
-
-/// Lets a reference act as a protocol: `protocol!` provides a static value, but runtimes hold shared pointers.
-impl<P: Protocol + ?Sized> Protocol for &P {
-    delegate_to!(self, (**self));
-    fn functions(&self) -> Option<&dyn Functions> {
-        (**self).functions()
-    }
-}
-
-/// A protocol with the functions that its nodes call.
-pub struct Equipped {
-    /// The protocol.
-    pub protocol: &'static dyn Protocol,
-    /// The implementations of its external functions.
-    pub functions: Box<dyn Functions>,
-}
-
-impl Protocol for Equipped {
-    delegate_to!(self, self.protocol);
-    fn functions(&self) -> Option<&dyn Functions> {
-        Some(&*self.functions)
-    }
 }

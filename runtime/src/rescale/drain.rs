@@ -5,7 +5,6 @@
 //! and need neither the old layout nor a certificate.
 
 use super::error::{RescaleError, Result};
-use super::relations::Purpose;
 use crate::deploy::{Deployment, Durability};
 use crate::store::RESCALING;
 use anabranch_core::log::Catalog;
@@ -38,10 +37,7 @@ pub(crate) struct Drain {
 impl Drain {
     /// `None` if the protocol has nothing to drain.
     pub fn new(protocol: &dyn Protocol, deployment: &Deployment, seat: NodePosition) -> Option<Drain> {
-        let catalogs =
-            Vec::from_iter((0..protocol.roles().len() as u16).map(|role| Catalog::of(protocol, role)));
-        let mut logged = protocol.logged();
-        logged.retain(|table| Purpose::of(&catalogs[usize::from(table.role)], table.name).is_in_flight());
+        let logged = Vec::from_iter(protocol.logged.iter().filter(|table| table.purpose.is_in_flight()));
         (!logged.is_empty() && deployment.durability != Durability::Off).then(|| Drain {
             file: report_file(&deployment.data_dir, &deployment.seat_name(seat)),
             tables: logged.iter().filter(|table| table.role == seat.role).map(|table| table.name).collect(),

@@ -8,7 +8,7 @@ use super::drain::in_flight;
 use super::error::{RescaleError, Result, foreign_rows, refused};
 use super::members::{Members, partly_removed};
 use super::read::OldNode;
-use super::relations::Purpose;
+use anabranch_core::node::Purpose;
 use crate::deploy::Deployment;
 use crate::store::Samples;
 use anabranch_core::log::Catalog;
@@ -193,8 +193,8 @@ impl Planner<'_> {
         used: &mut BTreeSet<(String, String)>,
     ) -> Result<()> {
         let (role, name) = (relation.role, relation.name);
-        match Purpose::of(&Catalog::of(self.protocol, role), name) {
-            Purpose::Outbox(channel) | Purpose::Receipts(channel) if !self.is_kept(roles, &channel) => {
+        match &relation.purpose {
+            Purpose::Outbox(channel) | Purpose::Receipts(channel) if !self.is_kept(roles, channel) => {
                 return Ok(());
             }
             _ => {}
@@ -414,7 +414,7 @@ impl Planner<'_> {
                 // A key is away only while messages are in flight, and the lock table of `carry` may not exist any more.
                 let may_drain =
                     !self.is_stopped && old.relations().any(|(_, other)| *other == Purpose::Carried);
-                let is_lost = !is_used && *purpose == Purpose::Data && !old.is_copy(name, roles);
+                let is_lost = !is_used && !purpose.is_of_channel() && *purpose != Purpose::Carried && !old.is_copy(name, roles);
                 let Some(node) = holder.filter(|_| is_lost && !(may_drain && name.starts_with("away")))
                 else {
                     continue;

@@ -2,7 +2,8 @@
 
 use super::directories::Directories;
 use super::error::{RescaleError, Result, refused, unwritten};
-use super::relations::{InitialValues, Purpose};
+use super::relations::InitialValues;
+use anabranch_core::node::Purpose;
 use crate::storage::{Unlocked, read_note};
 use crate::store::{self, Nodes, Program, Samples, StoreError};
 use anabranch_core::log::{self, Contents, Identity, Migrations, RebuildError};
@@ -163,7 +164,7 @@ pub(super) fn read(
             hasher.finish()
         };
         let digest = name.partition.map_or(0, |_| rows.iter().map(hash).fold(0, u64::wrapping_add));
-        let purpose = Purpose::of(&contents.catalog, relation);
+        let purpose = contents.catalog.purpose(relation);
         (relation.to_string(), OldRelation { purpose, rows: rows.iter().len(), digest })
     });
     let version = read_note(&mut disk, store::VERSION).map_err(|error| failed(error.into()))?;

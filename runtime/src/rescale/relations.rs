@@ -1,67 +1,19 @@
-//! What a durable relation means to a rescale: data, or the bookkeeping of messages in flight.
+//! What a rescale needs to know about durable relations: which hold data, where their rows belong, and their initial values.
 
 use anabranch_core::code::items;
 use anabranch_core::data::Schema;
-use anabranch_core::log::Catalog;
 use anabranch_core::node::{Node, NodePosition, Protocol, Setup, TableInfo, TableRouting, partition_of};
 use anabranch_core::value::Value;
-use serde::{Deserialize, Serialize};
 
 use crate::deploy::Deployment;
 
-/// The purpose of a durable relation. The generated ones are recognised by their names and columns.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Purpose {
-    /// A table, state machine or event of the user.
-    Data,
-    /// Unacknowledged `logged` messages of the channel with this name. They are addressed by partition number.
-    Outbox(String),
-    /// The receiver's record of that channel. It is not needed once the outbox is empty, since later incarnations
-    /// restart the numbering.
-    Receipts(String),
-    /// Rows that `carry` has taken to another partition.
-    Carried,
-}
-
-impl Purpose {
-    pub fn of(catalog: &Catalog, relation: &str) -> Purpose {
-        let columns = catalog.column_names(relation);
-        let named = |suffix: &str, needed: &[&str]| {
-            let has_columns = needed.iter().all(|name| columns.contains(name));
-            relation.strip_suffix(suffix).filter(|_| has_columns).map(str::to_string)
-        };
-        let receipt = ["sender", "part", "era", "unit"];
-        if let Some(channel) =
-            named("_kept", &["era", "unit", "facts"]).or_else(|| named("_self_own", &["what"]))
-        {
-            Purpose::Outbox(channel)
-        } else if let Some(channel) = named("_have", &receipt).or_else(|| named("_below", &receipt)) {
-            Purpose::Receipts(channel)
-        } else if named("_visitors", &["high", "low", "brought"])
-            .or_else(|| named("_guests", &["low", "present"]))
-            .is_some()
-        {
-            Purpose::Carried
-        } else {
-            Purpose::Data
-        }
-    }
-
-    /// Whether rows of such a relation are work that has not finished.
-    pub fn is_in_flight(&self) -> bool {
-        matches!(self, Purpose::Outbox(_) | Purpose::Carried)
-    }
-}
-
 /// The durable tables of a role, except those of `logged` messages.
 pub(super) fn data_tables(protocol: &dyn Protocol, role: u16) -> Vec<TableInfo> {
-    let catalog = Catalog::of(protocol, role);
-    let mut tables = protocol.tables();
-    tables.retain(|table| {
-        let is_data = matches!(Purpose::of(&catalog, table.name), Purpose::Data | Purpose::Carried);
-        table.role == role && table.durable && !table.ghost && is_data
-    });
-    tables
+    let is_data = |table: &&TableInfo| {
+        let is_of_channel = protocol.logged.iter().any(|one| one.tag == table.tag && one.purpose.is_of_channel());
+        table.role == role && table.durable && !table.ghost && !is_of_channel
+    };
+    protocol.tables.iter().filter(is_data).cloned().collect()
 }
 
 /// A table in which `node` has rows that belong to other partitions. A change of routing moves most rows, so a sample

@@ -28,9 +28,50 @@ use crate::diag::Diagnostic;
 use crate::driver::with_modules_traced;
 use crate::fresh::Names;
 use crate::ir::Origins;
-use crate::ir::{Constant, Protocol, Routing, Tokens};
+use crate::ir::{Constant, Head, Protocol, RelId, RoleId, Routing, Tokens};
 use crate::names::numbered;
 use std::collections::BTreeSet;
+
+/// A logged message together with one role that sends it.
+pub struct Channel {
+    /// The message.
+    pub message: RelId,
+    /// The role that sends it.
+    pub sender: RoleId,
+    /// The prefix of the generated names. Data directories identify the tables by it, so it must not depend on other
+    /// declarations.
+    pub name: String,
+}
+
+impl Channel {
+    /// The sender's table of units that are not acknowledged.
+    pub fn outbox(&self) -> String {
+        format!("{}_kept", self.name)
+    }
+    /// The table in which messages wait that a node sends to itself.
+    pub fn loopback(&self) -> String {
+        format!("{}_self_own", self.name)
+    }
+    /// The receiver's tables of the units that have arrived.
+    pub fn receipts(&self) -> [String; 2] {
+        ["have", "below"].map(|table| format!("{}_{table}", self.name))
+    }
+}
+
+/// The channels of a protocol that is not yet expanded, ordered by message and sender.
+pub fn channels(p: &Protocol) -> Vec<Channel> {
+    let sent = p.rules.iter().filter_map(|rule| match rule.head {
+        Head::Send { rel, .. } if p.relation(rel).delivery.logged => Some((rel, rule.role)),
+        _ => None,
+    });
+    let mut all: Vec<Channel> = Vec::new();
+    for (message, sender) in BTreeSet::from_iter(sent) {
+        let is_free = |name: &str| all.iter().all(|channel| channel.name != name);
+        let name = numbered(&format!("{}_log", p.relation(message).name), is_free);
+        all.push(Channel { message, sender, name });
+    }
+    all
+}
 
 /// Expands all logged messages into plain rules.
 ///
@@ -54,8 +95,11 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
     }
     let mut out = p.clone();
     let mut names = Names::of(p);
-    let (mut uses, mut taken, mut lanes) = (Vec::new(), BTreeSet::new(), Vec::new());
-    for ((message, sender), sent) in divert(&mut out, &mut names, |delivery| delivery.logged) {
+    let (mut uses, mut lanes) = (Vec::new(), Vec::new());
+    let diverted = divert(&mut out, &mut names, |delivery| delivery.logged);
+    for channel in channels(p) {
+        let (message, sender, called) = (channel.message, channel.sender, &channel.name);
+        let sent = diverted[&(message, sender)];
         let m = p.relation(message);
         let receiver = m.role.expect("a message is sent to a role");
         let [source, target, from, to] =
@@ -66,10 +110,7 @@ pub(super) fn expand_traced(p: &Protocol) -> Result<(Protocol, Origins), Vec<Dia
         let lane = names.clone().variable("p");
         let has_lanes = p.role(receiver).partitioned && !p.is_sharded();
         let lane = if has_lanes { format!("({lane}: u64), {lane}") } else { "(), 0".into() };
-        // Data directories identify the tables by this name, so it must not depend on other declarations.
-        let called = numbered(&format!("{arrived}_log"), |name| !taken.contains(name));
-        taken.insert(called.clone());
-        lanes.extend(has_lanes.then(|| format!("{called}_kept")));
+        lanes.extend(has_lanes.then(|| channel.outbox()));
         if sender == receiver && m.routing != Some(Routing::All) {
             let all = std::mem::replace(&mut sent, names.declare(&format!("{arrived}_away")));
             uses.push(format!(

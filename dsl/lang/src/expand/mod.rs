@@ -8,11 +8,9 @@
 //! The added rules are modules in the `*.anabranch` files of this directory. The Rust code chooses the modules and
 //! their arguments.
 
-pub mod copies;
 mod held;
 pub mod logged;
 pub mod ordered;
-pub mod totals;
 
 use crate::diag::Diagnostic;
 use crate::effects::{pinned, unpinned};

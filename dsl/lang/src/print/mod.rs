@@ -34,6 +34,26 @@ pub fn print_macro(ir: &Protocol) -> String {
     format!("anabranch::protocol! {{\n{}}}\n", crate::layout::arrange(&printer.out, 4))
 }
 
+/// The tokens of the canonical text without its comments. Unlike the text, they do not depend on the formatter.
+pub fn tokens_without_comments(ir: &Protocol) -> Vec<String> {
+    let mut bare = ir.clone();
+    bare.docs.clear();
+    bare.roles.iter_mut().for_each(|role| role.docs.clear());
+    bare.relations.iter_mut().for_each(|relation| relation.docs.clear());
+    bare.rules.iter_mut().for_each(|rule| rule.docs.clear());
+    bare.invariants.iter_mut().for_each(|invariant| invariant.docs.clear());
+    let mut printer = Printer::new(&bare);
+    printer.protocol();
+    printer.out.into_iter().map(|token| token.text).collect()
+}
+
+/// The declaration of a message, request or call as in the canonical text, without comments and line breaks.
+pub fn declaration_text(ir: &Protocol, relation: &Relation) -> Option<String> {
+    let mut printer = Printer::new(ir);
+    printer.statement(&[], printer.communication(relation)?, ";");
+    Some(crate::layout::arrange(&printer.out, 0).lines().collect())
+}
+
 pub(crate) struct Printer<'a> {
     ir: &'a Protocol,
     out: Vec<Tok>,

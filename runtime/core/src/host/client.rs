@@ -338,7 +338,7 @@ impl<S: Sock> Client<S> {
             kinds,
             remotes,
             epoch: None,
-            numbers_tell_time: super::clock::numbers_tell_time(protocol)
+            numbers_tell_time: protocol.request_numbers_are_timestamps
                 && protocol.requests().iter().any(|request| request.resend),
             open: 0,
             done: Vec::new(),

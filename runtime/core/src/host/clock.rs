@@ -5,7 +5,7 @@
 //! clock, a slow clock would refuse every client, and a fast one would admit such a number. So nodes exchange their
 //! clocks in the handshake, and use the median.
 //!
-//! Where [requests set a service's time](crate::node::Protocol::request_time), minutes are too coarse. Nodes then
+//! Where [requests set a service's time](crate::node::Descriptor::request_time), minutes are too coarse. Nodes then
 //! exchange their clocks periodically, and tell clients the *agreed time*: the latest that a majority of a voting role
 //! has reached. A request may not claim a later time, so no client and no minority of nodes can advance it.
 
@@ -33,12 +33,6 @@ impl Lead {
         self.0 = self.0.map(|lead| lead.saturating_sub(1)).max(Some(reading.wrapping_sub(own_ms) as i64));
         true
     }
-}
-
-/// Whether a protocol may use the numbers of requests as timestamps: in a state machine with sessions, or in its rules.
-pub(super) fn numbers_tell_time(protocol: &dyn crate::node::Protocol) -> bool {
-    let mut lines = protocol.text().lines().filter(|line| !line.trim_start().starts_with("//"));
-    lines.any(|line| line.contains("machine ") || line.contains("req.number"))
 }
 
 pub(super) struct Clock {

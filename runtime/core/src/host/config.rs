@@ -152,7 +152,7 @@ impl Config {
         Config {
             names,
             roles: (0..layout.nodes()).filter_map(|node| Some(layout.seat(NodeIndex(node))?.role)).collect(),
-            votes: (0..protocol.roles().len() as u16).map(|role| votes(protocol, role)).collect(),
+            votes: protocol.role_infos.iter().map(|role| role.votes).collect(),
             me,
             partitions: layout.roles[usize::from(seat.role)].partitions,
             agreed_params: 0,
@@ -170,7 +170,7 @@ impl Config {
             resend,
             early_answers,
             gone: requests.iter().filter_map(|r| Some((r.tag, r.gone?))).collect(),
-            numbers_tell_time: clock::numbers_tell_time(protocol),
+            numbers_tell_time: protocol.request_numbers_are_timestamps,
             early: protocol.calls().iter().filter(|call| early(call.name)).map(|call| call.tag).collect(),
             limits: Limits::default(),
             requests_per_round: None,

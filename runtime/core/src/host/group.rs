@@ -37,13 +37,8 @@ impl GroupPolicy {
         }
         let is_member = |other: &u16| infos[usize::from(*other)].shares_fate && whole(*other) == whole(role);
         let members = Vec::from_iter((0..infos.len() as u16).filter(is_member));
-        let (messages, mut requests) = (protocol.messages(), protocol.requests());
-        // The module `steps` of the rewrite `partial` names its messages after the sequencer.
-        let has_sequencer = members.iter().any(|&member| {
-            let frozen = format!("{}_frozen", protocol.roles()[usize::from(member)]);
-            messages.iter().any(|message| message.role == member && message.name.starts_with(&frozen))
-        });
-        requests.retain(|request| request.role == role);
+        let has_sequencer = members.iter().any(|&member| protocol.role(member).is_sequencer);
+        let requests = Vec::from_iter(protocol.requests.iter().filter(|request| request.role == role));
         GroupPolicy {
             has_sequencer,
             fails_over: layout.roles[usize::from(role)].partitions == 1
@@ -62,24 +57,17 @@ impl GroupPolicy {
 /// Whether all durable state of these roles is in one of them, and each row is in the partition of its key. No rule then
 /// joins the rows of two partitions, so the loss of one concerns only its keys.
 fn is_divided_by_key(protocol: &dyn Protocol, roles: &[u16]) -> bool {
-    let (mut durable, tables, events) = (protocol.logged(), protocol.tables(), protocol.events());
-    durable.retain(|relation| roles.contains(&relation.role));
+    let durable = Vec::from_iter(protocol.logged.iter().filter(|relation| roles.contains(&relation.role)));
     let is_keyed = |tag: u16| {
-        let table = tables.iter().find(|table| table.tag == tag && table.durable);
-        table.map_or(events.iter().any(|event| event.tag == tag), |table| {
+        let table = protocol.tables.iter().find(|table| table.tag == tag && table.durable);
+        table.map_or(protocol.events.iter().any(|event| event.tag == tag), |table| {
             table.ghost || matches!(table.routing, TableRouting::By(_))
         })
     };
-    // `carry` moves rows between partitions with `logged` messages, whose outboxes have this column.
-    let is_outbox = |columns: &[(&str, _)]| columns.iter().any(|(name, _)| *name == "era");
-    // Rules that recover from a loss expect all of the instance's state to be gone.
-    let recovers = |&role: &u16| {
-        let begin = format!("at {} {{", protocol.roles()[usize::from(role)]);
-        let rules = protocol.text().lines().skip_while(|line| *line != begin);
-        rules.take_while(|line| *line != "}").any(|line| line.contains("replaced()"))
-    };
-    durable.iter().all(|one| one.role == durable[0].role && is_keyed(one.tag) && !is_outbox(&one.columns))
-        && !roles.iter().any(recovers)
+    // `logged` messages, such as those of `carry`, connect the rows of several partitions.
+    durable.iter().all(|one| one.role == durable[0].role && is_keyed(one.tag) && !one.purpose.is_of_channel())
+        // Rules that recover from a loss expect all of the instance's state to be gone.
+        && !roles.iter().any(|&role| protocol.role(role).reads_replaced)
         && !protocol.copies().iter().any(|copy| roles.contains(&copy.role))
 }
 

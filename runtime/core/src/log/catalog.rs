@@ -8,6 +8,7 @@
 mod convert;
 mod copies;
 mod migrations;
+mod purpose;
 
 pub use convert::{Defaults, RowConversion};
 pub use migrations::Migrations;
@@ -15,7 +16,7 @@ pub use migrations::Migrations;
 use super::RebuildError;
 use crate::code::{PUT, log, read_log};
 use crate::data::Schema;
-use crate::node::Protocol;
+use crate::node::{Protocol, Purpose};
 use crate::wire::{Reader, WireError, put_varint};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,22 +35,6 @@ pub(super) struct Relation {
     /// How many columns the record of a deletion has.
     pub key: usize,
     pub columns: Vec<(String, Schema)>,
-}
-
-impl Relation {
-    /// Whether this is a sender's outbox for `logged` messages (`dsl/lang/src/expand/logged.anabranch`).
-    fn is_outbox(&self) -> bool {
-        let has = |column: &str| self.columns.iter().any(|(name, _)| name == column);
-        self.name.ends_with("_kept") && has("era") && has("unit")
-            || self.name.ends_with("_self_own") && has("what")
-    }
-
-    /// Whether this is the receiver's record of which `logged` messages have arrived.
-    fn is_receipts(&self) -> bool {
-        let has = |column: &&str| self.columns.iter().any(|(name, _)| name == column);
-        (self.name.ends_with("_have") || self.name.ends_with("_below"))
-            && ["sender", "part", "era", "unit"].iter().all(has)
-    }
 }
 
 /// Rows that must not be dropped, but that the new program cannot hold: their encoded keys, by error message.
@@ -132,10 +117,10 @@ impl Catalog {
         let (mut problems, mut dropped, mut relations) = (Vec::new(), Vec::new(), BTreeMap::new());
         for old in self.relations.iter().filter(|old| old.tag != copies::MARKER) {
             let (name, found) = (&old.name, other.relations.iter().find(|new| new.name == old.name));
-            let mut missed = found.is_none().then(|| other.misses(old)).flatten().or_else(|| stranded(name));
+            let mut missed = found.is_none().then(|| other.misses(name, self.purpose(name))).flatten().or_else(|| stranded(name));
             if found.is_none() {
                 dropped.push(format!("`{name}` is dropped"));
-                let may_drop = old.is_receipts() || migrations.drops(name, None) || is_elsewhere(name);
+                let may_drop = matches!(self.purpose(name), Purpose::Receipts(_)) || migrations.drops(name, None) || is_elsewhere(name);
                 missed = missed.or_else(|| (!may_drop).then(|| migrations::undeclared(name, None)));
             }
             let is_gone =
@@ -156,22 +141,21 @@ impl Catalog {
         if problems.is_empty() { Ok(Translation { relations, dropped }) } else { Err(problems) }
     }
 
-    /// Why the rows of `old`, which this catalog lacks, must not be dropped. The compiler generates these relations, so
+    /// Why the rows of a relation that this catalog lacks must not be dropped. The compiler generates these relations, so
     /// their removal is not the user's decision.
-    fn misses(&self, old: &Relation) -> Option<String> {
-        let (name, has) = (&old.name, |name: String| self.relations.iter().any(|own| own.name == name));
-        if old.is_outbox() {
-            return Some(format!(
+    fn misses(&self, name: &str, purpose: Purpose) -> Option<String> {
+        match purpose {
+            Purpose::Outbox(_) => Some(format!(
                 "`{name}` has undelivered `logged` messages, and this version has no such message: run \
                  all nodes with the earlier version, without clients, and stop them gracefully. If the \
                  receiver has been removed, keep the message and a rule that sends it"
-            ));
+            )),
+            Purpose::MachineParts(machine) if self.has_machine(&machine) => Some(format!(
+                "the state machine `{machine}` has received a snapshot in parts, and this version has no \
+                 `{name}`: keep a rule that writes it"
+            )),
+            _ => None,
         }
-        let machine = name.strip_suffix(".part").filter(|machine| has(format!("{machine}.load")))?;
-        Some(format!(
-            "the state machine `{machine}` has received a snapshot in parts, and this version has no \
-             `{name}`: keep a rule that writes it"
-        ))
     }
 
     fn relation(

@@ -38,15 +38,14 @@ impl Version {
     pub fn new(protocol: &dyn Protocol, who: Dialler) -> Version {
         let mut version = Version { fingerprint: protocol.fingerprint(), ..Version::default() };
         // Roles, delivery and routing must agree too. The declaration's text covers them all.
-        let say = |word: &str, name: &str, rest: String, types: Vec<&Schema>| {
-            let declared = declaration(protocol.text(), &format!("{word} {name}("));
+        let say = |name: &str, declared: &str, rest: String, types: Vec<&Schema>| {
             let hash = Schema::fingerprint(&format!("{declared}{rest}"), types);
             Exchanged { name: name.to_string(), hash }
         };
         if matches!(who, Dialler::Node(_)) {
             let message = |m: &MessageInfo| {
                 let types = m.columns.iter().map(|(_, schema)| schema).collect();
-                say("message", m.name, format!("{} {}", m.tag, m.role), types)
+                say(m.name, m.declaration, format!("{} {}", m.tag, m.role), types)
             };
             // Call results and `gone` notices do not come from other nodes.
             let answers = protocol.calls().into_iter().flat_map(|call| [call.done, call.failed]);
@@ -62,7 +61,7 @@ impl Version {
                 let watched = if r.gone.is_some() { " gone" } else { "" };
                 let rest =
                     format!("{} {} {} {:?} {:?}{watched}", r.tag, r.role, r.resend, r.by, r.answered_by);
-                say("request", r.name, rest, types)
+                say(r.name, r.declaration, rest, types)
             };
             version.requests = bounded(protocol.requests().iter().map(request).collect());
         }
@@ -146,14 +145,6 @@ fn word(input: &mut Reader<'_>) -> Option<u64> {
     input.array().ok().map(u64::from_le_bytes)
 }
 
-/// The statement of the canonical text that starts with `begins`, including its indented continuation lines.
-fn declaration(text: &str, begins: &str) -> String {
-    let mut lines = text.lines().skip_while(|line| !line.starts_with(begins));
-    let first = lines.next().unwrap_or_default();
-    let rest = lines.take_while(|line| line.starts_with([' ', ')']));
-    [first].into_iter().chain(rest).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,13 +175,5 @@ mod tests {
         assert_eq!((old.admits(&new, node), new.admits(&old, node)), (differs("vote"), differs("vote")));
         new.messages = version(2, &[("vote", 10), ("ack", 40)], &[]).messages;
         assert_eq!((old.admits(&new, node), new.admits(&old, node)), (differs("ack"), differs("ack")));
-    }
-
-    #[test]
-    fn a_declaration_ends_where_the_next_one_begins() {
-        let text = "role a;\n\nmessage m(x: u64) to a once;\nmessage many(\n    x: u64,\n) to a;\nmessage n() to a;\n";
-        assert_eq!(declaration(text, "message m("), "message m(x: u64) to a once;");
-        assert_eq!(declaration(text, "message many("), "message many(    x: u64,) to a;");
-        assert_eq!(declaration(text, "message o("), "");
     }
 }

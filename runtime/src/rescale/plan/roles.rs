@@ -3,7 +3,7 @@
 use super::Planner;
 use crate::rescale::error::{RescaleError, Result, refused};
 use crate::rescale::read::{Name, OldNode};
-use crate::rescale::relations::Purpose;
+use anabranch_core::node::Purpose;
 use crate::store::StoreError;
 use anabranch_core::log::Catalog;
 use anabranch_core::node::{Layout, NodePosition, RoleLayout};

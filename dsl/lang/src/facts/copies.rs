@@ -3,6 +3,8 @@
 //! The rewriter feeds such a copy with `r_to_part(..) @ me <~ new r(..)`, as a `logged` message. Recovered rows are not
 //! `new`, so the runtime needs to know these copies: it refuses a version whose copy would lack such rows.
 
+use super::{durable_head, forwards, sent_to_self};
+use crate::expand::logged::channels;
 use crate::ir::summary::mentions;
 use crate::ir::{Literal, Protocol, RelId, RelationKind, RoleId, Rule, Version};
 use crate::print::rule_text;
@@ -10,7 +12,6 @@ use std::collections::BTreeSet;
 
 /// A table or view of which another part keeps a durable copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DurableCopy {
     /// The role that has the original.
     pub role: RoleId,
@@ -24,22 +25,36 @@ pub struct DurableCopy {
     pub rules: BTreeSet<String>,
 }
 
-/// The durable copies of an expanded protocol.
-pub fn durable_copies(p: &Protocol) -> Vec<DurableCopy> {
-    p.rules.iter().filter_map(|rule| fed_by(p, rule)).collect()
+/// The durable copies of `written`. Catalogs store a hash of `rules`, as they are printed from its expansion `plain`.
+pub fn durable_copies(written: &Protocol, plain: &Protocol) -> Vec<DurableCopy> {
+    let channels = channels(written);
+    let fed_by = |rule: &Rule| {
+        let [Literal::Atom(atom)] = &rule.body[..] else { return None };
+        let message = sent_to_self(rule).filter(|_| atom.version == Version::New && forwards(rule, atom.rel))?;
+        let channel = channels.iter().find(|one| (one.message, one.sender) == (message, rule.role))?;
+        if written.relation(message).role == Some(rule.role) || !reaches_durable_table(written, message) {
+            return None;
+        }
+        let source = written.relation(atom.rel);
+        let id = plain.relations.iter().position(|r| (r.role, &r.name) == (source.role, &source.name))?;
+        let (stored, rules) = derivation(plain, RelId(id as u32));
+        Some(DurableCopy { role: rule.role, source: source.name.clone(), outbox: channel.outbox(), stored, rules })
+    };
+    written.rules.iter().filter_map(fed_by).collect()
 }
 
-fn fed_by(p: &Protocol, rule: &Rule) -> Option<DurableCopy> {
-    let [Literal::Atom(atom)] = &rule.body[..] else { return None };
-    let (message, _) = p.relation(rule.head.relation()?).name.rsplit_once("_out")?;
-    let (source, outbox) = (p.relation(atom.rel).name.clone(), format!("{message}_log_kept"));
-    let is_copy = atom.version == Version::New
-        && message.starts_with(&format!("{}_to_", source.replace('.', "_")))
-        && p.relations.iter().any(|relation| relation.name == outbox && relation.role == Some(rule.role));
-    is_copy.then(|| {
-        let (stored, rules) = derivation(p, atom.rel);
-        DurableCopy { role: rule.role, source, outbox, stored, rules }
-    })
+/// Whether rules pass the rows of `message` on unchanged, until they are in a durable table.
+fn reaches_durable_table(p: &Protocol, message: RelId) -> bool {
+    let (mut seen, mut pending) = (BTreeSet::from([message]), vec![message]);
+    while let Some(rel) = pending.pop() {
+        for rule in p.rules.iter().filter(|rule| forwards(rule, rel)) {
+            if durable_head(p, rule).is_some() {
+                return true;
+            }
+            pending.extend(rule.head.relation().filter(|next| seen.insert(*next)));
+        }
+    }
+    false
 }
 
 /// The durable relations that a relation depends on through views, and the rules of those views.
