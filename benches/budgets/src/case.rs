@@ -1,11 +1,12 @@
 //! One line of `budgets.txt`: what runs, and what is counted.
 
 use crate::cluster::Cluster;
+use crate::counted;
 use crate::ordered::ordered;
-use crate::{Result, counted};
 use anabranch::core::host::Counters;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Durability;
+use anyhow::{Result, anyhow, bail};
 use std::process::Command;
 
 /// The number of warm-up requests, which fill tables and buffers, and also the number of counted requests.
@@ -52,11 +53,11 @@ impl Case<'_> {
             .arg("--run")
             .args(self.words())
             .output()
-            .map_err(|error| format!("`valgrind` cannot be started: {error}\n  help: install it"))?;
+            .map_err(|error| anyhow!("`valgrind` cannot be started: {error}\n  help: install it"))?;
         let log = String::from_utf8_lossy(&output.stderr);
         let total = log.lines().find_map(|line| line.split_once("Collected :")?.1.trim().parse::<u64>().ok());
         let total = total.filter(|total| *total > 0 && output.status.success());
-        Ok(total.ok_or_else(|| format!("{name} was not counted:\n{log}"))? / REQUESTS)
+        Ok(total.ok_or_else(|| anyhow!("{name} was not counted:\n{log}"))? / REQUESTS)
     }
 
     /// Serves the requests, with the measured nodes inside [`counted`].
@@ -66,7 +67,7 @@ impl Case<'_> {
             return counted(&mut || self.serve(&mut cluster));
         }
         let role = protocol.roles().iter().position(|role| *role == self.measure);
-        cluster.count_role(role.ok_or_else(|| format!("there is no role `{}`", self.measure))? as u16);
+        cluster.count_role(role.ok_or_else(|| anyhow!("there is no role `{}`", self.measure))? as u16);
         self.serve(&mut cluster)
     }
 
@@ -84,13 +85,13 @@ impl Case<'_> {
             "ordered" => {
                 (ordered::protocol(), "[[request]]\nname = \"put\"\nargs.payload = { payload = 16 }")
             }
-            other => return Err(format!("there is no protocol `{other}`").into()),
+            other => bail!("there is no protocol `{other}`"),
         };
         let durability = match self.durability {
             "off" => Durability::Off,
             "group-commit" => Durability::GroupCommit,
             "speculative" => Durability::Speculative,
-            other => return Err(format!("there is no durability `{other}`").into()),
+            other => bail!("there is no durability `{other}`"),
         };
         let mut cluster = Cluster::new(protocol, workload, durability)?;
         self.serve(&mut cluster)?;

@@ -1,14 +1,15 @@
 //! Real hosts and a real client in one thread, with a virtual clock, so that a run repeats exactly.
 
+use crate::counted;
 use crate::wal::Wal;
 use crate::world::{Pipe, World};
-use crate::{Result, counted};
 use anabranch::core::host::client::{Client, To};
 use anabranch::core::host::{Config, Counters, Environment, Host, SpeculationConfig};
 use anabranch::core::log::Catalog;
 use anabranch::core::node::{Ids, Layout, NodeIndex, NodePosition, Protocol, Setup};
 use anabranch::deploy::{Durability, Syncs};
 use anabranch_measure::{Workload, WorkloadFile};
+use anyhow::{Result, anyhow};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,24 +50,30 @@ fn start(
     protocol: &dyn Protocol,
     layout: &Arc<Layout>,
     names: &Arc<[String]>,
-    seat: NodePosition,
+    position: NodePosition,
     durability: Durability,
 ) -> Result<Host<World>> {
-    let index = layout.index(seat).0;
+    let index = layout.index(position).0;
     let (params, ids) = (Default::default(), Ids::Counted { name: index as u16 + 1 });
-    let mut node =
-        protocol.node(Setup { layout: layout.clone(), seat, params, incarnation: 1, replaced: false, ids });
+    let mut node = protocol.node(Setup {
+        layout: layout.clone(),
+        position,
+        params,
+        incarnation: 1,
+        replaced: false,
+        ids,
+    });
     node.record_histories();
-    let mut config = Config::new(protocol, layout, seat, names.clone(), 1, u64::from(index) + 1);
+    let mut config = Config::new(protocol, layout, position, names.clone(), 1, u64::from(index) + 1);
     let mut world = World::default();
     if durability == Durability::Off {
         node.without_log();
     } else {
-        let (recovered, wal) = Wal::create(protocol, seat.role, &names[index as usize])?;
+        let (recovered, wal) = Wal::create(protocol, position.role, &names[index as usize])?;
         world.wal = Some(wal);
-        config.stateless = Catalog::of(protocol, seat.role).is_empty();
+        config.stateless = Catalog::of(protocol, position.role).is_empty();
         if durability == Durability::Speculative {
-            let (_, past) = recovered.rebuild_past(protocol, seat.role, &mut *node)?;
+            let (_, past) = recovered.rebuild_past(protocol, position.role, &mut *node)?;
             config.speculates = Some(SpeculationConfig {
                 nodes: vec![true; names.len()],
                 ends: Vec::new(),
@@ -89,9 +96,9 @@ impl Cluster {
         let (layout, now) = (Arc::new(Layout::of(&Vec::from_iter(instances))), Duration::ZERO);
         let names: Arc<[String]> = (0..layout.nodes()).map(|node| format!("node {node}")).collect();
         let mut members = Vec::new();
-        for seat in (0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))) {
-            let host = start(protocol, &layout, &names, seat, durability)?;
-            members.push(Member { host, role: seat.role, due: now });
+        for position in (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))) {
+            let host = start(protocol, &layout, &names, position, durability)?;
+            members.push(Member { host, role: position.role, due: now });
         }
         let workload = file.workload(protocol, &layout)?;
         let mut client = Client::new(protocol, layout, &names, 0, 16 << 20, u64::MAX / 3, now);
@@ -187,7 +194,7 @@ impl Cluster {
                 continue;
             }
             let mut round = || {
-                host.round(now, clock_ms, &mut ()).map_err(|exit| exit.to_string())?;
+                host.round(now, clock_ms, &mut ()).map_err(|exit| anyhow!("{exit}"))?;
                 *due = now + host.idle(now, clock_ms);
                 Ok(())
             };

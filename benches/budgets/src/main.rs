@@ -14,25 +14,33 @@ mod ordered;
 mod wal;
 mod world;
 
+use anyhow::{Result, bail};
 use case::Case;
-use std::error::Error;
+use clap::Parser;
+use comfy_table::{CellAlignment, Table, presets};
 use std::process::ExitCode;
-
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const BUDGETS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/budgets.txt");
 const TOLERANCE_PERCENT: u64 = 5;
 
+/// Counts the instructions, wake-ups and ticks of a request, and compares them with `budgets.txt`.
+#[derive(Parser)]
+struct Options {
+    /// Check only the lines that contain this text
+    filter: Option<String>,
+    /// Write the counts as the new budgets
+    #[arg(long, conflicts_with = "filter")]
+    update: bool,
+    /// Run one case, as under callgrind
+    #[arg(long, hide = true, num_args = 4, action = clap::ArgAction::Set)]
+    run: Vec<String>,
+}
+
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let done = match Vec::from_iter(args.iter().map(String::as_str))[..] {
-        [] => check("", false),
-        ["--update"] => check("", true),
-        ["--run", protocol, durability, clients, measure] => {
-            Case { protocol, durability, clients, measure }.run()
-        }
-        [filter] if !filter.starts_with('-') => check(filter, false),
-        _ => Err("usage: anabranch-budgets [--update | FILTER]".into()),
+    let options = Options::parse();
+    let done = match &options.run[..] {
+        [protocol, durability, clients, measure] => Case { protocol, durability, clients, measure }.run(),
+        _ => check(options.filter.as_deref().unwrap_or_default(), options.update),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -45,9 +53,16 @@ fn main() -> ExitCode {
 
 fn check(filter: &str, updates: bool) -> Result<()> {
     if !cfg!(target_arch = "x86_64") || !std::env::current_exe()?.with_file_name("").ends_with("release") {
-        return Err("the budgets apply to `--release` builds for x86-64".into());
+        bail!("the budgets apply to `--release` builds for x86-64");
     }
-    let (mut updated, mut checked, mut exceeded) = (String::new(), 0, 0);
+    let (mut updated, mut table, mut exceeded) = (String::new(), Table::new(), 0);
+    table.load_style(presets::NOTHING);
+    table.set_header(["protocol", "durability", "clients", "measure", "count", "budget", "change"]);
+    for (i, column) in table.column_iter_mut().enumerate() {
+        if i == 2 || i > 3 {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
     for line in std::fs::read_to_string(BUDGETS)?.lines() {
         if line.is_empty() || line.starts_with('#') || !line.contains(filter) {
             updated += &format!("{line}\n");
@@ -55,29 +70,27 @@ fn check(filter: &str, updates: bool) -> Result<()> {
         }
         let [protocol, durability, clients, measure, budget] = Vec::from_iter(line.split_whitespace())[..]
         else {
-            return Err(
-                format!("{BUDGETS}: {line:?} is not PROTOCOL DURABILITY CLIENTS MEASURE BUDGET").into()
-            );
+            bail!("{BUDGETS}: {line:?} is not PROTOCOL DURABILITY CLIENTS MEASURE BUDGET");
         };
         let case = Case { protocol, durability, clients, measure };
         let (budget, count): (u64, u64) = (budget.parse()?, case.count()?);
         let change = 100.0 * (count as f64 / budget as f64 - 1.0);
-        println!(
-            "{protocol:12} {durability:12} {clients:>5} {measure:12} {count:>6}, budget {budget:>6} ({change:+.1}%)"
-        );
-        checked += 1;
+        let figures = [count.to_string(), budget.to_string(), format!("{change:+.1}%")];
+        table.add_row(Vec::from_iter(case.words().map(String::from).into_iter().chain(figures)));
         exceeded += u32::from(100 * count > (100 + TOLERANCE_PERCENT) * budget);
         updated += &format!("{} {count}\n", case.words().join(" "));
     }
+    if table.is_empty() {
+        bail!("no line of {BUDGETS} contains `{filter}`");
+    }
+    println!("{}", table.trim_fmt());
     match (updates, exceeded) {
-        _ if checked == 0 => Err(format!("no line of {BUDGETS} contains `{filter}`").into()),
         (true, _) => Ok(std::fs::write(BUDGETS, updated)?),
         (false, 0) => Ok(()),
-        (false, _) => Err(format!(
+        (false, _) => bail!(
             "{exceeded} counts are over {TOLERANCE_PERCENT}% above their budgets\n  \
              help: read the profiles with `callgrind_annotate`; if the cost is intended, pass `--update`"
-        )
-        .into()),
+        ),
     }
 }
 

@@ -1,9 +1,9 @@
 //! A real WAL in a temporary directory, whose fsyncs take a fixed virtual time.
 
-use crate::Result;
 use anabranch::core::log::{Batch, Catalog, Identity, Log, LogOptions, Recovered};
 use anabranch::core::node::{Node, Protocol};
 use anabranch::storage::FsDisk;
+use anyhow::Result;
 use std::io;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -20,7 +20,7 @@ pub struct Wal {
     /// The group in flight, and when it is durable.
     in_flight: Option<(Batch, Duration)>,
     /// Records up to this one are written as soon as the disk is free.
-    wanted: u64,
+    sync_requested: u64,
     /// A snapshot that waits until its record is durable.
     snapshot: Option<(u64, Vec<u8>)>,
     now: Duration,
@@ -42,7 +42,7 @@ impl Wal {
             log,
             spare: None,
             in_flight: None,
-            wanted: 0,
+            sync_requested: 0,
             snapshot: None,
             now: Duration::ZERO,
             _directory: directory,
@@ -55,12 +55,12 @@ impl Wal {
     }
 
     pub fn sync(&mut self) {
-        self.wanted = self.batch.next() - 1;
+        self.sync_requested = self.batch.next() - 1;
         self.begin_group();
     }
 
     fn begin_group(&mut self) {
-        if self.in_flight.is_none() && self.wanted > self.log.stable() {
+        if self.in_flight.is_none() && self.sync_requested > self.log.stable() {
             self.in_flight = Some((self.batch.take(self.spare.take()), self.now + FSYNC));
         }
     }
@@ -79,8 +79,8 @@ impl Wal {
             self.spare = Some(group);
             self.begin_group();
         }
-        if let Some((record, image)) = self.snapshot.take_if(|(record, _)| *record <= self.log.stable()) {
-            self.log.snapshot_at(record, record, &image).map_err(io::Error::other)?;
+        if let Some((record, snapshot)) = self.snapshot.take_if(|(record, _)| *record <= self.log.stable()) {
+            self.log.snapshot_at(record, record, &snapshot).map_err(io::Error::other)?;
         }
         Ok(self.log.stable())
     }
@@ -94,8 +94,8 @@ impl Wal {
     }
 
     pub fn snapshot(&mut self, node: &dyn Node, record: u64) {
-        let mut image = Vec::new();
-        node.snapshot(&mut |piece| image.extend_from_slice(piece));
-        self.snapshot = Some((record, image));
+        let mut snapshot = Vec::new();
+        node.snapshot(&mut |piece| snapshot.extend_from_slice(piece));
+        self.snapshot = Some((record, snapshot));
     }
 }

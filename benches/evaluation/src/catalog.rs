@@ -1,5 +1,6 @@
 //! The protocols that are measured, with their deployments, workloads and published figures.
 
+use crate::durability::chain;
 use crate::setup::{Pair, Scaled};
 use anabranch::core::node::Protocol;
 use std::sync::Arc;
@@ -75,8 +76,11 @@ pub fn micro() -> [Pair; 7] {
         ($original:ident, $scaled:ident) => {
             Pair {
                 name: stringify!($original),
-                original: anabranch_micro::$original::$original::protocol(),
-                scaled: scaled!(anabranch_micro, "protocols/micro", $scaled),
+                original: anabranch_paper::micro::$original::$original::protocol(),
+                scaled: Scaled {
+                    protocol: anabranch_paper::micro::$scaled::$scaled::protocol(),
+                    file: include_str!(concat!("../../paper/src/micro/", stringify!($scaled), ".toml")),
+                },
                 workload: "[[request]]\nname = 'put'",
             }
         };
@@ -137,7 +141,7 @@ fn pairs() -> impl Iterator<Item = Pair> {
 
 /// The protocol that a node process runs.
 pub fn find(name: &str) -> Option<Arc<dyn Protocol>> {
-    let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]);
+    let mut all = pairs().flat_map(|pair| [pair.original, pair.scaled.protocol]).chain([chain::protocol()]);
     let protocol = all.find(|protocol| protocol.name() == name)?;
     Some(Arc::new(protocol))
 }

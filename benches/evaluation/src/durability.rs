@@ -1,18 +1,18 @@
 //! Group commit against speculative durability, on the disk as it is and with a delay added to each fsync.
 
+pub mod chain;
+
 use crate::Context;
 use crate::findings::thousands;
-use crate::peers::two_pc::measure;
+use crate::peers::two_pc::{launch, measure};
 use anabranch::deploy::{Deployment, Durability};
-use anabranch_benches::chain::Chain;
-use anabranch_benches::protocols::launch_two_pc;
-use anabranch_measure::chart::{Chart, to_svg};
 use anabranch_measure::gain::Spread;
+use anabranch_measure::page::{Chart, to_svg};
 use anabranch_measure::report::median;
 use anabranch_two_pc::two_pc;
+use anyhow::Result;
+use chain::Chain;
 use serde_json::json;
-use std::io::Result;
-use std::sync::Arc;
 use std::time::Duration;
 
 const MODES: [(Durability, &str); 3] = [
@@ -31,14 +31,14 @@ fn configure(deployment: &mut Deployment, durability: Durability, delay_ms: u64)
 /// Two-phase commit with three participants. One transaction in 676 aborts.
 pub fn two_pc(context: &mut Context<'_>) -> Result<()> {
     for delay_ms in [0, 1] {
-        let data = context.data_directory()?;
-        let launch = |(durability, name)| {
+        let data = context.options.data_directory()?;
+        let start = |(durability, name)| {
             let deployment = Deployment::local(two_pc::protocol(), &[1, 3]);
             let mut deployment = deployment.durable_in(&data.path().join(name));
             configure(&mut deployment, durability, delay_ms);
-            launch_two_pc(&format!("{name}, {delay_ms} ms"), Arc::new(two_pc::protocol()), deployment, true)
+            launch(&format!("{name}, {delay_ms} ms"), deployment, true)
         };
-        let mut targets = MODES.map(launch).into_iter().collect::<Result<Vec<_>>>()?;
+        let mut targets = MODES.map(start).into_iter().collect::<Result<Vec<_>>>()?;
         let report = measure(context, &mut targets, &CLIENTS)?;
         let [volatile, durable, speculative] = [0, 1, 2].map(|mode| &report.targets[mode]);
         for clients in CLIENTS {
@@ -69,7 +69,7 @@ pub fn chain(context: &mut Context<'_>) -> Result<()> {
     let mut charts = Vec::new();
     for delay_ms in [0, 1, 10] {
         context.progress.step(&format!("{delay_ms} ms added to each fsync"));
-        let data = context.data_directory()?;
+        let data = context.options.data_directory()?;
         let start = |(durability, name)| {
             Chain::start(&data.path().join(name), longest, |deployment| {
                 configure(deployment, durability, delay_ms)
@@ -79,7 +79,7 @@ pub fn chain(context: &mut Context<'_>) -> Result<()> {
         let mut lines = MODES.map(|(_, name)| (name.to_owned(), Vec::new()));
         for length in LENGTHS {
             let mut times = MODES.map(|_| Vec::new());
-            for _ in 0..context.options.effort.store_rounds {
+            for _ in 0..context.options.effort().store_rounds {
                 for (chain, times) in chains.iter_mut().zip(&mut times) {
                     times.push(chain.latency(length.into())?);
                 }

@@ -1,9 +1,11 @@
 //! How long 32 clients of durable MultiPaxos wait when one node is killed or paused.
 
+mod run;
+
 use crate::Context;
-use anabranch_benches::failover::{Fault, Run};
+use anyhow::Result;
+use run::{Fault, Run};
 use serde_json::json;
-use std::io::Result;
 use std::time::Duration;
 
 const FAULTS: [(&str, &str, Fault); 5] = [
@@ -17,9 +19,9 @@ const FAULTS: [(&str, &str, Fault); 5] = [
 pub fn run(context: &mut Context<'_>) -> Result<()> {
     for (name, node, fault) in FAULTS {
         context.progress.step(name);
-        let data = context.data_directory()?;
+        let data = context.options.data_directory()?;
         let mut run = Run::start(data.path(), node, fault, 32)?;
-        let rounds = (0..context.options.effort.rounds).map(|_| run.round(Duration::from_secs(2)));
+        let rounds = (0..context.options.effort().rounds).map(|_| run.round(Duration::from_secs(2)));
         let times = rounds.map(|round| round.map(|round| (round.silent_ms, round.recovered_ms)));
         let (mut silent, recovered): (Vec<u64>, Vec<u64>) = times.collect::<Result<_>>()?;
         context

@@ -1,5 +1,6 @@
 //! The evaluation that `cargo bench` runs. `docs/internals/benchmarks.md` describes its methods.
 
+mod baseline;
 mod catalog;
 mod durability;
 mod failover;
@@ -13,28 +14,22 @@ mod rewrites;
 mod services;
 mod setup;
 
+use anyhow::{Result, anyhow};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use findings::{Findings, Status};
-use options::{Options, USAGE};
+use options::{Node, Options};
 use output::Output;
 use progress::Progress;
-use std::io::Result;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
-use tempfile::TempDir;
 
 /// The context of one part of the evaluation.
 struct Context<'a> {
     options: &'a Options,
     progress: Progress,
     findings: Findings,
-}
-
-impl Context<'_> {
-    /// A directory for durable data, which is removed when it is dropped.
-    fn data_directory(&self) -> Result<TempDir> {
-        TempDir::with_prefix_in("data-", &self.options.out)
-    }
 }
 
 /// A part of the evaluation, which succeeds or fails by itself.
@@ -85,7 +80,7 @@ fn parts() -> Vec<Part> {
         Part::new("durability", "two_pc", durability::two_pc),
         Part::new("durability", "chain", durability::chain),
         Part::new("failover", "multi_paxos", failover::run),
-        Part::new("services", "workflows", services::workflows),
+        Part::new("services", "workflows", services::workflows::three_steps),
         Part::new("services", "read_atomic", services::read_atomic),
         Part::new("peers", "handwritten", peers::two_pc::against_handwritten),
         Part::new("peers", "hydro", peers::two_pc::against_hydro),
@@ -96,37 +91,40 @@ fn parts() -> Vec<Part> {
 }
 
 fn main() -> ExitCode {
-    anabranch_benches::baseline::cluster::maybe_node();
-    anabranch_measure::deployed::maybe_node(anabranch_benches::protocols::find);
-    if std::env::args().nth(1).is_some_and(|arg| arg == setup::NODE) {
-        std::process::exit(anabranch::launch::child(catalog::find));
-    }
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(options) => options,
-        Err(error) => return usage_error(&error),
-    };
-    let mut parts = parts();
-    if let Err(error) = options.select(&mut parts, |part| &part.name) {
-        return usage_error(&error);
-    }
-    if options.help {
-        println!("{USAGE}");
-    } else if options.list {
-        parts.iter().for_each(|part| println!("{}", part.name));
-    } else if parts.is_empty() {
-        return usage_error("`--skip` leaves no part to run");
-    } else {
-        return evaluate(&options, &parts).unwrap_or_else(|error| {
-            eprintln!("error: cannot write to {}: {error}", options.out.display());
-            ExitCode::FAILURE
-        });
-    }
-    ExitCode::SUCCESS
+    run(&Options::parse()).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::FAILURE
+    })
 }
 
-fn usage_error(message: &str) -> ExitCode {
-    eprintln!("error: {message}\n\n{USAGE}");
-    ExitCode::from(2)
+fn run(options: &Options) -> Result<ExitCode> {
+    match (&options.node, options.sleeping, options.unfinished) {
+        (Some(Node::Protocol), ..) => std::process::exit(anabranch::launch::child(catalog::find)),
+        (Some(Node::Baseline { role }), ..) => {
+            role.serve().map_err(|error| anyhow!("baseline node: {error}"))?
+        }
+        (None, Some(runs), _) => services::workflows::sleeping(options.data_directory()?.path(), runs)?,
+        (None, None, Some(runs)) => services::workflows::unfinished(options.data_directory()?.path(), runs)?,
+        (None, None, None) => {
+            let mut parts = parts();
+            if let Err(error) = options.select(&mut parts, |part| &part.name) {
+                usage_error(&error.to_string());
+            }
+            if options.list {
+                parts.iter().for_each(|part| println!("{}", part.name));
+            } else if parts.is_empty() {
+                usage_error("`--skip` leaves no part to run");
+            } else {
+                return evaluate(options, &parts)
+                    .map_err(|error| anyhow!("cannot write to {}: {error}", options.out.display()));
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn usage_error(message: &str) -> ! {
+    Options::command().error(ErrorKind::InvalidValue, message).exit()
 }
 
 fn evaluate(options: &Options, parts: &[Part]) -> Result<ExitCode> {
@@ -153,7 +151,7 @@ mod tests {
             context.findings.row("Table", [("Column", "cell".into())]);
             panic!("injected");
         });
-        let options = Options::parse(std::iter::empty()).unwrap();
+        let options = Options::parse_from(["evaluation"]);
         let findings = part.run(&options, Progress { started: Instant::now(), label: String::new() });
         let markdown = Output::new(&options, vec![findings]).markdown();
         assert!(markdown.contains("| Column |\n|---|\n| cell |\n"), "{markdown}");

@@ -1,19 +1,13 @@
 //! The command line.
 
+use crate::baseline::cluster::Role;
+use anabranch_measure::deployed::NODE;
+use anyhow::{Result, ensure};
+use clap::{Parser, Subcommand};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
-
-pub const USAGE: &str = "\
-usage: cargo bench -- [OPTIONS] [FILTER]...
-
-Runs the parts whose names contain any FILTER, or all parts.
-
-  --skip FILTER  leave out the parts whose names contain FILTER
-  --list         print the names of the selected parts
-  --smoke        one very short round, only to check that everything runs
-  --long         more and longer rounds
-  --out DIR      where results and temporary data go (default: target/evaluation)";
+use tempfile::TempDir;
 
 /// The number and length of the measurements.
 #[derive(Clone, Copy, Serialize)]
@@ -37,51 +31,84 @@ impl Effort {
     }
 }
 
+/// Runs the parts of Anabranch's evaluation, and writes a report.
+#[derive(Parser)]
+#[command(bin_name = "cargo bench --", disable_help_subcommand = true)]
 pub struct Options {
+    /// Run only the parts whose names contain any FILTER
+    #[arg(value_name = "FILTER")]
     filters: Vec<String>,
+    /// Leave out the parts whose names contain FILTER
+    #[arg(long = "skip", value_name = "FILTER")]
     skips: Vec<String>,
-    pub help: bool,
+    /// Print the names of the selected parts
+    #[arg(long)]
     pub list: bool,
-    pub effort: Effort,
-    /// Cargo's target directory.
-    pub target: PathBuf,
+    /// One very short round, only to check that everything runs
+    #[arg(long, conflicts_with = "long")]
+    smoke: bool,
+    /// More and longer rounds
+    #[arg(long)]
+    long: bool,
+    /// Where results and temporary data go
+    #[arg(long, value_name = "DIR", default_value_os_t = target_directory().join("evaluation"))]
     pub out: PathBuf,
+    /// The numbers of clients in `services/workflows`
+    #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 64, 1024])]
+    pub workflow_clients: Vec<usize>,
+    /// In `services/workflows`, also measure this driver from benches/peers/workflows
+    #[arg(long, value_name = "COMMAND")]
+    pub beside: Vec<String>,
+    /// Instead of the parts, measure the memory of N sleeping workflows
+    #[arg(long, value_name = "N", conflicts_with = "unfinished", value_parser = clap::value_parser!(u64).range(1..))]
+    pub sleeping: Option<u64>,
+    /// Instead of the parts, measure the time to resume N unfinished workflows
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub unfinished: Option<u64>,
+    #[command(subcommand)]
+    pub node: Option<Node>,
+}
+
+/// The evaluation starts its own executable for each node.
+#[derive(Subcommand)]
+pub enum Node {
+    /// A node of a compiled protocol.
+    #[command(name = NODE, hide = true)]
+    Protocol,
+    /// A node of the hand-written baseline.
+    #[command(name = "baseline-node", hide = true)]
+    Baseline {
+        #[command(subcommand)]
+        role: Role,
+    },
+}
+
+/// Cargo's target directory.
+pub fn target_directory() -> PathBuf {
+    let program = std::env::current_exe().unwrap_or_default();
+    program.ancestors().nth(2).map_or_else(|| "target".into(), PathBuf::from)
 }
 
 impl Options {
-    pub fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
-        let program = std::env::current_exe().unwrap_or_default();
-        let target = program.ancestors().nth(2).ok_or("cannot find Cargo's target directory")?;
-        let mut options = Options {
-            filters: Vec::new(),
-            skips: Vec::new(),
-            help: false,
-            list: false,
-            effort: Effort::DEFAULT,
-            target: target.to_owned(),
-            out: target.join("evaluation"),
-        };
-        while let Some(arg) = args.next() {
-            match arg.as_str() {
-                "--help" | "-h" => options.help = true,
-                "--list" => options.list = true,
-                "--smoke" => options.effort = Effort::SMOKE,
-                "--long" => options.effort = Effort::LONG,
-                "--skip" => options.skips.push(args.next().ok_or("`--skip` needs a filter")?),
-                "--out" => options.out = args.next().ok_or("`--out` needs a directory")?.into(),
-                _ if arg.starts_with('-') => return Err(format!("there is no option `{arg}`")),
-                _ => options.filters.push(arg),
-            }
+    pub fn effort(&self) -> Effort {
+        match (self.smoke, self.long) {
+            (true, _) => Effort::SMOKE,
+            (_, true) => Effort::LONG,
+            _ => Effort::DEFAULT,
         }
-        Ok(options)
+    }
+
+    /// A directory for durable data, which is removed when it is dropped.
+    pub fn data_directory(&self) -> Result<TempDir> {
+        std::fs::create_dir_all(&self.out)?;
+        Ok(TempDir::with_prefix_in("data-", &self.out)?)
     }
 
     /// Keeps the selected parts. A filter that matches nothing is probably misspelled, so it is an error.
-    pub fn select<T>(&self, parts: &mut Vec<T>, name: impl Fn(&T) -> &str) -> Result<(), String> {
+    pub fn select<T>(&self, parts: &mut Vec<T>, name: impl Fn(&T) -> &str) -> Result<()> {
         for filter in self.filters.iter().chain(&self.skips) {
-            if !parts.iter().any(|part| name(part).contains(filter.as_str())) {
-                return Err(format!("no part's name contains `{filter}`"));
-            }
+            let is_matched = parts.iter().any(|part| name(part).contains(filter.as_str()));
+            ensure!(is_matched, "no part's name contains `{filter}`");
         }
         parts.retain(|part| {
             let matches =
@@ -96,9 +123,10 @@ impl Options {
 mod tests {
     use super::*;
 
-    fn selected(args: &str) -> Result<String, String> {
+    fn selected(args: &str) -> Result<String> {
         let mut parts = Vec::from(["paper/paxos", "paper/pbft", "peers/etcd"].map(String::from));
-        Options::parse(args.split_whitespace().map(String::from))?.select(&mut parts, String::as_str)?;
+        let options = Options::try_parse_from(["evaluation"].into_iter().chain(args.split_whitespace()))?;
+        options.select(&mut parts, String::as_str)?;
         Ok(parts.join(" "))
     }
 

@@ -46,7 +46,7 @@ impl Output {
             cpu: model.map_or("unknown CPU", |(_, name)| name).to_owned(),
             cores: cores(),
             kernel: first_line("uname", &["-sr"]).unwrap_or_default(),
-            effort: options.effort,
+            effort: options.effort(),
             parts,
         }
     }

@@ -7,8 +7,8 @@ use crate::setup::{Pair, Setup};
 use anabranch_measure::gain::{Spread, chart};
 use anabranch_measure::page::bars;
 use anabranch_measure::{Deployed, Gain, Plan, Report, Sweep, Target, gains, interleave};
+use anyhow::Result;
 use serde_json::json;
-use std::io::Result;
 
 /// The loads at which the tables show a gain, besides the best.
 const CLIENTS: [usize; 2] = [64, 1024];
@@ -68,7 +68,8 @@ pub fn sharded(context: &mut Context<'_>, pair: &Pair) -> Result<()> {
 pub fn unslowed(context: &mut Context<'_>) -> Result<()> {
     let pair =
         catalog::micro().into_iter().find(|pair| pair.name == "functional").expect("it is in the catalog");
-    let (setups, effort) = ([pair.original()?, pair.planned("scaled", pair.scaled)?], context.options.effort);
+    let (setups, effort) =
+        ([pair.original()?, pair.planned("scaled", pair.scaled)?], context.options.effort());
     let boxed = |deployed: Deployed| Box::new(deployed) as Box<dyn Target>;
     let mut running = setups.iter().map(|setup| setup.launch().map(boxed)).collect::<Result<Vec<_>>>()?;
     let (warm_up, duration) = (effort.millis(200), effort.millis(600));
@@ -97,7 +98,7 @@ fn ratio(scaled: &Gain, original: &Gain, clients: usize) -> String {
 }
 
 fn measure(context: &mut Context<'_>, setups: &[Setup], clients: &[usize]) -> Result<Vec<Gain>> {
-    let effort = context.options.effort;
+    let effort = context.options.effort();
     context.progress.step(&format!("starting {} nodes", setups.iter().map(Setup::nodes).sum::<u32>()));
     let mut running = setups.iter().map(Setup::launch).collect::<Result<Vec<_>>>()?;
     let sweep = Sweep { clients: clients.into(), rounds: effort.rounds, duration: effort.millis(200) };

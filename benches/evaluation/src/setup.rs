@@ -4,13 +4,11 @@ use crate::catalog::PARTITIONS;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
+use anabranch_measure::deployed::NODE;
 use anabranch_measure::{Deployed, Workload, WorkloadFile};
-use std::io::{Error, Result};
+use anyhow::Result;
 use std::path::Path;
 use std::sync::Arc;
-
-/// The argument that makes this program a node.
-pub const NODE: &str = "--node";
 
 #[derive(Clone, Copy)]
 pub struct Scaled {
@@ -49,8 +47,7 @@ impl Pair {
 
     /// A scaled protocol with the partitions of its plan.
     pub fn planned(&self, label: &str, Scaled { protocol, file }: Scaled) -> Result<Setup> {
-        let roles =
-            Deployment::parse(Path::new(protocol.name()), file, protocol).map_err(Error::other)?.roles;
+        let roles = Deployment::parse(Path::new(protocol.name()), file, protocol)?.roles;
         let instances: Vec<u32> = roles.iter().map(|role| role.instances).collect();
         let mut deployment = Deployment::local(protocol, &instances);
         deployment.roles = roles;
@@ -98,8 +95,8 @@ impl Setup {
     }
 
     pub fn workload(&self) -> Result<Workload> {
-        let file = WorkloadFile::parse(&self.workload).map_err(Error::other)?;
-        file.workload(self.protocol, &self.deployment.layout()).map_err(Error::other)
+        let file = WorkloadFile::parse(&self.workload)?;
+        Ok(file.workload(self.protocol, &self.deployment.layout())?)
     }
 
     /// Starts a process for each node, and loads the keys. They stop when the result is dropped, or when this process exits.

@@ -1,18 +1,22 @@
-//! Runs each documented mode of the command briefly.
+//! Runs each documented measurement of workflows briefly.
 
 use std::process::Command;
 
 #[track_caller]
-fn says(args: &[&str], expected: &str) {
-    let out =
-        Command::new(env!("CARGO_BIN_EXE_anabranch-workflows-load")).args(args).output().expect("a process");
-    let (said, wrong) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-    assert!(out.status.success() && said.contains(expected), "{said}{wrong}");
+fn assert_prints(args: &[&str], expected: &str) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_anabranch-evaluation"));
+    let output = command.args(args).arg("--out").arg(directory.path()).output().expect("a process");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && stdout.contains(expected), "{stdout}{stderr}");
 }
 
 #[test]
 fn runs_are_measured() {
-    says(&["--clients", "1,8", "--rounds", "1", "--seconds", "0.1"], "outside                    8 median");
-    says(&["--sleeping", "100"], "100 begun");
-    says(&["--unfinished", "100"], "100 of 100 over");
+    assert_prints(
+        &["services/workflows", "--smoke", "--workflow-clients", "1,8"],
+        "| 8 | external effects |",
+    );
+    assert_prints(&["--sleeping", "100"], "100 begun");
+    assert_prints(&["--unfinished", "100"], "100 of 100 over");
 }

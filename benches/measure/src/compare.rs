@@ -89,14 +89,15 @@ impl Side {
             }) += 1;
         }
         let roles = order.iter().map(|&name| {
-            let mine = |m: &Measurement| -> Vec<NodeFigures> {
+            let nodes_of_role = |m: &Measurement| -> Vec<NodeFigures> {
                 m.nodes.iter().filter(|n| role(n) == name).cloned().collect()
             };
-            let top = |m: &Measurement| mine(m).into_iter().max_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
+            let top =
+                |m: &Measurement| nodes_of_role(m).into_iter().max_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
             Some(RoleFigures {
                 role: name.to_owned(),
                 nodes: names[name],
-                cpu_us: mid(&|m| mine(m).iter().map(|n| n.cpu_us).sum())?,
+                cpu_us: mid(&|m| nodes_of_role(m).iter().map(|n| n.cpu_us).sum())?,
                 busiest_cpu_us: mid(&|m| top(m).map_or(0.0, |n| n.cpu_us))?,
                 batch: mid(&|m| top(m).map_or(0.0, |n| batch(&n)))?,
             })
@@ -141,17 +142,17 @@ impl Comparison {
     pub fn text(&self) -> String {
         let mut out = String::new();
         let Comparison { base, scaled, .. } = self;
-        let wide = base.target.len().max(scaled.target.len()).max(8);
+        let width = base.target.len().max(scaled.target.len()).max(8);
         let _ = writeln!(out, "{} against {}, as run", scaled.target, base.target);
         let _ = writeln!(
             out,
-            "  {:wide$} {:>7} {:>9} {:>9}  {:16} {:>9} {:>9} {:>9} {:>10}",
+            "  {:width$} {:>7} {:>9} {:>9}  {:16} {:>9} {:>9} {:>9} {:>10}",
             "", "clients", "op/s", "p50 µs", "busiest", "its µs/op", "limit/s", "its batch", "all µs/op"
         );
         for side in [base, scaled] {
             let _ = writeln!(
                 out,
-                "  {:wide$} {:>7} {:>9.0} {:>9.1}  {:16} {:>9.3} {:>9.0} {:>9.1} {:>10.3}",
+                "  {:width$} {:>7} {:>9.0} {:>9.1}  {:16} {:>9.3} {:>9.0} {:>9.1} {:>10.3}",
                 side.target,
                 side.clients,
                 side.throughput,
@@ -163,12 +164,12 @@ impl Comparison {
                 side.total_cpu_us,
             );
             if side.failed > 0 {
-                let _ = writeln!(out, "  {:wide$} {} operations failed", "", side.failed);
+                let _ = writeln!(out, "  {:width$} {} operations failed", "", side.failed);
             }
         }
         let _ = writeln!(
             out,
-            "  {:wide$} {:>7} {:>8.2}× {:>9}  {:16} {:>9} {:>9} {:>9} {:>9.2}×",
+            "  {:width$} {:>7} {:>8.2}× {:>9}  {:16} {:>9} {:>9} {:>9} {:>9.2}×",
             "ratio", "", self.throughput, "", "", "", "", "", self.total_cpu
         );
         let _ = writeln!(

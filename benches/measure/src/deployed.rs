@@ -1,9 +1,9 @@
 //! A running Anabranch deployment as a target.
 
 use super::process::{NodeProcess, Usage};
-use super::{Recorder, Shape, Target, Workload};
+use super::{Recorder, Target, Workload};
 use anabranch::client::{LoadClient, LoadOptions};
-use anabranch::control::Control;
+use anabranch::control::{Control, QueryError};
 use anabranch::core::data::Schema;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::wire::Reader;
@@ -15,16 +15,17 @@ use std::io::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The argument that makes a program run as a node. See [`maybe_node`].
+/// The argument that makes a program run as a node. See [`Deployed::launch`].
 pub const NODE: &str = "deployed-node";
 /// The least number of sessions that the load comes from. A single one would give nodes unusually large batches.
 const CONNECTIONS: usize = 4;
 
-/// Runs as a node and exits if the command line asks for that. Otherwise returns.
-pub fn maybe_node(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) {
-    if std::env::args().nth(1).is_some_and(|a| a == NODE) {
-        std::process::exit(anabranch::launch::child(find));
-    }
+/// A node did not report its statistics.
+#[derive(Debug, thiserror::Error)]
+#[error("{context}: {source}")]
+struct StatsError {
+    context: String,
+    source: QueryError,
 }
 
 /// A running deployment with known addresses. It stops the nodes only if it launched them.
@@ -97,13 +98,16 @@ impl Deployed {
         Ok(Deployed::new(name, protocol, deployment, workload, nodes, None))
     }
 
-    /// Starts a process per node, with the protocol's first request as the workload. The nodes run the current
-    /// executable, which must call [`maybe_node`] first. The load comes over one connection, as that of peers does.
-    pub fn launch(name: &str, protocol: Arc<dyn Protocol>, deployment: Deployment) -> Result<Deployed> {
-        let workload = Workload::new(protocol.as_ref(), &deployment.layout(), &[], &Shape::default());
+    /// Starts a process per node. The nodes run the current executable, which must call `launch::child` if its argument
+    /// is [`NODE`]. The load comes over one connection, as that of peers does.
+    pub fn launch(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        workload: Workload,
+    ) -> Result<Deployed> {
         let options = LaunchOptions::this_program(&[NODE])?;
-        let mut deployed =
-            Deployed::launch_with(name, protocol, deployment, workload.map_err(Error::other)?, options)?;
+        let mut deployed = Deployed::launch_with(name, protocol, deployment, workload, options)?;
         deployed.connections = 1;
         Ok(deployed)
     }
@@ -130,12 +134,6 @@ impl Deployed {
             nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
         }
         Ok(Deployed::new(name, protocol, deployment, workload, nodes, Some(cluster)))
-    }
-
-    /// Replaces the workload.
-    pub fn with_workload(mut self, workload: Workload) -> Deployed {
-        self.workload = workload;
-        self
     }
 
     pub(crate) fn connect(&self) -> Result<LoadClient> {
@@ -173,7 +171,7 @@ impl Deployed {
             control
                 .stats()
                 .map(|stats| stats.slowed_cpu_ns)
-                .map_err(|error| Error::other(format!("{}: {error}", node.name)))
+                .map_err(|source| Error::other(StatsError { context: node.name.clone(), source }))
         };
         let all = self.nodes.iter_mut().map(ask).collect();
         self.check_alive().and(all)
@@ -231,11 +229,9 @@ impl Target for Deployed {
 
     fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
         let report = |(node, control): &mut (NodeProcess, Control)| {
-            let lost = |error| {
-                Error::other(format!(
-                    "{} restarted or became unreachable during the measurement: {error}",
-                    node.name
-                ))
+            let lost = |source| {
+                let context = format!("{} restarted or became unreachable during the measurement", node.name);
+                Error::other(StatsError { context, source })
             };
             let stats = control.stats().map_err(lost)?;
             Ok(Usage {

@@ -16,8 +16,6 @@ pub struct Plan {
     pub warm_up: Duration,
     /// Length of each measurement.
     pub duration: Duration,
-    /// Ends a measurement early after this many operations.
-    pub at_most: Option<u64>,
     /// Called with a run's progress, from 0 to 1. [`interleave`] passes the run's name to `begin`.
     pub progress: Option<fn(f64)>,
 }
@@ -29,7 +27,6 @@ impl Default for Plan {
             rounds: 3,
             warm_up: Duration::from_millis(500),
             duration: Duration::from_secs(2),
-            at_most: None,
             progress: None,
         }
     }
@@ -61,7 +58,6 @@ pub fn interleave(
 pub fn measure(target: &mut dyn Target, clients: usize, plan: &Plan) -> std::io::Result<Measurement> {
     let before = target.counters();
     let mut recorder = Recorder::new(clients, plan.warm_up, plan.duration, target.nodes());
-    recorder.at_most = plan.at_most;
     recorder.progress = plan.progress;
     let reported = target.reported_usage()?;
     target.drive(&mut recorder)?;

@@ -4,8 +4,9 @@
 //! A [`Target`] is a running deployment that accepts load. [`interleave()`] measures several targets in turn, so that
 //! noise on the machine affects all of them, and [`report`] takes medians. [`gains`] compares scaled protocols with
 //! their original, on slowed nodes. A node's CPU time is read from this machine's `/proc`.
+//!
+//! The feature `worker` adds the part of `anabranch scale` that is compiled with a user's protocol.
 
-pub mod chart;
 pub mod compare;
 pub mod deployed;
 pub mod gain;
@@ -21,6 +22,8 @@ pub mod recorder;
 pub mod report;
 pub mod slowed;
 pub mod sweep;
+#[cfg(feature = "worker")]
+pub mod worker;
 pub mod workload;
 pub mod workload_file;
 
@@ -35,7 +38,7 @@ pub use recorder::Recorder;
 pub use report::{Measurement, NodeFigures, Report};
 pub use sweep::{Gains, Sweep, gains};
 pub use workload::{Shape, Share, Workload, WorkloadError};
-pub use workload_file::WorkloadFile;
+pub use workload_file::{WorkloadFile, WorkloadFileError};
 
 use std::collections::BTreeMap;
 

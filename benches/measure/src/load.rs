@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 /// The logical clients of one session. A state machine remembers only `REMEMBERED` requests of a session, counted from
 /// the newest, and responses may arrive out of order.
-const SESSION: usize = REMEMBERED as usize / 2;
+const CLIENTS_PER_SESSION: usize = REMEMBERED as usize / 2;
 const POLL: Duration = Duration::from_millis(100);
 /// A first request is sent again at this interval, since it may be lost while a leader is elected.
-const FIRST_AGAIN: Duration = Duration::from_secs(1);
-const FIRST_TRIES: u32 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_REQUEST_ATTEMPTS: u32 = 10;
 /// The setup requests in flight.
 const SETUP_CLIENTS: usize = 64;
 
@@ -65,13 +65,14 @@ impl Deployed {
         }
         let (until, mut clients) = (Instant::now() + workload.loading_limit, 4);
         loop {
-            let mut recorder = Recorder::new(clients, Duration::ZERO, FIRST_AGAIN, Vec::new());
-            recorder.at_most = Some(workload.len().saturating_sub(self.sent).clamp(1, 16 * clients as u64));
+            let mut recorder = Recorder::new(clients, Duration::ZERO, RETRY_INTERVAL, Vec::new());
+            recorder.max_operations =
+                Some(workload.len().saturating_sub(self.sent).clamp(1, 16 * clients as u64));
             self.drive(&mut recorder)?;
             if self.sent >= workload.len() || Instant::now() >= until {
                 return Ok(recorder.answered as f64 / recorder.measured.as_secs_f64().max(1e-9));
             }
-            if recorder.measured < FIRST_AGAIN / 4 {
+            if recorder.measured < RETRY_INTERVAL / 4 {
                 clients = (4 * clients).min(4096);
             }
         }
@@ -81,9 +82,9 @@ impl Deployed {
     /// success.
     fn first_response(&self, request: &Prepared) -> Result<Completion> {
         let (mut client, mut done) = (self.connect()?, Vec::new());
-        for attempt in 0..FIRST_TRIES {
+        for attempt in 0..FIRST_REQUEST_ATTEMPTS {
             submit(&mut client, request, 0);
-            client.poll(FIRST_AGAIN, &mut done)?;
+            client.poll(RETRY_INTERVAL, &mut done)?;
             match done.pop().map(|completion| completion.outcome) {
                 Some(outcome @ Err(CallError::Refused(_))) if attempt == 0 => {
                     return Ok(Completion { token: 0, outcome });
@@ -95,7 +96,7 @@ impl Deployed {
                 _ => self.check_alive()?,
             }
         }
-        Err(Error::other(mostly_failed(&self.name(), 0, 0, FIRST_TRIES.into())))
+        Err(Error::other(mostly_failed(&self.name(), 0, 0, FIRST_REQUEST_ATTEMPTS.into())))
     }
 
     /// `first` is the outcome of the first request, if that was sent already.
@@ -136,9 +137,10 @@ impl Deployed {
     /// See [`Target::drive`].
     pub(crate) fn closed_loop(&mut self, recorder: &mut Recorder) -> Result<()> {
         let mut client = self.client.take().map_or_else(|| self.connect(), Ok)?;
-        let sessions = recorder.clients.div_ceil(SESSION).max(self.connections.min(recorder.clients));
+        let sessions =
+            recorder.clients.div_ceil(CLIENTS_PER_SESSION).max(self.connections.min(recorder.clients));
         client.set_sessions(sessions).map_err(Error::other)?;
-        let (until, mut done) = (Instant::now() + FIRST_AGAIN * self.slowdown, Vec::new());
+        let (until, mut done) = (Instant::now() + RETRY_INTERVAL * self.slowdown, Vec::new());
         // The first poll also finds the connections that nodes have closed since the last run.
         client.poll(Duration::ZERO, &mut done)?;
         while !client.is_connected() && Instant::now() < until {

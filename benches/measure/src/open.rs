@@ -1,20 +1,19 @@
 //! Open-loop load: operations start at a fixed rate, whether or not earlier ones have completed, as with many
 //! independent users. Latency is measured from an operation's scheduled start, which avoids coordinated omission.
 
-use crate::chart::{Chart, to_svg};
+use crate::page::{Chart, to_svg};
 use crate::recorder::HOUR_NS;
 use crate::report::Latency;
 use hdrhistogram::Histogram;
-use std::error::Error;
 use std::fmt::{self, Display};
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, ParseIntError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// How long a [`curve`] sustains each rate.
-const EACH: Duration = Duration::from_secs(10);
+const RATE_DURATION: Duration = Duration::from_secs(10);
 
 /// The results of one arrival rate.
 #[derive(Clone, Debug)]
@@ -22,20 +21,20 @@ pub struct Arrivals {
     /// The offered load, in operations per second.
     pub rate: NonZeroU32,
     /// The completed operations per second, until the last completion.
-    pub ended: f64,
+    pub throughput: f64,
     /// The latencies, in microseconds.
     pub latency_us: Latency,
     /// The number of failed operations.
     pub failed: u64,
     /// The error of the first failure.
-    pub why: Option<String>,
+    pub first_error: Option<String>,
 }
 
 impl Arrivals {
     /// Whether operations arrived faster than they completed.
     pub fn overloaded(&self) -> bool {
         // The time includes the wait for the last operations in flight, so a slightly lower rate is normal.
-        self.ended < 0.95 * f64::from(self.rate.get())
+        self.throughput < 0.95 * f64::from(self.rate.get())
     }
 }
 
@@ -50,10 +49,10 @@ impl Display for Arrivals {
             self.rate
         )?;
         if self.overloaded() {
-            write!(f, "; overloaded, {:.0}/s ended", self.ended)?;
+            write!(f, "; overloaded, {:.0}/s ended", self.throughput)?;
         }
-        match &self.why {
-            Some(why) => write!(f, "; {} failed: {why}", self.failed),
+        match &self.first_error {
+            Some(first_error) => write!(f, "; {} failed: {first_error}", self.failed),
             None => Ok(()),
         }
     }
@@ -84,18 +83,18 @@ where
         }
     });
     let mut latency = Histogram::<u64>::new_with_bounds(1, HOUR_NS, 3).expect("these bounds are allowed");
-    let (mut failed, mut why) = (0, None);
-    let mut over = |ended: Result<(Duration, Option<String>), tokio::task::JoinError>| {
-        let trouble = match ended {
-            Ok((took, trouble)) => {
+    let (mut failed, mut first_error) = (0, None);
+    let mut record = |result: Result<(Duration, Option<String>), tokio::task::JoinError>| {
+        let failure = match result {
+            Ok((took, failure)) => {
                 latency.saturating_record(took.as_nanos() as u64);
-                trouble
+                failure
             }
             Err(error) => Some(error.to_string()),
         };
-        if let Some(trouble) = trouble {
+        if let Some(failure) = failure {
             failed += 1;
-            why.get_or_insert(trouble);
+            first_error.get_or_insert(failure);
         }
     };
     let mut in_flight = JoinSet::new();
@@ -104,63 +103,75 @@ where
         let next = operation(begun);
         begun += 1;
         in_flight.spawn(async move {
-            let trouble = next.await.err().map(|error| error.to_string());
-            (at.elapsed(), trouble)
+            let failure = next.await.err().map(|error| error.to_string());
+            (at.elapsed(), failure)
         });
-        while let Some(ended) = in_flight.try_join_next() {
-            over(ended);
+        while let Some(result) = in_flight.try_join_next() {
+            record(result);
         }
     }
-    while let Some(ended) = in_flight.join_next().await {
-        over(ended);
+    while let Some(result) = in_flight.join_next().await {
+        record(result);
     }
     let us = |q: f64| latency.value_at_quantile(q) as f64 / 1000.0;
     let latency_us =
         Latency { mean: latency.mean() / 1000.0, p50: us(0.5), p99: us(0.99), p999: us(0.999), max: us(1.0) };
-    let ended = total as f64 / start.elapsed().as_secs_f64().max(1e-9);
-    Arrivals { rate, ended, latency_us, failed, why }
+    let throughput = total as f64 / start.elapsed().as_secs_f64().max(1e-9);
+    Arrivals { rate, throughput, latency_us, failed, first_error }
 }
 
-/// Measures latency against load. Runs each of the variants `ways` at each rate in `words`, and prints a line per run.
-/// If the last word is a file name `*.svg`, also draws a chart there, which omits overloaded runs.
+/// Why a [`curve`] was not measured or drawn.
+#[derive(Debug, thiserror::Error)]
+pub enum CurveError {
+    /// A rate is not a positive integer.
+    #[error(transparent)]
+    Rate(#[from] ParseIntError),
+    /// The chart's file cannot be written.
+    #[error(transparent)]
+    Write(#[from] std::io::Error),
+}
+
+/// Measures latency against load. Runs each of the `variants` at each rate in `args`, and prints a line per run. If the
+/// last argument is a file name `*.svg`, also draws a chart there, which omits overloaded runs.
 ///
-/// `operation(way, name, n)` is the n-th operation of the variant with the index `way`. `name` is unique, even across
+/// `operation(variant, name, n)` is the n-th operation of the variant with this index. `name` is unique, even across
 /// processes.
 ///
 /// # Errors
 /// If a rate is not a positive integer, or the file cannot be written.
 pub async fn curve<O, E>(
-    words: &[String],
-    ways: &[&str],
+    args: &[String],
+    variants: &[&str],
     operation: impl Fn(usize, String, u64) -> O,
-) -> Result<(), Box<dyn Error>>
+) -> Result<(), CurveError>
 where
     O: Future<Output = Result<(), E>> + Send + 'static,
     E: Display + 'static,
 {
-    let (file, rates) = match words {
+    let (file, rates) = match args {
         [rates @ .., file] if file.ends_with(".svg") => (Some(file), rates),
         rates => (None, rates),
     };
     let rates = rates.iter().map(|rate| rate.parse()).collect::<Result<Vec<NonZeroU32>, _>>()?;
-    let width = ways.iter().map(|way| way.len()).max().unwrap_or(0);
+    let width = variants.iter().map(|variant| variant.len()).max().unwrap_or(0);
     let chart = |what| Chart {
         x: "requests a second".into(),
         y: format!("{what}, ms"),
-        lines: ways.iter().map(|way| (way.to_string(), Vec::new())).collect(),
+        lines: variants.iter().map(|variant| (variant.to_string(), Vec::new())).collect(),
     };
     let mut charts = ["median", "99th percentile"].map(chart);
     for rate in rates {
-        for (way, name) in ways.iter().enumerate() {
+        for (variant, name) in variants.iter().enumerate() {
             let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-            let arrivals = open_loop(rate, EACH, |n| operation(way, format!("load-{began}-{n}"), n)).await;
+            let arrivals =
+                open_loop(rate, RATE_DURATION, |n| operation(variant, format!("load-{began}-{n}"), n)).await;
             println!("{name:>width$} {arrivals}");
             if arrivals.overloaded() {
                 continue;
             }
             let Latency { p50, p99, .. } = arrivals.latency_us;
             for (chart, us) in charts.iter_mut().zip([p50, p99]) {
-                chart.lines[way].1.push((rate.get().into(), us / 1000.0));
+                chart.lines[variant].1.push((rate.get().into(), us / 1000.0));
             }
         }
     }
@@ -187,6 +198,6 @@ mod tests {
         }));
         // The last operation was due after 90 ms, and started after 200 ms at the earliest.
         assert!(arrivals.latency_us.p50 >= 100_000.0, "{arrivals}");
-        assert_eq!((arrivals.failed, arrivals.why.as_deref()), (1, Some("the last one")));
+        assert_eq!((arrivals.failed, arrivals.first_error.as_deref()), (1, Some("the last one")));
     }
 }

@@ -1,6 +1,5 @@
 //! Reports as one HTML file with inline SVG. All texts are escaped; in running text, backticks mark code.
 
-use crate::chart::{marks, number};
 use std::fmt::Write;
 
 /// The colour of text.
@@ -13,6 +12,9 @@ pub const BLUE: &str = "#0969da";
 pub const RED: &str = "#cf222e";
 const GRID: &str = "#d8dee4";
 const LINES: [&str; 6] = [BLUE, RED, "#1a7f37", "#8250df", "#9a6700", GREY];
+const PLOT_HEIGHT: f64 = 346.0;
+/// The width of the labels left of a plot.
+const AXIS_LABELS: f64 = 56.0;
 
 const STYLE: &str = "body{font:16px/1.5 system-ui,sans-serif;color:#1f2328;max-width:62rem;margin:2rem auto;padding:0 1rem}\
 h2{margin-top:2.2rem;border-bottom:1px solid #d8dee4}code,pre{font:.88em ui-monospace,monospace;background:#f6f8fa}\
@@ -188,21 +190,45 @@ pub struct Point {
     pub range: Option<(f64, f64)>,
 }
 
+/// The tick marks of an axis from 0 to at least `max`: up to five steps of 1, 2 or 5 times a power of ten.
+fn ticks(max: f64) -> Vec<f64> {
+    let unit = 10_f64.powf((max / 5.0).log10().floor());
+    let step = [1.0, 2.0, 5.0, 10.0].map(|n| n * unit).into_iter().find(|step| step * 5.0 >= max);
+    let step = step.unwrap_or(10.0 * unit);
+    (0..=(max / step - 1e-9).ceil() as u32).map(|tick| f64::from(tick) * step).collect()
+}
+
+/// Formats a tick mark without floating-point noise or trailing zeros.
+fn number(value: f64) -> String {
+    let text = format!("{value:.4}");
+    text.trim_end_matches('0').trim_end_matches('.').to_string()
+}
+
 /// A chart whose axes begin at zero. The title says what the vertical axis shows.
 pub fn lines(title: &str, horizontal: &str, lines: &[Line]) -> String {
-    let (left, right, top, bottom) = (56.0, 620.0, 58.0, 300.0);
+    plot(title, horizontal, lines, 644.0)
+}
+
+/// The width of a series' entry in the legend.
+fn legend_width(line: &Line) -> f64 {
+    6.2 * line.name.chars().count() as f64 + 40.0
+}
+
+fn plot(title: &str, horizontal: &str, lines: &[Line], width: f64) -> String {
+    let (left, right, top, bottom) = (AXIS_LABELS, width - 24.0, 58.0, PLOT_HEIGHT - 46.0);
     let points = || lines.iter().flat_map(|line| &line.points);
-    let across = marks(points().map(|point| point.x).fold(1e-9, f64::max));
-    let up = marks(points().map(|point| point.range.map_or(point.y, |(_, high)| high)).fold(1e-9, f64::max));
-    let x = |value: f64| left + (right - left) * value / across[across.len() - 1];
-    let y = |value: f64| bottom - (bottom - top) * value / up[up.len() - 1];
-    let mut svg = Svg::new(right + 24.0, bottom + 46.0);
+    let x_ticks = ticks(points().map(|point| point.x).fold(1e-9, f64::max));
+    let y_ticks =
+        ticks(points().map(|point| point.range.map_or(point.y, |(_, high)| high)).fold(1e-9, f64::max));
+    let x = |value: f64| left + (right - left) * value / x_ticks[x_ticks.len() - 1];
+    let y = |value: f64| bottom - (bottom - top) * value / y_ticks[y_ticks.len() - 1];
+    let mut svg = Svg::new(width, PLOT_HEIGHT);
     svg.title(title);
-    for mark in &up {
-        svg.line((left, y(*mark)), (right, y(*mark)), GRID, 1.0);
-        svg.text((left - 8.0, y(*mark) + 4.0), "end", GREY, &number(*mark));
+    for tick in &y_ticks {
+        svg.line((left, y(*tick)), (right, y(*tick)), GRID, 1.0);
+        svg.text((left - 8.0, y(*tick) + 4.0), "end", GREY, &number(*tick));
     }
-    across.iter().for_each(|mark| svg.text((x(*mark), bottom + 18.0), "middle", GREY, &number(*mark)));
+    x_ticks.iter().for_each(|tick| svg.text((x(*tick), bottom + 18.0), "middle", GREY, &number(*tick)));
     svg.text(((left + right) / 2.0, bottom + 38.0), "middle", GREY, horizontal);
     let mut legend = left;
     for (line, colour) in lines.iter().zip(LINES.iter().cycle()) {
@@ -211,7 +237,7 @@ pub fn lines(title: &str, horizontal: &str, lines: &[Line]) -> String {
             false => svg.dot((legend + 7.0, 38.0), colour),
         }
         svg.text((legend + 20.0, 42.0), "start", INK, &line.name);
-        legend += 6.2 * line.name.chars().count() as f64 + 40.0;
+        legend += legend_width(line);
         for (i, point) in line.points.iter().enumerate() {
             point
                 .range
@@ -226,6 +252,33 @@ pub fn lines(title: &str, horizontal: &str, lines: &[Line]) -> String {
         }
     }
     svg.finish()
+}
+
+/// A line chart.
+pub struct Chart {
+    /// The label of the horizontal axis.
+    pub x: String,
+    /// The label of the vertical axis.
+    pub y: String,
+    /// Names of the lines, and their points from left to right.
+    pub lines: Vec<(String, Vec<(f64, f64)>)>,
+}
+
+/// Draws charts side by side, in one picture.
+pub fn to_svg(charts: &[Chart]) -> String {
+    let (mut plots, mut left) = (String::new(), 0.0);
+    for chart in charts {
+        let lines = Vec::from_iter(chart.lines.iter().map(|(name, points)| Line {
+            name: name.clone(),
+            points: points.iter().map(|&(x, y)| Point { x, y, range: None }).collect(),
+            is_joined: true,
+        }));
+        let width = (AXIS_LABELS + lines.iter().map(legend_width).sum::<f64>()).max(420.0);
+        let svg = plot(&chart.y, &chart.x, &lines, width);
+        let _ = writeln!(plots, "<g transform=\"translate({left:.0})\">\n{svg}</g>");
+        left += width;
+    }
+    Svg(Svg::new(left, PLOT_HEIGHT).0 + &plots).finish()
 }
 
 /// A bar of a chart.
@@ -269,6 +322,23 @@ pub fn bars(groups: &[(String, Vec<Bar>)], unit: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn axes_end_at_a_mark() {
+        for (max, expected) in
+            [(3.7, "0 1 2 3 4"), (100.0, "0 20 40 60 80 100"), (0.11, "0 0.05 0.1 0.15"), (11.0, "0 5 10 15")]
+        {
+            let all: Vec<String> = ticks(max).into_iter().map(number).collect();
+            assert_eq!(all.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_line_goes_through_its_points() {
+        let lines = vec![("one".into(), vec![(0.0, 0.0), (5.0, 10.0)])];
+        let svg = to_svg(&[Chart { x: "load".into(), y: "ms".into(), lines }]);
+        assert!(svg.contains("<path d=\"M56.0 300.0L396.0 58.0\""), "{svg}");
+    }
 
     #[test]
     fn users_text_stays_text() {

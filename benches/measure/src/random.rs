@@ -1,9 +1,9 @@
 //! A deterministic random number generator.
 
 /// SplitMix64: small, good enough to shuffle.
-pub struct Random(pub u64);
+pub struct Rng(pub u64);
 
-impl Random {
+impl Rng {
     /// The next number.
     #[allow(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next(&mut self) -> u64 {

@@ -18,7 +18,7 @@ pub struct Recorder {
     /// The length of the measured interval.
     pub duration: Duration,
     /// Ends the run early after this many operations.
-    pub at_most: Option<u64>,
+    pub max_operations: Option<u64>,
     /// Whether the measured interval is extended to a whole number of operations per client. Responses come in waves,
     /// and a part of a long wave would distort the throughput.
     pub whole_waves: bool,
@@ -54,7 +54,7 @@ impl Recorder {
             clients,
             warm_up,
             duration,
-            at_most: None,
+            max_operations: None,
             whole_waves: false,
             progress: None,
             nodes,
@@ -102,7 +102,7 @@ impl Recorder {
                 self.state = State::Measuring { since: Instant::now(), before, own, until: None };
             }
             State::Measuring { since, before, own, until }
-                if [*until, self.at_most].into_iter().flatten().any(|n| operations >= n) =>
+                if [*until, self.max_operations].into_iter().flatten().any(|n| operations >= n) =>
             {
                 self.measured = now.saturating_duration_since(*since);
                 self.own = self.own_usage() - *own;
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn a_bound_on_operations_ends_it_early() {
         let mut r = Recorder::new(1, Duration::ZERO, Duration::from_secs(1000), Vec::new());
-        r.at_most = Some(2);
+        r.max_operations = Some(2);
         r.at(r.started);
         for _ in 0..2 {
             assert!(r.running());

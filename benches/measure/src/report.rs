@@ -93,7 +93,7 @@ impl Measurement {
             .filter_map(|(node, usage)| {
                 let usage: Usage = (*usage)?;
                 let cpu_us = usage.cpu_ns as f64 / 1000.0 / ops;
-                let grown: BTreeMap<&str, u64> = after
+                let increments: BTreeMap<&str, u64> = after
                     .get(&node.name)
                     .into_iter()
                     .flatten()
@@ -101,7 +101,7 @@ impl Measurement {
                         (k.as_str(), v - v.min(before.get(&node.name).and_then(|b| b.get(k)).unwrap_or(&0)))
                     })
                     .collect();
-                let batch = grown.get("ticks").filter(|t| **t > 0).map(|t| r.total as f64 / *t as f64);
+                let batch = increments.get("ticks").filter(|t| **t > 0).map(|t| r.total as f64 / *t as f64);
                 Some(NodeFigures {
                     name: node.name.clone(),
                     pid: node.pid,
@@ -114,7 +114,7 @@ impl Measurement {
                     rss_mib: usage.rss_kib as f64 / 1024.0,
                     batch,
                     tick_us: batch.map(|b| cpu_us * b),
-                    counters: grown
+                    counters: increments
                         .iter()
                         .map(|(k, v)| ((*k).to_owned(), *v as f64 / r.total.max(1) as f64))
                         .collect(),
@@ -185,9 +185,9 @@ impl Report {
             .zip(self.runs_of(base, clients))
             .map(|(a, b)| figure(a) / figure(b))
             .collect();
-        let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-        let greatest = ratios.iter().copied().fold(0.0, f64::max);
-        Some((median(ratios)?, least, greatest))
+        let min = ratios.iter().copied().fold(f64::INFINITY, f64::min);
+        let max = ratios.iter().copied().fold(0.0, f64::max);
+        Some((median(ratios)?, min, max))
     }
 
     /// All numbers of clients, ascending.
@@ -201,10 +201,10 @@ impl Report {
     /// A line per target and number of clients, then a line per node: medians over the rounds.
     pub fn table(&self) -> String {
         let mut out = String::new();
-        let wide = self.targets.iter().map(String::len).max().unwrap_or(0).max(6);
+        let width = self.targets.iter().map(String::len).max().unwrap_or(0).max(6);
         let _ = writeln!(
             out,
-            "{:wide$} {:>7} {:>10} {:>9} {:>9} {:>9} {:>8} {:>12} {:>11} {:>8}",
+            "{:width$} {:>7} {:>10} {:>9} {:>9} {:>9} {:>8} {:>12} {:>11} {:>8}",
             "target",
             "clients",
             "op/s",
@@ -220,7 +220,7 @@ impl Report {
             let m = |figure: fn(&Measurement) -> f64| self.median(target, clients, figure).unwrap_or(0.0);
             let _ = writeln!(
                 out,
-                "{target:wide$} {clients:>7} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>8.2} {:>12} {:>11.3} {:>8.0}",
+                "{target:width$} {clients:>7} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>8.2} {:>12} {:>11.3} {:>8.0}",
                 m(|m| m.throughput),
                 m(|m| m.latency_us.p50),
                 m(|m| m.latency_us.p99),
@@ -230,14 +230,14 @@ impl Report {
                 m(Measurement::busiest_cpu_us),
                 m(|m| m.allowed.unwrap_or(0.0)),
             );
-            let lost: u64 = self.runs_of(target, clients).map(|m| m.unknown + m.refused).sum();
-            if lost > 0 {
-                let _ = writeln!(out, "  of these, {lost} operations were refused or have an unknown outcome");
+            let failed: u64 = self.runs_of(target, clients).map(|m| m.unknown + m.refused).sum();
+            if failed > 0 {
+                let _ = writeln!(out, "  of these, {failed} operations were refused or have an unknown outcome");
             }
         });
         let _ = writeln!(
             out,
-            "\n{:wide$} {:>7} {:>14} {:>9} {:>9} {:>9} {:>7} {:>9} {:>9} {:>9} {:>8}",
+            "\n{:width$} {:>7} {:>14} {:>9} {:>9} {:>9} {:>7} {:>9} {:>9} {:>9} {:>8}",
             "target",
             "clients",
             "node",
@@ -257,7 +257,7 @@ impl Report {
                 };
                 let _ = writeln!(
                     out,
-                    "{target:wide$} {clients:>7} {:>14} {:>9.3} {:>9.3} {:>9.3} {:>7.0}% {:>9.1} {:>9.1} {:>9.2} {:>8.1}",
+                    "{target:width$} {clients:>7} {:>14} {:>9.3} {:>9.3} {:>9.3} {:>7.0}% {:>9.1} {:>9.1} {:>9.2} {:>8.1}",
                     node.name,
                     m(|n| n.cpu_us),
                     m(|n| n.user_us),
@@ -270,31 +270,8 @@ impl Report {
                 );
             }
             let client = self.median(target, clients, |m| m.client_cpu_us).unwrap_or(0.0);
-            let _ = writeln!(out, "{target:wide$} {clients:>7} {:>14} {client:>9.3}", "(load)");
+            let _ = writeln!(out, "{target:width$} {clients:>7} {:>14} {client:>9.3}", "(load)");
         });
-        out
-    }
-
-    /// Ratios of `target` to `base` for every number of clients.
-    pub fn ratios(&self, target: &str, base: &str) -> String {
-        let mut out = format!("{target} / {base}, median (least to greatest) of the rounds' ratios\n");
-        type Figure = (&'static str, fn(&Measurement) -> f64);
-        let figures: [Figure; 4] = [
-            ("cpu of busiest node", Measurement::busiest_cpu_us),
-            ("throughput", |m| m.throughput),
-            ("p50 latency", |m| m.latency_us.p50),
-            ("wakes per operation", |m| m.wakeups),
-        ];
-        for clients in self.clients() {
-            for (name, figure) in figures {
-                if let Some((mid, least, greatest)) = self.ratio(target, base, clients, figure) {
-                    let _ = writeln!(
-                        out,
-                        "{clients:>7} clients  {name:20} {mid:>6.2}  ({least:.2} to {greatest:.2})"
-                    );
-                }
-            }
-        }
         out
     }
 

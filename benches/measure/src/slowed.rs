@@ -11,9 +11,9 @@ use std::io::{Error, Result};
 use std::time::{Duration, Instant};
 
 /// With a lower factor, the load generator could not keep up with a cheap protocol.
-const LEAST_SLOWDOWN: usize = 4;
+const MIN_SLOWDOWN: usize = 4;
 /// The share of the machine, and of the load generator's core, above which nodes would delay each other.
-const MOST_BUSY: f64 = 0.5;
+const MAX_UTILISATION: f64 = 0.5;
 
 /// The figures of a run.
 #[derive(Clone, Debug)]
@@ -34,8 +34,8 @@ pub struct Run {
 
 impl Run {
     /// Whether the machine was so busy that the run must be repeated with a higher factor.
-    pub fn is_crowded(&self) -> bool {
-        self.busy > MOST_BUSY
+    pub fn is_overloaded(&self) -> bool {
+        self.busy > MAX_UTILISATION
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn cores() -> usize {
 
 /// The factor at which these nodes keep this machine at most half busy.
 pub fn slowdown(nodes: usize) -> u32 {
-    (2 * nodes).div_ceil(cores()).max(LEAST_SLOWDOWN) as u32
+    (2 * nodes).div_ceil(cores()).max(MIN_SLOWDOWN) as u32
 }
 
 /// Loads a [prepared](Deployed::prepare) deployment for at least `duration` of real time. It stays slowed afterwards.
@@ -60,13 +60,13 @@ pub fn run(target: &mut Deployed, factor: u32, clients: usize, duration: Duratio
     };
     let mut recorder = Recorder::new(clients, duration / 4, duration, Vec::new());
     recorder.whole_waves = true;
-    let (charged, before, started) = (target.slowed_cpu_ns()?, used(), Instant::now());
+    let (slowed_before, before, started) = (target.slowed_cpu_ns()?, used(), Instant::now());
     target.drive(&mut recorder)?;
     let (after, elapsed) = (used(), started.elapsed().as_nanos() as f64);
     let [nodes, own] = [0, 1].map(|i| after[i].saturating_sub(before[i]) as f64 / elapsed);
     let Recorder { answered, refused, unknown, total, .. } = recorder;
     let per_operation = |(after, before): (u64, u64)| after.saturating_sub(before) as f64 / total as f64;
-    let cpu_ns = target.slowed_cpu_ns()?.into_iter().zip(charged).map(per_operation).collect();
+    let cpu_ns = target.slowed_cpu_ns()?.into_iter().zip(slowed_before).map(per_operation).collect();
     if refused + unknown > answered {
         return Err(Error::other(mostly_failed(&target.name(), answered, refused, unknown)));
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const CLIENTS: [usize; 8] = [1, 16, 64, 256, 1024, 4096, 16_384, 65_536];
 /// Throughput may level off and rise again, or a run may be disturbed, so the sweep goes at least this far if that is cheap.
-const LEAST_CLIENTS: usize = 4096;
+const MIN_CLIENTS: usize = 4096;
 /// Throughput still rises if it exceeds that of all lower loads by this factor.
 const RISE: f64 = 1.1;
 /// A saturated deployment gets no more clients once their latency would exceed this many times a run's duration: before
@@ -26,7 +26,7 @@ const CONTENDING: f64 = 0.8;
 /// Up to this many clients, all deployments are slowed alike. With more, a node's data outgrows what stays in the caches
 /// during a long sleep. The original would then lose up to half of its throughput to a factor that it does not need,
 /// and the gain would be too high. So each deployment gets the lowest factor that fits it.
-const SLOWED_ALIKE: usize = 256;
+const MAX_CLIENTS_SLOWED_EQUALLY: usize = 256;
 /// How often the factor is raised by half, if the machine is too busy.
 const RAISES: usize = 4;
 /// Other programs disturb a measurement if they use this share of the machine.
@@ -84,16 +84,16 @@ pub fn gains(targets: &mut [Deployed], sweep: &Sweep, mut begin: impl FnMut(&str
         begin(&format!("round {} of {rounds}, {}", round + 1, anabranch::core::count(clients, "client")));
     };
     let mut levels: Vec<Level> = Vec::new();
-    let mut going = Vec::from_iter(0..targets.len());
+    let mut active = Vec::from_iter(0..targets.len());
     for clients in BTreeSet::from_iter(CLIENTS.iter().chain(&sweep.clients).copied()) {
         if sweep.clients.contains(&clients) {
-            going = Vec::from_iter(0..targets.len());
+            active = Vec::from_iter(0..targets.len());
         } else {
-            going = next_targets(&levels, &going, clients, sweep.duration);
+            active = next_targets(&levels, &active, clients, sweep.duration);
         }
-        if !going.is_empty() {
+        if !active.is_empty() {
             begin(0, clients);
-            levels.push(first_runs(targets, &going, clients, sweep.duration)?);
+            levels.push(first_runs(targets, &active, clients, sweep.duration)?);
         }
     }
     for round in 1..rounds {
@@ -125,39 +125,39 @@ pub fn gains(targets: &mut [Deployed], sweep: &Sweep, mut begin: impl FnMut(&str
     Ok(Gains { gains, warning })
 }
 
-/// Of the deployments that were `going` so far, those that are measured with this many `clients`.
-fn next_targets(levels: &[Level], going: &[usize], clients: usize, duration: Duration) -> Vec<usize> {
-    let Some(last) = levels.last() else { return going.to_vec() };
+/// Of the deployments that were `active` so far, those that are measured with this many `clients`.
+fn next_targets(levels: &[Level], active: &[usize], clients: usize, duration: Duration) -> Vec<usize> {
+    let Some(last) = levels.last() else { return active.to_vec() };
     let rises = |target: usize| {
         // A load that was asked for may be close to the one before it.
         let mut lower = levels.iter().filter(|level| 2 * level.clients <= last.clients);
         lower.all(|level| last.throughput(target) > RISE * level.throughput(target))
     };
-    let is_wanted = clients <= LEAST_CLIENTS || going.iter().copied().any(rises);
+    let is_needed = clients <= MIN_CLIENTS || active.iter().copied().any(rises);
     let is_cheap = |target: usize| {
         let has_fallen = best(levels, target).clients < last.clients;
         last.latency(clients, target) < LONGEST_LATENCY[usize::from(has_fallen)] * duration.as_secs_f64()
     };
-    going.iter().copied().filter(|&target| rises(target) || is_wanted && is_cheap(target)).collect()
+    active.iter().copied().filter(|&target| rises(target) || is_needed && is_cheap(target)).collect()
 }
 
-/// Runs each of the deployments `going` once, with a factor at which the machine is not too busy.
+/// Runs each of the deployments `active` once, with a factor at which the machine is not too busy.
 fn first_runs(
     targets: &mut [Deployed],
-    going: &[usize],
+    active: &[usize],
     clients: usize,
     duration: Duration,
 ) -> Result<Level> {
     let (mut slowdowns, mut runs) = (vec![1; targets.len()], vec![Vec::new(); targets.len()]);
-    for alike in going.chunks(if clients <= SLOWED_ALIKE { going.len() } else { 1 }) {
-        let nodes = alike.iter().map(|&i| targets[i].nodes().len()).max().unwrap_or(1);
+    for group in active.chunks(if clients <= MAX_CLIENTS_SLOWED_EQUALLY { active.len() } else { 1 }) {
+        let nodes = group.iter().map(|&i| targets[i].nodes().len()).max().unwrap_or(1);
         let (mut factor, mut raises) = (slowed::slowdown(nodes), 0..RAISES);
         // The last deployments are usually the largest, and decide the factor.
-        while let Some(&i) = alike.iter().rfind(|&&i| runs[i].is_empty()) {
+        while let Some(&i) = group.iter().rfind(|&&i| runs[i].is_empty()) {
             let run = slowed::run(&mut targets[i], factor, clients, duration)?;
-            if run.is_crowded() && raises.next().is_some() {
+            if run.is_overloaded() && raises.next().is_some() {
                 factor += factor / 2;
-                alike.iter().for_each(|&i| runs[i].clear());
+                group.iter().for_each(|&i| runs[i].clear());
             } else {
                 (slowdowns[i], runs[i]) = (factor, vec![run]);
             }
@@ -222,11 +222,11 @@ mod tests {
 
     /// The highest number of clients that each deployment gets, if a request takes 100 µs and its peak is given.
     fn swept(peaks: [f64; 2]) -> [usize; 2] {
-        let (mut levels, mut going, mut reached) = (Vec::new(), vec![0, 1], [0; 2]);
+        let (mut levels, mut active, mut reached) = (Vec::new(), vec![0, 1], [0; 2]);
         for clients in CLIENTS {
-            going = next_targets(&levels, &going, clients, Duration::from_millis(250));
+            active = next_targets(&levels, &active, clients, Duration::from_millis(250));
             let mut runs = vec![Vec::new(); 2];
-            for &i in &going {
+            for &i in &active {
                 let throughput = peaks[i].min(10_000.0 * clients as f64);
                 let (latency_us, failed, busy) = Default::default();
                 runs[i].push(Run { throughput, latency_us, cpu_ns: Vec::new(), operations: 1, failed, busy });

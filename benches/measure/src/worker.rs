@@ -1,20 +1,22 @@
 //! The part of `anabranch scale` that is compiled with a user's protocol.
 //!
-//! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`]. The resulting program
-//! reads one [`Job`] or [`Availability`] from standard input, and writes [`Said`] lines or its [`Outages`] to standard
+//! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`](crate::main). The resulting program
+//! reads one [`Job`] or [`Availability`] from standard input, and writes [`WorkerMessage`] lines or its [`Outages`] to standard
 //! output, all as JSON. It also serves as the nodes that it starts.
 
 mod availability;
+mod error;
 mod job;
 #[doc(hidden)]
 pub mod probe;
 mod profile;
 
 pub use availability::{Availability, Fatal, Outages};
-pub use job::{Compared, Job, Measuring, Said, Verdict};
+pub use job::{Compared, Experiment, Job, Verdict, WorkerMessage};
 pub use profile::{Column, NodeProfile, Profiled};
 
 use anabranch::core::node::Protocol;
+use error::JobError;
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -25,7 +27,7 @@ use std::sync::Arc;
 macro_rules! main {
     ($($protocol:expr),* $(,)?) => {
         fn main() -> ::std::process::ExitCode {
-            $crate::run(&[$($protocol),*])
+            $crate::worker::run(&[$($protocol),*])
         }
     };
 }
@@ -42,14 +44,12 @@ pub fn run(protocols: &[&'static dyn Protocol]) -> ExitCode {
         }
         std::process::exit(code);
     }
-    let job = serde_json::from_reader(std::io::stdin()).map_err(|error| {
-        format!("the worker cannot read its job: {error}\n  help: use the version of `anabranch` that the crate depends on")
-    });
+    let job = serde_json::from_reader(std::io::stdin()).map_err(JobError::Unreadable);
     let outcome = job.and_then(|job| match job {
-        AnyJob::Job(job) => job.run(protocols).map(|said| say(&said)),
-        AnyJob::Availability(job) => job.run(protocols).map(|outages| say(&outages)),
+        AnyJob::Job(job) => job.run(protocols).map(|message| send(&message)),
+        AnyJob::Availability(job) => job.run(protocols).map(|outages| send(&outages)),
     });
-    outcome.unwrap_or_else(|why| say(&Said::Failed(why)));
+    outcome.unwrap_or_else(|error| send(&WorkerMessage::Failed(error.to_string())));
     ExitCode::SUCCESS
 }
 
@@ -61,8 +61,8 @@ enum AnyJob {
 }
 
 /// Writes one line of JSON to standard output. Errors are ignored, because `scale` fails if it receives no result.
-fn say(said: &impl serde::Serialize) {
-    if let Ok(line) = serde_json::to_string(said) {
+fn send(message: &impl serde::Serialize) {
+    if let Ok(line) = serde_json::to_string(message) {
         let _ = writeln!(std::io::stdout(), "\n{line}");
     }
 }

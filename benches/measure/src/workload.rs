@@ -3,14 +3,13 @@
 //! Arguments are generated from their schemas and encoded before the run, so that the load generator spends its time on
 //! sending. Generated addresses name existing instances.
 
-use crate::random::Random;
-use anabranch_core::data::Schema;
+use crate::random::Rng;
+use anabranch_core::data::{Schema, TextError};
 use anabranch_core::id::Req;
 use anabranch_core::node::{Layout, Protocol, RequestInfo, RequestRoute, shards};
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use std::cell::Cell;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,34 +51,49 @@ pub struct Share {
 }
 
 /// Why a workload cannot be built.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
     /// The protocol takes no requests.
+    #[error("the protocol takes no requests")]
     NoRequests,
     /// The protocol has no such request. Lists the requests that it has.
-    NoSuchRequest(String, Vec<&'static str>),
+    #[error("no request is called `{name}`; there are {}", .known.join(", "))]
+    NoSuchRequest {
+        /// The name in the workload.
+        name: String,
+        /// The protocol's requests.
+        known: Vec<&'static str>,
+    },
     /// The request has no such argument.
+    #[error("`{0}` has no argument `{1}`")]
     NoSuchArgument(String, String),
-    /// A fixed argument cannot be parsed.
-    Malformed(String),
+    /// The values of an argument do not fit its type. The text introduces the argument, as in `key =`.
+    #[error("{0} {1}")]
+    Argument(String, #[source] ArgumentError),
     /// All weights are zero.
+    #[error("every request has weight 0")]
     NoWeight,
+    /// The setup requests with this name do not fit into memory.
+    #[error("the setup requests `{0}` take more than a gigabyte\n  help: lower their `count` or `payload`")]
+    SetupTooLarge(String),
+    /// A sharded protocol cannot route this request.
+    #[error(
+        "a `{0}` has a command without a key, which a sharded protocol does not accept\n  \
+         help: choose commands with `variant` in a workload file"
+    )]
+    NoKey(&'static str),
 }
 
-impl fmt::Display for WorkloadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WorkloadError::NoRequests => f.write_str("the protocol takes no requests"),
-            WorkloadError::NoSuchRequest(name, all) => {
-                write!(f, "no request is called `{name}`; there are {}", all.join(", "))
-            }
-            WorkloadError::NoSuchArgument(request, name) => write!(f, "`{request}` has no argument `{name}`"),
-            WorkloadError::Malformed(what) => f.write_str(what),
-            WorkloadError::NoWeight => f.write_str("every request has weight 0"),
-        }
-    }
+/// Why the values of an argument do not fit its type.
+#[derive(Debug, thiserror::Error)]
+pub enum ArgumentError {
+    /// A constant cannot be parsed.
+    #[error("{0}: {1}")]
+    Constant(String, #[source] TextError),
+    /// `variant` or `fields` describes another type.
+    #[error("{0}")]
+    Fields(String),
 }
-impl std::error::Error for WorkloadError {}
 
 /// One prepared request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,19 +127,16 @@ impl Setup {
     pub fn new(
         protocol: &dyn Protocol,
         layout: &Layout,
-        kind: Kind,
+        entry: MixEntry,
         shape: &Shape,
         count: usize,
     ) -> Result<Setup, WorkloadError> {
         let requests =
-            prepare_all(protocol, layout, std::slice::from_ref(&kind), shape, count, 8 * POOL_BYTES)?;
+            prepare_all(protocol, layout, std::slice::from_ref(&entry), shape, count, 8 * POOL_BYTES)?;
         if requests.len() < count {
-            return Err(WorkloadError::Malformed(format!(
-                "the setup requests `{}` take more than a gigabyte\n  help: lower their `count` or `payload`",
-                kind.request
-            )));
+            return Err(WorkloadError::SetupTooLarge(entry.request));
         }
-        Ok(Setup { request: kind.request, requests })
+        Ok(Setup { request: entry.request, requests })
     }
 }
 
@@ -139,24 +150,24 @@ impl Workload {
     ) -> Result<Workload, WorkloadError> {
         let first = protocol.requests().first().ok_or(WorkloadError::NoRequests)?.name;
         let default = [Share { request: first.to_owned(), weight: 1, fixed: Vec::new() }];
-        let kind = |share: &Share| {
+        let entry = |share: &Share| {
             let fixed =
                 share.fixed.iter().map(|(name, text)| (name.clone(), Argument::Constant(text.clone())));
-            Kind { request: share.request.clone(), weight: share.weight, arguments: fixed.collect() }
+            MixEntry { request: share.request.clone(), weight: share.weight, arguments: fixed.collect() }
         };
-        let kinds: Vec<Kind> = if mix.is_empty() { &default } else { mix }.iter().map(kind).collect();
-        Workload::mixed(protocol, layout, &kinds, shape, POOL)
+        let entries: Vec<MixEntry> = if mix.is_empty() { &default } else { mix }.iter().map(entry).collect();
+        Workload::mixed(protocol, layout, &entries, shape, POOL)
     }
 
-    /// Prepares about `wanted` requests of several kinds.
+    /// Prepares about `count` requests of several kinds.
     pub(crate) fn mixed(
         protocol: &dyn Protocol,
         layout: &Layout,
-        kinds: &[Kind],
+        entries: &[MixEntry],
         shape: &Shape,
-        wanted: usize,
+        count: usize,
     ) -> Result<Workload, WorkloadError> {
-        let pool = prepare_all(protocol, layout, kinds, shape, wanted.max(POOL), POOL_BYTES)?.into();
+        let pool = prepare_all(protocol, layout, entries, shape, count.max(POOL), POOL_BYTES)?.into();
         Ok(Workload { pool, setup: Arc::default(), loading_limit: SHORT_LOADING })
     }
 
@@ -172,42 +183,38 @@ impl Workload {
     }
 }
 
-/// Prepares `wanted` requests, or fewer if they take `most_bytes`.
+/// Prepares `count` requests, or fewer if they take `max_bytes`.
 fn prepare_all(
     protocol: &dyn Protocol,
     layout: &Layout,
-    kinds: &[Kind],
+    entries: &[MixEntry],
     shape: &Shape,
-    wanted: usize,
-    most_bytes: usize,
+    count: usize,
+    max_bytes: usize,
 ) -> Result<Vec<Prepared>, WorkloadError> {
     let requests = protocol.requests();
     let (mut parts, mut weights) = (Vec::new(), 0);
-    for kind in kinds {
-        let Some(info) = requests.iter().find(|r| r.name == kind.request) else {
-            let all = requests.iter().map(|r| r.name).collect();
-            return Err(WorkloadError::NoSuchRequest(kind.request.clone(), all));
+    for entry in entries {
+        let Some(info) = requests.iter().find(|r| r.name == entry.request) else {
+            let known = requests.iter().map(|r| r.name).collect();
+            return Err(WorkloadError::NoSuchRequest { name: entry.request.clone(), known });
         };
-        weights += u64::from(kind.weight);
-        parts.push((weights, info, sources(info, kind, shape, protocol, layout)?));
+        weights += u64::from(entry.weight);
+        parts.push((weights, info, sources(info, entry, shape, protocol, layout)?));
     }
     if weights == 0 {
         return Err(WorkloadError::NoWeight);
     }
-    let (mut random, mut pool, mut bytes) = (Random(shape.seed), Vec::new(), 0);
-    while pool.len() < wanted && bytes < most_bytes {
-        let at = random.next() % weights;
+    let (mut rng, mut pool, mut bytes) = (Rng(shape.seed), Vec::new(), 0);
+    while pool.len() < count && bytes < max_bytes {
+        let at = rng.next() % weights;
         let (_, info, sources) = &parts[parts.partition_point(|(upto, ..)| *upto <= at)];
-        let prepared = prepare(info, sources, layout, &mut random);
+        let prepared = prepare(info, sources, layout, &mut rng);
         let has_key = |route: RequestRoute| {
             route(Req { session: 0, number: 0 }, &mut Reader::new(&prepared.args)).is_some()
         };
         if protocol.is_sharded() && !info.route.is_none_or(has_key) {
-            return Err(WorkloadError::Malformed(format!(
-                "a `{}` has a command without a key, which a sharded protocol does not accept\n  \
-                     help: choose commands with `variant` in a workload file",
-                info.name
-            )));
+            return Err(WorkloadError::NoKey(info.name));
         }
         bytes += prepared.args.len() + size_of::<Prepared>();
         pool.push(prepared);
@@ -217,7 +224,7 @@ fn prepare_all(
 
 /// A request of a mix, with the arguments that do not follow the [`Shape`].
 #[derive(Clone, Debug)]
-pub(crate) struct Kind {
+pub(crate) struct MixEntry {
     pub request: String,
     pub weight: u32,
     pub arguments: Vec<(String, Argument)>,
@@ -270,12 +277,12 @@ impl Numbers {
         Numbers::Weighted((1..=n).scan(0.0, add).collect())
     }
 
-    fn next(&self, random: &mut Random) -> u64 {
+    fn next(&self, rng: &mut Rng) -> u64 {
         match self {
-            Numbers::Uniform(n) => random.next() % n.max(&1),
+            Numbers::Uniform(n) => rng.next() % n.max(&1),
             Numbers::InOrder(n, next) => next.replace((next.get() + 1) % n.max(&1)),
             Numbers::Weighted(sums) => {
-                let at = (random.next() >> 11) as f64 / (1u64 << 53) as f64 * sums[sums.len() - 1];
+                let at = (rng.next() >> 11) as f64 / (1u64 << 53) as f64 * sums[sums.len() - 1];
                 sums.partition_point(|sum| *sum <= at).min(sums.len() - 1) as u64
             }
         }
@@ -292,13 +299,13 @@ impl Distribution {
         }
     }
 
-    fn string(&self, length: Option<usize>, random: &mut Random) -> String {
+    fn string(&self, length: Option<usize>, rng: &mut Rng) -> String {
         match length {
             Some(length) if !self.keyed => {
-                (0..length).map(|_| char::from(b'a' + (random.next() % 26) as u8)).collect()
+                (0..length).map(|_| char::from(b'a' + (rng.next() % 26) as u8)).collect()
             }
             _ => {
-                let key = format!("k{}", self.numbers.next(random));
+                let key = format!("k{}", self.numbers.next(rng));
                 key.clone() + &"-".repeat(length.unwrap_or(0).saturating_sub(key.len()))
             }
         }
@@ -319,14 +326,17 @@ impl Source {
         schema: &Schema,
         shape: &Shape,
         roles: &[&str],
-    ) -> Result<Source, String> {
+    ) -> Result<Source, ArgumentError> {
         let (variant, given) = match argument {
             None => return Ok(Source::Random(schema.clone(), Distribution::of(shape))),
             Some(Argument::Random(distribution)) => {
                 return Ok(Source::Random(schema.clone(), distribution.clone()));
             }
             Some(Argument::Constant(text)) => {
-                return schema.parse(text, roles).map(Source::Constant).map_err(|e| format!("{text}: {e}"));
+                return schema
+                    .parse(text, roles)
+                    .map(Source::Constant)
+                    .map_err(|error| ArgumentError::Constant(text.clone(), error));
             }
             Some(Argument::Fields(variant, given)) => (variant.as_deref(), given),
         };
@@ -334,7 +344,9 @@ impl Source {
             (Schema::Enum(_, variants), _) => {
                 let names = Vec::from_iter(variants.iter().map(|(name, _)| name.as_str()));
                 let index = names.iter().position(|name| Some(*name) == variant);
-                let index = index.ok_or_else(|| format!("write a `variant`, one of {}", names.join(", ")))?;
+                let index = index.ok_or_else(|| {
+                    ArgumentError::Fields(format!("write a `variant`, one of {}", names.join(", ")))
+                })?;
                 (
                     Value::Variant(index as u32, names[index].into(), [].into()),
                     variants[index].1.iter().map(|f| &f.1).collect(),
@@ -346,23 +358,27 @@ impl Source {
             }
             (Schema::Tuple(items), None) => (Value::Tuple([].into()), items.iter().collect()),
             (Schema::List(item), None) => (Value::List([].into()), vec![item; given.len()]),
-            _ => return Err(format!("`variant` and `fields` do not fit the type {}", schema.named(roles))),
+            _ => {
+                let message = format!("`variant` and `fields` do not fit the type {}", schema.named(roles));
+                return Err(ArgumentError::Fields(message));
+            }
         };
         if given.len() > schemas.len() {
-            return Err(format!("{} fields are given, but there are only {}", given.len(), schemas.len()));
+            let message = format!("{} fields are given, but there are only {}", given.len(), schemas.len());
+            return Err(ArgumentError::Fields(message));
         }
         let fields =
             schemas.iter().enumerate().map(|(i, schema)| Source::of(given.get(i), schema, shape, roles));
         Ok(Source::Fields(form, fields.collect::<Result<_, _>>()?))
     }
 
-    fn next(&self, layout: &Layout, random: &mut Random) -> Value {
+    fn next(&self, layout: &Layout, rng: &mut Rng) -> Value {
         let (form, fields) = match self {
             Source::Constant(value) => return value.clone(),
-            Source::Random(schema, distribution) => return generate(schema, layout, distribution, random),
+            Source::Random(schema, distribution) => return generate(schema, layout, distribution, rng),
             Source::Fields(form, fields) => (form, fields),
         };
-        let mut fields = fields.iter().map(|field| field.next(layout, random));
+        let mut fields = fields.iter().map(|field| field.next(layout, rng));
         match form {
             Value::Variant(index, name, _) => Value::Variant(*index, name.clone(), fields.collect()),
             Value::Option(_) => Value::Option(fields.next().map(Box::new)),
@@ -374,13 +390,13 @@ impl Source {
 
 fn sources(
     info: &RequestInfo,
-    kind: &Kind,
+    entry: &MixEntry,
     shape: &Shape,
     protocol: &dyn Protocol,
     layout: &Layout,
 ) -> Result<Vec<Source>, WorkloadError> {
     if let Some((name, _)) =
-        kind.arguments.iter().find(|(name, _)| info.args.iter().all(|(known, _)| known != name))
+        entry.arguments.iter().find(|(name, _)| info.args.iter().all(|(known, _)| known != name))
     {
         return Err(WorkloadError::NoSuchArgument(info.name.to_owned(), name.clone()));
     }
@@ -390,19 +406,19 @@ fn sources(
     });
     let source = |(i, (name, schema)): (usize, &(&str, Schema))| {
         let is_shard = i + 1 == info.args.len() && protocol.per_shard_requests().contains(&info.tag);
-        let given = kind.arguments.iter().rfind(|(given, _)| given == name).map(|(_, argument)| argument);
+        let given = entry.arguments.iter().rfind(|(given, _)| given == name).map(|(_, argument)| argument);
         let source = Source::of(given.or(is_shard.then_some(&any_shard)), schema, shape, protocol.roles());
         let sign = if matches!(given, Some(Argument::Constant(_))) { " =" } else { ":" };
-        source.map_err(|why| WorkloadError::Malformed(format!("{name}{sign} {why}")))
+        source.map_err(|error| WorkloadError::Argument(format!("{name}{sign}"), error))
     };
     info.args.iter().enumerate().map(source).collect()
 }
 
-fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut Random) -> Prepared {
+fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, rng: &mut Rng) -> Prepared {
     let mut args = Vec::new();
     let mut route = None;
     for (i, ((_, schema), source)) in info.args.iter().zip(sources).enumerate() {
-        let value = source.next(layout, random);
+        let value = source.next(layout, rng);
         schema.encode(&value, &mut args).expect("a value generated or parsed by a schema fits it");
         if info.by == Some(i) {
             route = Some(u64::from(value.route()));
@@ -412,44 +428,40 @@ fn prepare(info: &RequestInfo, sources: &[Source], layout: &Layout, random: &mut
 }
 
 /// Generates a random value of `schema`.
-pub fn random_value(schema: &Schema, layout: &Layout, shape: &Shape, random: &mut Random) -> Value {
-    generate(schema, layout, &Distribution::of(shape), random)
-}
-
-fn generate(schema: &Schema, layout: &Layout, values: &Distribution, random: &mut Random) -> Value {
+fn generate(schema: &Schema, layout: &Layout, values: &Distribution, rng: &mut Rng) -> Value {
     let mut all = |schemas: &mut dyn Iterator<Item = &Schema>| -> Arc<[Value]> {
-        schemas.map(|s| generate(s, layout, values, random)).collect()
+        schemas.map(|s| generate(s, layout, values, rng)).collect()
     };
     match schema {
         Schema::Unit => Value::Unit,
-        Schema::Bool => Value::Bool(random.next() & 1 == 1),
+        Schema::Bool => Value::Bool(rng.next() & 1 == 1),
         Schema::Int { signed, bits } => {
-            let most = u64::MAX >> (64 - u32::from(*bits).min(64)) >> u32::from(*signed);
-            Value::Int(i128::from(values.numbers.next(random) & most))
+            let max = u64::MAX >> (64 - u32::from(*bits).min(64)) >> u32::from(*signed);
+            Value::Int(i128::from(values.numbers.next(rng) & max))
         }
-        Schema::Duration => Value::Duration(Duration::from_micros(values.numbers.next(random))),
-        Schema::Str => Value::str(&values.string(values.text, random)),
+        Schema::Duration => Value::Duration(Duration::from_micros(values.numbers.next(rng))),
+        Schema::Str => Value::str(&values.string(values.text, rng)),
         // Only ASCII, so that an application may give a meaning to other bytes.
-        Schema::Bytes => Value::Bytes(values.string(values.bytes, random).into_bytes().into()),
+        Schema::Bytes => Value::Bytes(values.string(values.bytes, rng).into_bytes().into()),
         Schema::Addr(role) => {
             let instances = layout.roles.get(usize::from(*role)).map_or(1, |r| r.instances.max(1));
-            Value::Addr(*role, (random.next() % u64::from(instances)) as u32)
+            Value::Addr(*role, (rng.next() % u64::from(instances)) as u32)
         }
-        Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: u32::MAX, serial: random.next() }),
-        Schema::Req => Value::Req(Req { session: random.next(), number: 1 }),
+        Schema::Id => Value::Id(anabranch_core::id::Id { route: 0, node: u32::MAX, serial: rng.next() }),
+        Schema::Req => Value::Req(Req { session: rng.next(), number: 1 }),
         Schema::Tuple(items) => Value::Tuple(all(&mut items.iter())),
         Schema::Struct(_, fields) => Value::Tuple(all(&mut fields.iter().map(|f| &f.1))),
         Schema::Option(item) => {
-            Value::Option((random.next() & 1 == 1).then(|| Box::new(generate(item, layout, values, random))))
+            Value::Option((rng.next() & 1 == 1).then(|| Box::new(generate(item, layout, values, rng))))
         }
         Schema::List(item) => {
-            let n = random.next() % 4;
-            Value::List((0..n).map(|_| generate(item, layout, values, random)).collect())
+            let n = rng.next() % 4;
+            Value::List((0..n).map(|_| generate(item, layout, values, rng)).collect())
         }
         Schema::Enum(_, variants) => {
-            let index = (random.next() % variants.len().max(1) as u64) as usize;
+            let index = (rng.next() % variants.len().max(1) as u64) as usize;
             let (name, fields) = &variants[index];
-            let fields = fields.iter().map(|f| generate(&f.1, layout, values, random)).collect();
+            let fields = fields.iter().map(|f| generate(&f.1, layout, values, rng)).collect();
             Value::Variant(index as u32, name.as_str().into(), fields)
         }
     }
@@ -461,8 +473,8 @@ mod tests {
 
     #[test]
     fn zipf_gives_the_kth_value_one_kth_of_the_first() {
-        let (numbers, mut random, mut counts) = (Numbers::zipf(4, 1.0), Random(3), [0.0; 4]);
-        (0..100_000).for_each(|_| counts[numbers.next(&mut random) as usize] += 1.0);
+        let (numbers, mut rng, mut counts) = (Numbers::zipf(4, 1.0), Rng(3), [0.0; 4]);
+        (0..100_000).for_each(|_| counts[numbers.next(&mut rng) as usize] += 1.0);
         for (count, expected) in counts.into_iter().zip([48_000.0, 24_000.0, 16_000.0, 12_000.0]) {
             assert!(f64::abs(count - expected) < 1000.0, "{counts:?}");
         }
@@ -472,7 +484,7 @@ mod tests {
     fn setup_requests_take_each_key_in_turn() {
         let shape = Shape { keys: 3, in_order: true, ..Shape::default() };
         let source = Source::of(None, &Schema::Str, &shape, &[]).unwrap();
-        let keys = [(); 4].map(|()| source.next(&Layout::of(&[1]), &mut Random(1)));
+        let keys = [(); 4].map(|()| source.next(&Layout::of(&[1]), &mut Rng(1)));
         assert_eq!(keys, ["k0", "k1", "k2", "k0"].map(Value::str));
     }
 
@@ -495,11 +507,11 @@ mod tests {
             Schema::Enum("E".into(), vec![("A".into(), vec![]), ("B".into(), fields)]),
         ]);
         let layout = Layout::of(&[1, 3]);
-        let mut random = Random(7);
+        let mut rng = Rng(7);
         for keys in [1, 10, 1 << 40] {
             let shape = Shape { keys, ..Shape::default() };
             for _ in 0..200 {
-                let value = random_value(&schema, &layout, &shape, &mut random);
+                let value = generate(&schema, &layout, &Distribution::of(&shape), &mut rng);
                 let mut bytes = Vec::new();
                 schema.encode(&value, &mut bytes).unwrap();
                 let Value::Tuple(items) = &value else { panic!("a tuple was asked for") };

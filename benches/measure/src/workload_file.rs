@@ -19,7 +19,7 @@
 //! args.command = { variant = "Put", fields = [{ zipf = 100000 }, { payload = 100 }] }
 //! ```
 
-use crate::workload::{Argument, Distribution, Kind, Numbers, Setup};
+use crate::workload::{Argument, Distribution, MixEntry, Numbers, Setup};
 use crate::{Shape, Workload, WorkloadError};
 use anabranch_core::data::Schema;
 use anabranch_core::node::{Layout, Protocol, RequestInfo};
@@ -29,13 +29,22 @@ use std::ops::Range;
 use std::time::Duration;
 use toml::Spanned;
 
-const MOST_PAYLOAD: usize = 1 << 20;
-const MOST_ZIPF: u64 = 10_000_000;
-const MOST_INSTANCES: u32 = 1000;
+const MAX_PAYLOAD: usize = 1 << 20;
+const MAX_ZIPF: u64 = 10_000_000;
+const MAX_INSTANCES: u32 = 1000;
 /// The limit on the time for loading keys, if the file says how many there are.
 const LONG_LOADING: Duration = Duration::from_secs(30);
 /// The values of `durability`, the weakest first.
 pub const DURABILITIES: [&str; 3] = ["off", "speculative", "group-commit"];
+
+/// An error in a workload file, with its place.
+#[derive(Debug, thiserror::Error)]
+#[error("{line}:{column}: {message}")]
+pub struct WorkloadFileError {
+    line: usize,
+    column: usize,
+    message: String,
+}
 
 /// A parsed workload file. The default is an empty file.
 #[derive(Clone, Debug, Default)]
@@ -83,8 +92,8 @@ struct RawArgument {
 }
 
 impl WorkloadFile {
-    /// Reads a file's text. An error begins with its line and column.
-    pub fn parse(text: &str) -> Result<WorkloadFile, String> {
+    /// Reads a file's text.
+    pub fn parse(text: &str) -> Result<WorkloadFile, WorkloadFileError> {
         let mut file = WorkloadFile { text: text.to_owned(), raw: Raw::default() };
         file.raw = toml::from_str(text).map_err(|error| {
             let span = error.span().unwrap_or(0..0);
@@ -94,11 +103,11 @@ impl WorkloadFile {
         if let Some(durability) = durability.as_ref().filter(|d| !DURABILITIES.contains(&&**d.get_ref())) {
             return Err(file.at(durability.span(), &format!("`durability` is one of {DURABILITIES:?}")));
         }
-        if let Some(payload) = payload.as_ref().filter(|bytes| *bytes.get_ref() > MOST_PAYLOAD) {
-            return Err(file.at(payload.span(), &format!("`payload` is at most {MOST_PAYLOAD} bytes")));
+        if let Some(payload) = payload.as_ref().filter(|bytes| *bytes.get_ref() > MAX_PAYLOAD) {
+            return Err(file.at(payload.span(), &format!("`payload` is at most {MAX_PAYLOAD} bytes")));
         }
-        if let Some((role, _)) = instances.iter().find(|(_, n)| !(1..=MOST_INSTANCES).contains(*n)) {
-            return Err(file.at(role.span(), &format!("a role has 1 to {MOST_INSTANCES} instances")));
+        if let Some((role, _)) = instances.iter().find(|(_, n)| !(1..=MAX_INSTANCES).contains(*n)) {
+            return Err(file.at(role.span(), &format!("a role has 1 to {MAX_INSTANCES} instances")));
         }
         if let Some(request) = request.iter().find(|request| request.count.is_some()) {
             return Err(file.at(
@@ -107,15 +116,17 @@ impl WorkloadFile {
             ));
         }
         if let Some(setup) =
-            setup.iter().find(|setup| setup.weight.is_some() || !(1..=MOST_ZIPF).contains(&setup.count()))
+            setup.iter().find(|setup| setup.weight.is_some() || !(1..=MAX_ZIPF).contains(&setup.count()))
         {
             let message = format!(
-                "a `[[setup]]` has a `count` from 1 to {MOST_ZIPF}, by default its number of keys, and no `weight`"
+                "a `[[setup]]` has a `count` from 1 to {MAX_ZIPF}, by default its number of keys, and no `weight`"
             );
             return Err(file.at(setup.name.span(), &message));
         }
         for (name, argument) in setup.iter().chain(request).flat_map(|request| &request.args) {
-            argument.check().map_err(|problem| file.at(name.span(), &problem))?;
+            if let Some(problem) = argument.problem() {
+                return Err(file.at(name.span(), &problem));
+            }
         }
         match request.first().filter(|_| request.iter().all(|request| request.weight == Some(0))) {
             Some(first) => Err(file.at(first.name.span(), &WorkloadError::NoWeight.to_string())),
@@ -124,7 +135,11 @@ impl WorkloadFile {
     }
 
     /// Checks the file's names against a protocol's roles, and against its requests with their arguments.
-    pub fn check_names(&self, roles: &[&str], requests: &[(&str, Vec<&str>)]) -> Result<(), String> {
+    pub fn check_names(
+        &self,
+        roles: &[&str],
+        requests: &[(&str, Vec<&str>)],
+    ) -> Result<(), WorkloadFileError> {
         let known = |name: &Spanned<String>, what: &str, all: &[&str]| {
             let found = all.iter().position(|other| other == name.get_ref());
             let help = if all.is_empty() {
@@ -192,35 +207,38 @@ impl WorkloadFile {
         let default = Shape::default();
         let shape =
             Shape { payload: self.raw.payload.as_ref().map_or(default.payload, |n| *n.get_ref()), ..default };
-        let kind = |(i, (request, weight)): (usize, (String, u32))| {
+        let entry = |(i, (request, weight)): (usize, (String, u32))| {
             let arguments = self.raw.request.get(i).map(|request| request.arguments(&shape));
-            Kind { request, weight, arguments: arguments.unwrap_or_default() }
+            MixEntry { request, weight, arguments: arguments.unwrap_or_default() }
         };
-        let kinds: Vec<Kind> = self.mix(protocol).into_iter().enumerate().map(kind).collect();
-        if kinds.is_empty() {
+        let entries: Vec<MixEntry> = self.mix(protocol).into_iter().enumerate().map(entry).collect();
+        if entries.is_empty() {
             return Err(WorkloadError::NoRequests);
         }
         // Enough requests to show most of the keys.
         let keys = self.raw.request.iter().map(RawRequest::keys).max().unwrap_or(0);
-        let wanted = keys.max(shape.keys).saturating_mul(4).min(1 << 20) as usize;
-        let mut workload = Workload::mixed(protocol, layout, &kinds, &shape, wanted)?;
+        let count = keys.max(shape.keys).saturating_mul(4).min(1 << 20) as usize;
+        let mut workload = Workload::mixed(protocol, layout, &entries, &shape, count)?;
         if keys > shape.keys {
             workload.loading_limit = LONG_LOADING;
         }
         let shape = Shape { in_order: true, ..shape };
         let setup = |setup: &RawRequest| {
-            let kind =
-                Kind { request: setup.name.get_ref().clone(), weight: 1, arguments: setup.arguments(&shape) };
-            Setup::new(protocol, layout, kind, &shape, setup.count() as usize)
+            let entry = MixEntry {
+                request: setup.name.get_ref().clone(),
+                weight: 1,
+                arguments: setup.arguments(&shape),
+            };
+            Setup::new(protocol, layout, entry, &shape, setup.count() as usize)
         };
         workload.setup = self.raw.setup.iter().map(setup).collect::<Result<_, _>>()?;
         Ok(workload)
     }
 
-    fn at(&self, place: Range<usize>, message: &str) -> String {
+    fn at(&self, place: Range<usize>, message: &str) -> WorkloadFileError {
         let before = self.text.get(..place.start).unwrap_or_default();
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-        format!("{}:{column}: {message}", before.matches('\n').count() + 1)
+        WorkloadFileError { line: before.matches('\n').count() + 1, column, message: message.to_owned() }
     }
 }
 
@@ -249,30 +267,33 @@ impl RawArgument {
             .fold(self.uniform.or(self.zipf).unwrap_or(0), u64::max)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// What is wrong with the argument or one of its fields, if anything.
+    fn problem(&self) -> Option<String> {
         let RawArgument { uniform, zipf, exponent, constant, payload, variant, fields } = self;
-        fields.iter().flatten().try_for_each(RawArgument::check)?;
-        let kinds = [uniform.is_some(), zipf.is_some(), constant.is_some()]
+        if let Some(problem) = fields.iter().flatten().find_map(RawArgument::problem) {
+            return Some(problem);
+        }
+        let distributions = [uniform.is_some(), zipf.is_some(), constant.is_some()]
             .into_iter()
             .filter(|given| *given)
             .count();
-        Err(match () {
-            _ if (variant.is_some() || fields.is_some()) && (kinds > 0 || payload.is_some()) => {
+        Some(match () {
+            _ if (variant.is_some() || fields.is_some()) && (distributions > 0 || payload.is_some()) => {
                 "with `variant` or `fields`, write the distributions inside `fields`".into()
             }
-            _ if kinds > 1 => "write only one of `uniform`, `zipf` and `constant`".into(),
+            _ if distributions > 1 => "write only one of `uniform`, `zipf` and `constant`".into(),
             _ if constant.is_some() && payload.is_some() => "a `constant` takes no `payload`".into(),
             _ if exponent.is_some_and(|e| zipf.is_none() || !(0.0..=10.0).contains(&e)) => {
                 "`exponent` goes with `zipf`, and is between 0 and 10".into()
             }
             _ if *uniform == Some(0) => "`uniform` is the number of different values, at least 1".into(),
-            _ if zipf.is_some_and(|n| !(1..=MOST_ZIPF).contains(&n)) => {
-                format!("`zipf` is the number of different values, from 1 to {MOST_ZIPF}")
+            _ if zipf.is_some_and(|n| !(1..=MAX_ZIPF).contains(&n)) => {
+                format!("`zipf` is the number of different values, from 1 to {MAX_ZIPF}")
             }
-            _ if payload.is_some_and(|bytes| bytes > MOST_PAYLOAD) => {
-                format!("`payload` is at most {MOST_PAYLOAD} bytes")
+            _ if payload.is_some_and(|bytes| bytes > MAX_PAYLOAD) => {
+                format!("`payload` is at most {MAX_PAYLOAD} bytes")
             }
-            _ => return Ok(()),
+            _ => return None,
         })
     }
 
@@ -300,7 +321,9 @@ mod tests {
     fn errors_have_their_place() {
         let error = |text: &str| {
             let file = WorkloadFile::parse(text);
-            file.and_then(|file| file.check_names(&["store"], &[("put", vec!["key"])])).unwrap_err()
+            file.and_then(|file| file.check_names(&["store"], &[("put", vec!["key"])]))
+                .unwrap_err()
+                .to_string()
         };
         let put = "[[request]]\nname = 'put'\n";
         assert!(error("durability = 'some'").starts_with("1:14: `durability` is one of"));

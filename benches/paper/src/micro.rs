@@ -2,13 +2,12 @@
 //! and its technical report), reimplemented in Anabranch: one small program for each rewrite.
 //!
 //! As in the paper, every message costs real work: payloads are decrypted on arrival and encrypted on departure
-//! ([`cipher`]). The paper keeps payloads in a `storage` relation that is never read. Here they go to the application
+//! ([`crate::cipher`]). The paper keeps payloads in a `storage` relation that is never read. Here they go to the application
 //! as durable events, so memory use stays constant.
-
+//!
 //! Beside each original protocol are its plan (`*.plan.toml`) and the scaled protocol that the plan produces
 //! (`*_scaled.rs`).
 
-pub mod cipher;
 pub mod cohash;
 pub mod cohash_scaled;
 pub mod dependencies;

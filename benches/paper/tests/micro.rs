@@ -5,8 +5,8 @@ use anabranch::Exit;
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::embed::LocalCluster;
-use anabranch_micro::cipher::{chain, digest, open, seal};
-use anabranch_micro::{
+use anabranch_paper::cipher::{chain, digest, open, seal};
+use anabranch_paper::micro::{
     cohash::cohash, dependencies::dependencies, functional::functional, independent::independent,
     monotone::monotone, partial::partial, state_machine::state_machine,
 };
@@ -28,7 +28,7 @@ fn payload(n: u8) -> Bytes {
 }
 
 #[test]
-fn independent_gives_back_what_it_stored() {
+fn independent_returns_the_stored_payload() {
     on(independent::protocol(), &[1, 3], async |deployment| {
         let client = independent::Client::connect(deployment).await.expect("connect");
         for n in 0..20 {
@@ -38,7 +38,7 @@ fn independent_gives_back_what_it_stored() {
 }
 
 #[test]
-fn functional_and_monotone_answer_the_highest_ballot() {
+fn functional_and_monotone_return_the_highest_ballot() {
     on(functional::protocol(), &[1], async |deployment| {
         let client = functional::Client::connect(deployment).await.expect("connect");
         for (ballot, top) in [(3, 3), (1, 3), (7, 7), (5, 7)] {
@@ -67,14 +67,14 @@ fn the_state_machine_chains_payloads_in_one_order() {
             let client = client.clone();
             tokio::spawn(async move { (n, client.put(seal(&payload(n))).await.expect("answer").1) })
         });
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for call in calls.collect::<Vec<_>>() {
-            left.push(call.await.expect("task"));
+            remaining.push(call.await.expect("task"));
         }
-        while let Some(i) = left.iter().position(|(n, hash)| chain(history, &payload(*n)) == *hash) {
-            history = left.swap_remove(i).1;
+        while let Some(i) = remaining.iter().position(|(n, hash)| chain(history, &payload(*n)) == *hash) {
+            history = remaining.swap_remove(i).1;
         }
-        assert_eq!(left, [], "all are on the chain");
+        assert_eq!(remaining, [], "all are on the chain");
     });
 }
 
@@ -100,7 +100,7 @@ fn replicas_encrypt_deduplicate_and_stamp() {
 }
 
 #[test]
-fn opens_what_it_sealed() {
+fn decryption_inverts_encryption() {
     let payload =
         Bytes::from_static(b"a payload that is longer than one block of sixty-four bytes, as most are");
     assert_ne!(seal(&payload), payload);

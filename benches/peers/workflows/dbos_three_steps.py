@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Three steps with DBOS on PostgreSQL, as `anabranch-workflows-load --beside` asks for them.
+"""Three steps with DBOS on PostgreSQL, as `cargo bench -- --beside` asks for them.
 
     pip install dbos; dbos_three_steps.py postgresql://localhost/dbos
 """

@@ -1,4 +1,4 @@
-// Three steps with Restate, as `anabranch-workflows-load --beside` asks for them.
+// Three steps with Restate, as `cargo bench -- --beside` asks for them.
 //
 //     npm install @restatedev/restate-server @restatedev/restate-sdk
 //     node restate.mjs DATA 18080       (Node.js 22; a folder, and the first of four ports)

@@ -1,53 +1,40 @@
 //! Starts the baseline's processes, and puts load on them.
 //!
-//! Each node runs the current executable with `baseline-node` as its first argument, so a binary that uses [`Cluster`]
-//! must call [`maybe_node`] first. A node exits when its last accepted connection closes.
+//! Each node runs the current executable with the arguments `baseline-node` and its [`Role`]. A node exits when its last
+//! accepted connection closes.
 
 use super::coordinator::Coordinator;
 use super::drive::Clients;
 use super::participant::Participant;
 use super::run;
 use super::wire::Message;
-use crate::measure::{NodeProcess, Recorder, Target};
+use anabranch_measure::{NodeProcess, Recorder, Target};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Error, Read, Result, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
-const NODE: &str = "baseline-node";
-
-/// Runs as a node and exits if the command line asks for that. Otherwise returns.
-pub fn maybe_node() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    if args.first().is_none_or(|a| a != NODE) {
-        return;
-    }
-    let code = match node(&args[1..]) {
-        Ok(()) => 0,
-        Err(e) => {
-            eprintln!("baseline node: {e}");
-            1
-        }
-    };
-    std::process::exit(code);
+/// A node of the baseline.
+#[derive(clap::Subcommand)]
+pub enum Role {
+    Coordinator { participants: Vec<SocketAddr> },
+    Participant { number: u32 },
 }
 
-fn node(args: &[String]) -> Result<()> {
-    let usage = || Error::other(format!("usage: {NODE} coordinator ADDRESS… | participant NUMBER"));
-    let [role, rest @ ..] = args else { return Err(usage()) };
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    println!("{}", listener.local_addr()?);
-    std::io::stdout().flush()?;
-    match role.as_str() {
-        "coordinator" => {
-            let made: Vec<TcpStream> = rest.iter().map(TcpStream::connect).collect::<Result<_>>()?;
-            run(&mut Coordinator::new(made.len()), made, Some(listener))
+impl Role {
+    /// Prints the address at which the node listens, and runs the node.
+    pub fn serve(&self) -> Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        println!("{}", listener.local_addr()?);
+        std::io::stdout().flush()?;
+        match self {
+            Role::Coordinator { participants } => {
+                let outgoing: Vec<TcpStream> =
+                    participants.iter().map(TcpStream::connect).collect::<Result<_>>()?;
+                run(&mut Coordinator::new(outgoing.len()), outgoing, Some(listener))
+            }
+            Role::Participant { number } => run(&mut Participant::new(*number), Vec::new(), Some(listener)),
         }
-        "participant" => {
-            let me = rest.first().and_then(|n| n.parse().ok()).ok_or_else(usage)?;
-            run(&mut Participant::new(me), Vec::new(), Some(listener))
-        }
-        _ => Err(usage()),
     }
 }
 
@@ -77,7 +64,7 @@ impl Cluster {
 
     fn spawn(&mut self, name: String, args: &[String]) -> Result<()> {
         let mut child = Command::new(std::env::current_exe()?)
-            .arg(NODE)
+            .arg("baseline-node")
             .args(args)
             .stdout(Stdio::piped())
             .stdin(Stdio::null())
@@ -95,13 +82,13 @@ impl Cluster {
         Ok(())
     }
 
-    fn ask(control: &mut TcpStream) -> Result<BTreeMap<String, u64>> {
+    fn query_counters(control: &mut TcpStream) -> Result<BTreeMap<String, u64>> {
         let mut bytes = Vec::new();
-        Message::Ask.put(&mut bytes);
+        Message::GetCounters.put(&mut bytes);
         control.write_all(&bytes)?;
-        let mut answer = [0; 17];
-        control.read_exact(&mut answer)?;
-        match Message::get(&answer) {
+        let mut response = [0; 17];
+        control.read_exact(&mut response)?;
+        match Message::get(&response) {
             Some((Message::Counters { rounds, messages }, _)) => {
                 Ok(BTreeMap::from([("ticks".into(), rounds), ("messages".into(), messages)]))
             }
@@ -126,7 +113,10 @@ impl Target for Cluster {
 
     fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
         let names = self.nodes.iter().map(|n| n.0.name.clone());
-        names.zip(&mut self.control).filter_map(|(name, c)| Some((name, Cluster::ask(c).ok()?))).collect()
+        names
+            .zip(&mut self.control)
+            .filter_map(|(name, c)| Some((name, Cluster::query_counters(c).ok()?)))
+            .collect()
     }
 }
 

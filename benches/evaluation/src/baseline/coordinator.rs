@@ -91,9 +91,9 @@ impl Coordinator {
 
     #[inline]
     fn ack(&mut self, txn: u64, by: u32) {
-        if let Some(owed) = self.txns.get_mut(&txn).filter(|t| t.decided) {
-            owed.votes &= !(1 << by);
-            if owed.votes == 0 {
+        if let Some(decided) = self.txns.get_mut(&txn).filter(|t| t.decided) {
+            decided.votes &= !(1 << by);
+            if decided.votes == 0 {
                 self.txns.remove(&txn);
             }
         }
@@ -125,7 +125,7 @@ impl Logic for Coordinator {
                 Message::Commit { req, payload } => self.begin(from as u32, req, payload, out),
                 Message::Vote { txn, by, yes } => self.vote(txn, by, yes, out),
                 Message::Ack { txn, by } => self.ack(txn, by),
-                Message::Ask => {
+                Message::GetCounters => {
                     Message::Counters { rounds: self.rounds, messages: self.messages }.put(&mut out.to[from])
                 }
                 other => panic!("{other:?} is not for a coordinator"),

@@ -3,7 +3,7 @@
 
 use super::wire::{Message, PAYLOAD};
 use super::{Logic, Out};
-use crate::measure::{Outcome, Recorder};
+use anabranch_measure::{Outcome, Recorder};
 use std::time::{Duration, Instant};
 
 /// Closed-loop clients. Each request uses its client's index as its number.

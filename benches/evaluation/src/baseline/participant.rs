@@ -48,7 +48,9 @@ impl Logic for Participant {
                         Message::Ack { txn, by: self.me }.put(out);
                     }
                 }
-                Message::Ask => Message::Counters { rounds: self.rounds, messages: self.messages }.put(out),
+                Message::GetCounters => {
+                    Message::Counters { rounds: self.rounds, messages: self.messages }.put(out)
+                }
                 other => panic!("{other:?} is not for a participant"),
             }
         }

@@ -22,18 +22,18 @@ struct Connection {
 /// Runs until the logic has finished, or until every accepted connection has closed.
 pub fn run(
     logic: &mut impl Logic,
-    made: Vec<std::net::TcpStream>,
+    outgoing: Vec<std::net::TcpStream>,
     listener: Option<std::net::TcpListener>,
 ) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
     runtime.block_on(async {
         let mut connections = Vec::new();
         let mut out = Out::default();
-        for stream in made {
+        for stream in outgoing {
             stream.set_nonblocking(true)?;
             add(&mut connections, &mut out, TcpStream::from_std(stream)?)?;
         }
-        let made = connections.len();
+        let first_accepted = connections.len();
         let listener = match listener {
             None => None,
             Some(listener) => {
@@ -64,7 +64,7 @@ pub fn run(
             for (connection, bytes) in connections.iter_mut().zip(&mut out.to) {
                 write(cx, connection, bytes)?;
             }
-            if logic.finished() || (accepted > 0 && connections[made..].iter().all(|c| c.closed)) {
+            if logic.finished() || (accepted > 0 && connections[first_accepted..].iter().all(|c| c.closed)) {
                 return Poll::Ready(Ok(()));
             }
             Poll::Pending

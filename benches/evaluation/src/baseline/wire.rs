@@ -55,8 +55,8 @@ pub enum Message {
         by: u32,
     },
     /// Client to any node: a request for its counters.
-    Ask,
-    /// The response to `Ask`.
+    GetCounters,
+    /// The response to `GetCounters`.
     Counters {
         /// Rounds of the event loop.
         rounds: u64,
@@ -71,7 +71,7 @@ const PREPARE: u8 = 2;
 const VOTE: u8 = 3;
 const DECIDE: u8 = 4;
 const ACK: u8 = 5;
-const ASK: u8 = 6;
+const GET_COUNTERS: u8 = 6;
 const COUNTERS: u8 = 7;
 
 impl Message {
@@ -95,7 +95,7 @@ impl Message {
                 bytes[9..].copy_from_slice(&by.to_le_bytes());
                 out.extend_from_slice(&bytes);
             }
-            Message::Ask => out.push(ASK),
+            Message::GetCounters => out.push(GET_COUNTERS),
             Message::Counters { rounds, messages } => {
                 out.push(COUNTERS);
                 out.extend_from_slice(&rounds.to_le_bytes());
@@ -122,7 +122,7 @@ impl Message {
             VOTE => (Message::Vote { txn: word(1)?, yes: *bytes.get(9)? != 0, by: half(10)? }, 14),
             DECIDE => (Message::Decide { txn: word(1)?, commit: *bytes.get(9)? != 0 }, 10),
             ACK => (Message::Ack { txn: word(1)?, by: half(9)? }, 13),
-            ASK => (Message::Ask, 1),
+            GET_COUNTERS => (Message::GetCounters, 1),
             COUNTERS => (Message::Counters { rounds: word(1)?, messages: word(9)? }, 17),
             tag => panic!("a baseline node sent the unknown tag {tag}"),
         })
@@ -158,7 +158,7 @@ mod tests {
             Message::Vote { txn: 5, by: 2, yes: false },
             Message::Decide { txn: 6, commit: true },
             Message::Ack { txn: 8, by: 1 },
-            Message::Ask,
+            Message::GetCounters,
             Message::Counters { rounds: 1, messages: 2 },
         ];
         for message in all {

@@ -9,40 +9,53 @@ use anabranch::launch::{self, Cluster, LaunchOptions};
 use anabranch_allocator as _;
 use anabranch_kv::edge;
 use anabranch_kv::session::Order;
-use std::error::Error;
-use std::path::Path;
+use anyhow::Result;
+use clap::Parser;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-const NODE: &str = "node";
-
-fn main() -> Result<(), Box<dyn Error>> {
-    let protocol: Arc<dyn Protocol> = Arc::new(anabranch_kv::protocol(false));
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let port: u16 = match args.first().map(String::as_str) {
-        Some(NODE) => std::process::exit(launch::child(|_| Some(protocol.clone()))),
-        Some(port) => port.parse()?,
-        None => return Err("usage: kv-server PORT [DATA_DIRECTORY | --shards N connection|shard]".into()),
-    };
-    let deployment =
-        |name: &str, directory| anabranch_kv::deployment(protocol.as_ref(), name, 3, 0, directory);
-    let (shards, order) = match &args[1..] {
-        [directory] => {
-            let (deployment, options) =
-                (deployment("kv", Some(Path::new(directory))), LaunchOptions::this_program(&[NODE])?);
-            let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {})?;
-            return serve(port, &[cluster.deployment()], true, Order::Connection);
-        }
-        [_, shards, order] => {
-            (shards.parse()?, if order == "shard" { Order::Shard } else { Order::Connection })
-        }
-        _ => (1, Order::Connection),
-    };
-    let start = |shard: u32| LocalCluster::start(protocol.clone(), deployment(&format!("kv-{shard}"), None));
-    let clusters = (0..shards).map(start).collect::<Result<Vec<_>, _>>()?;
-    serve(port, &Vec::from_iter(clusters.iter().map(LocalCluster::deployment)), false, order)
+#[derive(Parser)]
+enum Command {
+    /// Serves a durable store.
+    Disk { port: u16, data_dir: PathBuf },
+    /// Serves a store without durability.
+    Memory {
+        port: u16,
+        #[arg(long, default_value_t = 1)]
+        shards: u32,
+        #[arg(long, default_value = "connection", value_parser = ["connection", "shard"])]
+        order: String,
+    },
+    /// Runs one node of a durable store.
+    #[command(hide = true)]
+    Node,
 }
 
-fn serve(port: u16, shards: &[&Deployment], is_durable: bool, order: Order) -> Result<(), Box<dyn Error>> {
+fn main() -> Result<()> {
+    let protocol: Arc<dyn Protocol> = Arc::new(anabranch_kv::protocol(false));
+    match Command::parse() {
+        Command::Node => std::process::exit(launch::child(|_| Some(protocol.clone()))),
+        Command::Disk { port, data_dir } => {
+            let deployment =
+                anabranch_kv::deployment(protocol.as_ref(), "kv", 3, 0, Some(data_dir.as_path()));
+            let options = LaunchOptions::this_program(&["node"])?;
+            let cluster = Cluster::launch(protocol, deployment, options, &mut |_| {})?;
+            serve(port, &[cluster.deployment()], true, Order::Connection)
+        }
+        Command::Memory { port, shards, order } => {
+            let start = |shard: u32| {
+                let deployment =
+                    anabranch_kv::deployment(protocol.as_ref(), &format!("kv-{shard}"), 3, 0, None);
+                LocalCluster::start(protocol.clone(), deployment)
+            };
+            let clusters = (0..shards).map(start).collect::<Result<Vec<_>, _>>()?;
+            let order = if order == "shard" { Order::Shard } else { Order::Connection };
+            serve(port, &Vec::from_iter(clusters.iter().map(LocalCluster::deployment)), false, order)
+        }
+    }
+}
+
+fn serve(port: u16, shards: &[&Deployment], is_durable: bool, order: Order) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let connect = |shard: &&Deployment| runtime.block_on(edge::connect(anabranch_kv::protocol(false), shard));
     let lanes = shards.iter().map(connect).collect::<Result<_, _>>()?;

@@ -7,7 +7,7 @@ use anabranch::deploy::Deployment;
 use anabranch::launch::{Cluster, LaunchOptions};
 use anabranch_measure::deployed::NODE;
 use anabranch_measure::report::median;
-use std::io::{Error, Result};
+use anyhow::{Result, bail};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,35 +32,32 @@ anabranch::protocol! {
 }
 
 /// The protocol of the services.
-pub fn protocol() -> Arc<dyn Protocol> {
-    Arc::new(services::protocol())
+pub fn protocol() -> &'static dyn Protocol {
+    services::protocol()
 }
 
 /// A running chain of services, and a client.
 pub struct Chain {
-    /// The services.
-    pub cluster: Cluster,
-    /// Their client.
-    pub client: LoadClient,
+    client: LoadClient,
+    /// Stops the services when it is dropped.
+    _cluster: Cluster,
     services: u32,
     next: u64,
 }
 
 impl Chain {
     /// Starts a process for each service, with group commit unless `change` says otherwise.
-    pub fn start(folder: &Path, services: u32, change: impl FnOnce(&mut Deployment)) -> Result<Chain> {
-        let protocol = protocol();
-        let mut deployment = Deployment::local(protocol.as_ref(), &[services]).durable_in(folder);
+    pub fn start(directory: &Path, services: u32, change: impl FnOnce(&mut Deployment)) -> Result<Chain> {
+        let mut deployment = Deployment::local(protocol(), &[services]).durable_in(directory);
         change(&mut deployment);
         let options = LaunchOptions::this_program(&[NODE])?;
-        let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {});
-        let cluster = cluster.map_err(Error::other)?;
-        let client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default());
-        Ok(Chain { cluster, client: client.map_err(Error::other)?, services, next: 0 })
+        let cluster = Cluster::launch(Arc::new(protocol()), deployment, options, &mut |_| {})?;
+        let client = LoadClient::connect(protocol(), cluster.deployment(), LoadOptions::default())?;
+        Ok(Chain { client, _cluster: cluster, services, next: 0 })
     }
 
     /// Submits a request to the first service, to pass through `length` services.
-    pub fn submit(&mut self, length: u64) {
+    fn submit(&mut self, length: u64) {
         let (mut args, protocol) = (Vec::new(), protocol());
         length.encode(&mut args);
         let route = (0..).find(|&route| instance_of(route, self.services) == 0);
@@ -79,7 +76,7 @@ impl Chain {
             }
             times.push(began.elapsed().as_secs_f64() * 1e3);
             if let Some(Err(error)) = done.drain(..).map(|completion| completion.outcome).next_back() {
-                return Err(Error::other(format!("{error:?}")));
+                bail!("{error:?}");
             }
         }
         Ok(median(times).unwrap_or_default())

@@ -9,80 +9,41 @@ use anabranch::launch::{Cluster, LaunchOptions};
 use anabranch_measure::deployed::NODE;
 use anabranch_measure::{Shape, Workload};
 use anabranch_multi_paxos::{multi_paxos, multi_paxos_scaled::multi_paxos_scaled};
+use anyhow::{Context, Result, bail};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use std::io::{Error, Result};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PROPOSERS: u32 = 2;
 
 /// MultiPaxos, or its compartmentalized form.
-pub fn protocol(is_scaled: bool) -> Arc<dyn Protocol> {
+fn protocol(is_scaled: bool) -> Arc<dyn Protocol> {
     if is_scaled { Arc::new(multi_paxos_scaled::protocol()) } else { Arc::new(multi_paxos::protocol()) }
 }
 
 /// What happens to the node.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 pub enum Fault {
     /// Its process is killed.
     Kill,
     /// Its process is paused.
     Stop,
-    /// Its file system is frozen, which requires root.
-    Hang,
 }
 
 /// The figures of one fault.
 pub struct Round {
-    /// The node's name.
-    pub node: String,
-    /// Responses per second before the fault.
-    pub before: usize,
-    /// Responses per second from one second after the fault on.
-    pub after: usize,
     /// The longest time without a response.
     pub silent_ms: u64,
     /// The time until throughput was back at 80%.
     pub recovered_ms: u64,
-    /// The number of ballots that were started.
-    pub elections: i128,
-}
-
-/// A file system that is mounted at a node's data directory until this value is dropped.
-struct Disk(PathBuf);
-
-impl Disk {
-    fn mount(folder: PathBuf) -> Result<Disk> {
-        let disk = Disk(folder);
-        disk.sh(
-            r#"mkdir -p "$0"; truncate -s 2G "$0.img"; mkfs.ext4 -q "$0.img"; mount -o loop "$0.img" "$0""#,
-        )?;
-        Ok(disk)
-    }
-
-    /// Runs a script in which `$0` is the data directory.
-    fn sh(&self, script: &str) -> Result<()> {
-        let output = Command::new("sh").args(["-ec", script]).arg(&self.0).output()?;
-        let failed = || format!("`{script}` failed: {}", String::from_utf8_lossy(&output.stderr));
-        output.status.success().then_some(()).ok_or_else(|| Error::other(failed()))
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = self.sh(r#"fsfreeze -u "$0" || true; umount -l "$0""#);
-    }
 }
 
 /// A durable deployment under closed-loop load.
 pub struct Run {
-    /// Dropped before `cluster`, because a process that waits for a frozen disk cannot be killed.
-    disks: Vec<Disk>,
     cluster: Cluster,
     protocol: Arc<dyn Protocol>,
     client: LoadClient,
@@ -92,9 +53,7 @@ pub struct Run {
     fault: Fault,
     ballot: i128,
     /// The number of requests so far.
-    pub next: u64,
-    /// The number of requests without a response.
-    pub failed: usize,
+    next: u64,
 }
 
 /// The milliseconds until `rate` is sustained for half a second, or the length of the run if it never is.
@@ -108,38 +67,21 @@ fn recovered(times: &[u64], rate: f64, length: Duration) -> u64 {
 }
 
 impl Run {
-    /// Starts the nodes in `folder`. `node` is a node's name, `leader`, `proxy` (of the leader, in `multi_paxos_scaled`
-    /// with two partitions), or `none`.
-    pub fn start(folder: &Path, node: &str, fault: Fault, clients: usize) -> Result<Run> {
+    /// Starts the nodes in `directory`. `node` is a node's name, `leader`, or `proxy` (of the leader, in
+    /// `multi_paxos_scaled` with two partitions).
+    pub fn start(directory: &Path, node: &str, fault: Fault, clients: usize) -> Result<Run> {
         let protocol = protocol(node == "proxy");
-        let mut deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(folder);
+        let mut deployment = Deployment::local(protocol.as_ref(), &[PROPOSERS, 3, 3]).durable_in(directory);
         if node == "proxy" {
             deployment = deployment.with_partitions("proxy", 2).with_partitions("acceptor", 2);
         }
-        let mount = |node| Disk::mount(folder.join(deployment.node_name(NodeIndex(node))));
-        let nodes = (0..deployment.layout().nodes()).filter(|_| fault == Fault::Hang);
-        let disks = nodes.map(mount).collect::<Result<_>>()?;
         let options = LaunchOptions::this_program(&[NODE])?;
-        let cluster =
-            Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
-        let client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default());
+        let cluster = Cluster::launch(protocol.clone(), deployment, options, &mut |_| {})?;
+        let client = LoadClient::connect(protocol.as_ref(), cluster.deployment(), LoadOptions::default())?;
         let workload =
-            Workload::new(protocol.as_ref(), &cluster.deployment().layout(), &[], &Shape::default());
-        let (client, workload) = (client.map_err(Error::other)?, workload.map_err(Error::other)?);
+            Workload::new(protocol.as_ref(), &cluster.deployment().layout(), &[], &Shape::default())?;
         let node = node.to_owned();
-        let mut run = Run {
-            disks,
-            cluster,
-            protocol,
-            client,
-            workload,
-            clients,
-            node,
-            fault,
-            ballot: 0,
-            next: 0,
-            failed: 0,
-        };
+        let mut run = Run { cluster, protocol, client, workload, clients, node, fault, ballot: 0, next: 0 };
         run.load(Duration::from_secs(1))?;
         run.ballot = run.ballot()?;
         Ok(run)
@@ -150,36 +92,27 @@ impl Run {
         let victim = self.find(&self.node.clone())?;
         let before = self.load(Duration::from_secs(1))?.len();
         let start = Instant::now();
-        if let Some(victim) = victim {
-            self.disturb(victim, self.fault)?;
-        }
-        let answers = self.load(length)?;
-        if let Some(victim) = victim {
-            self.restore(victim, self.fault)?;
-        }
+        self.inject(victim)?;
+        let responses = self.load(length)?;
+        self.restore(victim)?;
         let times =
-            Vec::from_iter(answers.iter().map(|t| t.saturating_duration_since(start).as_millis() as u64));
+            Vec::from_iter(responses.iter().map(|t| t.saturating_duration_since(start).as_millis() as u64));
         let marks = [&[0], &times[..], &[length.as_millis() as u64]].concat();
-        let after =
-            (times.iter().filter(|t| **t >= 1000).count() as f64 / (length.as_secs_f64() - 1.0)) as usize;
+        let is_serving = times.iter().any(|ms| *ms >= 1000);
         let ballot = self.ballot()?;
         let elections = ballot - std::mem::replace(&mut self.ballot, ballot);
-        if self.node == "leader" && self.fault != Fault::Hang && elections == 0 && after > 0 {
-            return Err(Error::other("clients are answered, and no election was seen: the count is wrong"));
+        if self.node == "leader" && elections == 0 && is_serving {
+            bail!("clients are answered, and no election was seen: the count is wrong");
         }
         Ok(Round {
-            node: victim.map_or("none".into(), |victim| self.cluster.deployment().node_name(victim)),
-            before,
-            after,
             silent_ms: marks.windows(2).map(|two| two[1].saturating_sub(two[0])).max().expect("two marks"),
             recovered_ms: recovered(&times, before as f64 * 0.8, length),
-            elections,
         })
     }
 
     /// Runs closed-loop load for `length`, and returns the times of the responses.
     fn load(&mut self, length: Duration) -> Result<Vec<Instant>> {
-        let (until, mut answers, mut done) = (Instant::now() + length, Vec::new(), Vec::new());
+        let (until, mut responses, mut done) = (Instant::now() + length, Vec::new(), Vec::new());
         while Instant::now() < until {
             while self.client.open() < self.clients && !self.client.is_backlogged() {
                 let request = self.workload.nth(self.next);
@@ -188,29 +121,24 @@ impl Run {
             }
             self.client.poll(until.saturating_duration_since(Instant::now()), &mut done)?;
             for completion in done.drain(..) {
-                match completion.outcome {
-                    Ok(_) | Err(CallError::Refused(_)) => answers.push(Instant::now()),
-                    Err(_) => self.failed += 1,
+                if let Ok(_) | Err(CallError::Refused(_)) = completion.outcome {
+                    responses.push(Instant::now());
                 }
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     fn rows(&self, node: u32, table: &str) -> Result<Vec<Value>> {
         let mut control =
-            Control::connect(self.protocol.as_ref(), self.cluster.deployment(), NodeIndex(node))
-                .map_err(Error::other)?;
-        control.rows(table).map_err(Error::other)
+            Control::connect(self.protocol.as_ref(), self.cluster.deployment(), NodeIndex(node))?;
+        Ok(control.rows(table)?)
     }
 
     /// Finds a node by name. `leader` means the current leader, and `proxy` one of its proxies.
-    fn find(&mut self, name: &str) -> Result<Option<NodeIndex>> {
-        if name == "none" {
-            return Ok(None);
-        }
+    fn find(&mut self, name: &str) -> Result<NodeIndex> {
         if name == "proxy" {
-            let leader = self.find("leader")?.map_or(0, |leader| leader.0);
+            let leader = self.find("leader")?.0;
             return self.find(&format!("proxy.{leader}.0"));
         }
         loop {
@@ -220,11 +148,11 @@ impl Run {
                     _ => self.cluster.deployment().node_name(NodeIndex(node)) == name,
                 };
                 if found {
-                    return Ok(Some(NodeIndex(node)));
+                    return Ok(NodeIndex(node));
                 }
             }
             if name != "leader" {
-                return Err(Error::other(format!("there is no node `{name}`")));
+                bail!("there is no node `{name}`");
             }
             self.load(Duration::from_millis(100))?;
         }
@@ -233,36 +161,30 @@ impl Run {
     /// The highest ballot round that any running proposer has seen.
     fn ballot(&self) -> Result<i128> {
         let known = (0..PROPOSERS).filter_map(|node| self.rows(node, "top").ok());
-        known
-            .flatten()
-            .filter_map(|row| round(&row))
-            .max()
-            .ok_or_else(|| Error::other("no proposer tells its ballot"))
+        known.flatten().filter_map(|row| round(&row)).max().context("no proposer reports its ballot")
     }
 
-    fn disturb(&mut self, victim: NodeIndex, fault: Fault) -> Result<()> {
-        match fault {
+    fn inject(&mut self, victim: NodeIndex) -> Result<()> {
+        match self.fault {
             Fault::Kill => self.cluster.kill(victim),
             Fault::Stop => self.signal(victim, Signal::SIGSTOP)?,
-            Fault::Hang => self.disks[victim.0 as usize].sh(r#"fsfreeze -f "$0""#)?,
         }
         Ok(())
     }
 
-    fn restore(&mut self, victim: NodeIndex, fault: Fault) -> Result<()> {
-        match fault {
+    fn restore(&mut self, victim: NodeIndex) -> Result<()> {
+        match self.fault {
             Fault::Kill => {
-                self.cluster.restart(victim).map_err(Error::other)?;
-                self.cluster.wait_ready(victim).map_err(Error::other)?;
+                self.cluster.restart(victim)?;
+                self.cluster.wait_ready(victim)?;
             }
             Fault::Stop => self.signal(victim, Signal::SIGCONT)?,
-            Fault::Hang => self.disks[victim.0 as usize].sh(r#"fsfreeze -u "$0""#)?,
         }
         self.load(Duration::from_secs(1)).map(drop)
     }
 
     fn signal(&self, victim: NodeIndex, signal: Signal) -> Result<()> {
-        let pid = self.cluster.pid(victim).ok_or_else(|| Error::other("the node has ended"))?;
+        let pid = self.cluster.pid(victim).context("the node has exited")?;
         Ok(kill(Pid::from_raw(pid as i32), signal)?)
     }
 }
@@ -271,6 +193,6 @@ impl Run {
 fn round(row: &Value) -> Option<i128> {
     let Value::Tuple(columns) = row else { return None };
     let [Value::Tuple(ballot)] = &columns[..] else { return None };
-    let [_members, Value::Int(round), _whose, _majority] = &ballot[..] else { return None };
+    let [_members, Value::Int(round), _proposer, _majority] = &ballot[..] else { return None };
     Some(*round)
 }

@@ -5,9 +5,9 @@ use super::server::{Server, free_ports};
 use crate::Context;
 use crate::findings::thousands;
 use anabranch_measure::report::median;
+use anyhow::{Result, bail};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::io::{Error, Result};
 use std::path::Path;
 use std::process::Command;
 
@@ -28,9 +28,9 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     }
     let Some(generator) = build_peer(context, "etcd", "etcd-puts")? else { return Ok(()) };
     let (kv, options) = (build_kv(context)?, context.options);
-    let seconds = options.effort.millis(5000).as_secs().max(1);
+    let seconds = options.effort().millis(5000).as_secs().max(1);
     let mut results: BTreeMap<(u64, &str), Vec<Writes>> = BTreeMap::new();
-    for round in 1..=options.effort.store_rounds {
+    for round in 1..=options.effort().store_rounds {
         for store in ["etcd", "kv"] {
             context.progress.step(&format!("{store}, round {round}"));
             let (scheme, servers) = match store {
@@ -90,6 +90,6 @@ fn write(generator: &Path, endpoints: &[String], connections: u64, seconds: u64)
     let figures: Vec<f64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     match figures[..] {
         [per_second, p50_ms, p99_ms] => Ok(Writes { per_second, p50_ms, p99_ms }),
-        _ => Err(Error::other(format!("`etcd-puts` did not print three figures: {text}"))),
+        _ => bail!("`etcd-puts` did not print three figures: {text}"),
     }
 }

@@ -1,9 +1,10 @@
 //! Runs the nodes of `benches/peers/hydro`, under the load generator of the hand-written baseline.
 
-use anabranch_benches::baseline::drive::Clients;
-use anabranch_benches::baseline::{self, Logic, Out};
+use crate::baseline::drive::Clients;
+use crate::baseline::{self, Logic, Out};
 use anabranch_measure::{NodeProcess, Recorder, Target};
-use std::io::{BufRead, BufReader, Error, Result};
+use anyhow::{Result, ensure};
+use std::io::{self, BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -46,14 +47,14 @@ impl Target for Hydro {
         self.nodes.iter().map(|node| NodeProcess { name: node.name.clone(), pid: node.child.id() }).collect()
     }
 
-    fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
+    fn drive(&mut self, recorder: &mut Recorder) -> io::Result<()> {
         let deadline = Instant::now() + recorder.warm_up + recorder.duration + TIMEOUT;
         let mut load = WithDeadline { clients: Clients::new(recorder), deadline };
         baseline::run(&mut load, vec![self.connection.try_clone()?], None)?;
         if load.clients.finished() {
             Ok(())
         } else {
-            Err(Error::other("Hydro's coordinator does not respond"))
+            Err(io::Error::other("Hydro's coordinator does not respond"))
         }
     }
 }
@@ -69,9 +70,7 @@ impl Node {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let line = child.stdout.take().and_then(|stdout| BufReader::new(stdout).lines().next()?.ok());
         let node = Node { name, address: line.unwrap_or_default(), child };
-        if node.address.is_empty() {
-            return Err(Error::other(format!("Hydro's {} printed no address", node.name)));
-        }
+        ensure!(!node.address.is_empty(), "Hydro's {} printed no address", node.name);
         Ok(node)
     }
 }

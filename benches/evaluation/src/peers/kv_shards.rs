@@ -6,8 +6,8 @@ use super::server::{Server, free_ports};
 use crate::Context;
 use crate::findings::thousands;
 use anabranch_measure::report::median;
+use anyhow::Result;
 use serde_json::json;
-use std::io::Result;
 
 /// The number of shards, and the value of `--order`.
 const SETUPS: [(u32, &str); 3] = [(1, "connection"), (4, "connection"), (4, "shard")];
@@ -19,15 +19,19 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     }
     let (program, options) = (build_kv(context)?, context.options);
     let mut rounds: [Vec<[f64; 2]>; 3] = Default::default();
-    for round in 1..=options.effort.store_rounds {
+    for round in 1..=options.effort().store_rounds {
         for ((shards, order), rounds) in SETUPS.into_iter().zip(&mut rounds) {
             context.progress.step(&format!("{shards} shards, order {order}, round {round}"));
             let [port] = free_ports()?;
-            let server =
-                Server::start(&options.out, port, &program, &format!("{port} --shards {shards} {order}"))?;
+            let server = Server::start(
+                &options.out,
+                port,
+                &program,
+                &format!("memory {port} --shards {shards} --order {order}"),
+            )?;
             server.wait_until_listening()?;
-            measure(&server, COMMANDS * options.effort.length / 4.0)?;
-            rounds.push(measure(&server, COMMANDS * options.effort.length)?);
+            measure(&server, COMMANDS * options.effort().length / 4.0)?;
+            rounds.push(measure(&server, COMMANDS * options.effort().length)?);
         }
     }
     let medians = |rounds: &[[f64; 2]]| {

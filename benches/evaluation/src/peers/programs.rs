@@ -3,7 +3,8 @@
 use crate::Context;
 use crate::findings::Status;
 use crate::machine::first_line;
-use std::io::{Error, Result};
+use crate::options::target_directory;
+use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -28,19 +29,13 @@ pub fn build_peer(context: &mut Context<'_>, name: &str, binary: &str) -> Result
             Status::Skipped(format!("Cargo cannot download the dependencies of `{binary}`"));
         return Ok(None);
     }
-    build(cargo(&directory).arg("build"), &context.options.target.join("peers"), binary).map(Some)
+    build(cargo(&directory).arg("build"), &target_directory().join("peers"), binary).map(Some)
 }
 
+/// Builds this package's other binary.
 pub fn build_kv(context: &Context<'_>) -> Result<PathBuf> {
-    build_member(context, "anabranch-kv-server", "kv-server")
-}
-
-/// Builds a program of this workspace.
-pub fn build_member(context: &Context<'_>, package: &str, binary: &str) -> Result<PathBuf> {
-    context.progress.line(&format!("building `{binary}`"));
-    // Selecting this package too keeps the features of shared dependencies, so that they are not built again.
-    let args = ["build", "-p", package, "-p", env!("CARGO_PKG_NAME")];
-    build(cargo("evaluation").args(args), &context.options.target, binary)
+    context.progress.line("building `kv-server`");
+    build(cargo("evaluation").arg("build"), &target_directory(), "kv-server")
 }
 
 /// Cargo, in a subdirectory of `benches`.
@@ -51,20 +46,18 @@ fn cargo(directory: &str) -> Command {
 }
 
 fn build(cargo: &mut Command, target: &Path, binary: &str) -> Result<PathBuf> {
-    if !cargo.args(["--release", "--bin", binary, "--target-dir"]).arg(target).status()?.success() {
-        return Err(Error::other(format!("`{binary}` does not build; see Cargo's output")));
-    }
+    let status = cargo.args(["--release", "--bin", binary, "--target-dir"]).arg(target).status()?;
+    ensure!(status.success(), "`{binary}` does not build; see Cargo's output");
     Ok(target.join("release").join(binary))
 }
 
 /// The standard output of a command that must succeed.
 pub fn output(command: &mut Command) -> Result<String> {
     let output = command.output()?;
-    if !output.status.success() {
-        return Err(Error::other(format!(
-            "{command:?} failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )));
-    }
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

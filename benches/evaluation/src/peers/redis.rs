@@ -5,8 +5,8 @@ use super::server::{Server, free_ports};
 use crate::Context;
 use crate::findings::thousands;
 use anabranch_measure::report::median;
+use anyhow::{Result, anyhow};
 use serde_json::json;
-use std::io::{Error, Result};
 use std::path::Path;
 use std::process::Command;
 
@@ -25,7 +25,7 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
     for (storage, is_durable) in [("memory", false), ("disk", true)] {
         // By load, number of keys, store and round.
         let mut rates: [[[Vec<f64>; 2]; 2]; 4] = Default::default();
-        for round in 1..=options.effort.store_rounds {
+        for round in 1..=options.effort().store_rounds {
             for (i, store) in STORES.into_iter().enumerate() {
                 context.progress.step(&format!("{store}, {storage}, round {round}"));
                 let server = match store {
@@ -34,9 +34,9 @@ pub fn run(context: &mut Context<'_>) -> Result<()> {
                 };
                 server.wait_until_listening()?;
                 for (k, (keys, warm_up)) in KEYS.into_iter().enumerate() {
-                    throughput(&server, warm_up, keys, options.effort.length)?;
+                    throughput(&server, warm_up, keys, options.effort().length)?;
                     for (load, rates) in LOADS.into_iter().zip(&mut rates) {
-                        rates[k][i].push(throughput(&server, load, keys, options.effort.length)?);
+                        rates[k][i].push(throughput(&server, load, keys, options.effort().length)?);
                     }
                 }
             }
@@ -88,5 +88,5 @@ pub(super) fn rate(args: &str, command: &str) -> Result<f64> {
     let rate = csv
         .lines()
         .find_map(|line| line.strip_prefix(prefix.as_str())?.split('"').next()?.parse::<f64>().ok());
-    rate.ok_or_else(|| Error::other(format!("`redis-benchmark` printed no rate for {command}: {csv}")))
+    rate.ok_or_else(|| anyhow!("`redis-benchmark` printed no rate for {command}: {csv}"))
 }

@@ -1,7 +1,7 @@
 //! Server processes that cannot outlive the evaluation.
 
+use anyhow::{Result, bail};
 use std::fs::{self, File};
-use std::io::{Error, Result};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,8 @@ impl Server {
     /// Starts `kv-server`.
     pub fn kv(out: &Path, program: &Path, is_durable: bool) -> Result<Server> {
         let [port] = free_ports()?;
-        Server::start(out, port, program, &format!("{port} {}", if is_durable { "./data" } else { "" }))
+        let args = if is_durable { format!("disk {port} ./data") } else { format!("memory {port}") };
+        Server::start(out, port, program, &args)
     }
 
     /// The CPU time of each thread of the server so far, by the thread's name.
@@ -56,14 +57,14 @@ impl Server {
         for thread in fs::read_dir(format!("/proc/{}/task", pid.trim()))? {
             let thread = thread?.path();
             let stat = fs::read_to_string(thread.join("schedstat"))?;
-            let nanoseconds = stat.split(' ').next().unwrap_or_default().parse().map_err(Error::other)?;
+            let nanoseconds = stat.split(' ').next().unwrap_or_default().parse()?;
             times.push((fs::read_to_string(thread.join("comm"))?, Duration::from_nanos(nanoseconds)));
         }
         Ok(times)
     }
 
     pub fn wait_until_listening(&self) -> Result<()> {
-        self.wait_until(|| TcpStream::connect(("127.0.0.1", self.port)).map(drop))
+        self.wait_until(|| Ok(TcpStream::connect(("127.0.0.1", self.port)).map(drop)?))
     }
 
     /// Repeats a probe until it succeeds.
@@ -73,9 +74,7 @@ impl Server {
             if started.elapsed() > START_TIMEOUT {
                 let log = fs::read_to_string(&self.log)?;
                 let last = log.lines().next_back().unwrap_or("none");
-                return Err(Error::other(format!(
-                    "a server does not start: {error}; its last output: {last}"
-                )));
+                bail!("a server does not start: {error}; its last output: {last}");
             }
             std::thread::sleep(Duration::from_millis(100));
         }

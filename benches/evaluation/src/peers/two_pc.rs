@@ -3,25 +3,18 @@
 use super::hydro::Hydro;
 use super::programs::build_peer;
 use crate::Context;
+use crate::baseline::cluster::Cluster;
 use crate::findings::thousands;
-use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
-use anabranch_benches::baseline::cluster::Cluster;
-use anabranch_benches::on_runtime::ByHand;
-use anabranch_benches::protocols::launch_two_pc;
 use anabranch_measure::gain::Spread;
-use anabranch_measure::{Measurement, Plan, Report, Target, interleave};
+use anabranch_measure::{Deployed, Measurement, Plan, Report, Shape, Share, Target, Workload, interleave};
 use anabranch_two_pc::two_pc;
+use anyhow::{Result, bail};
 use serde_json::json;
-use std::io::{Error, Result};
 use std::sync::Arc;
 
 pub fn against_handwritten(context: &mut Context<'_>) -> Result<()> {
-    let mut targets: [Box<dyn Target>; 3] = [
-        Box::new(Cluster::start(3)?),
-        launch("by hand (Anabranch's runtime)", Arc::new(ByHand))?,
-        launch("Anabranch", Arc::new(two_pc::protocol()))?,
-    ];
+    let mut targets: [Box<dyn Target>; 2] = [Box::new(Cluster::start(3)?), launch_compared()?];
     compare(context, "Two-phase commit against hand-written Rust", &mut targets, &[1, 64, 1024])
 }
 
@@ -31,14 +24,21 @@ pub fn against_hydro(context: &mut Context<'_>) -> Result<()> {
         .findings
         .notes
         .push("Hydro runs in embedded mode, over our TCP transport, without timeouts or retries".into());
-    let mut targets: [Box<dyn Target>; 2] =
-        [launch("Anabranch", Arc::new(two_pc::protocol()))?, Box::new(Hydro::start(&program)?)];
+    let mut targets: [Box<dyn Target>; 2] = [launch_compared()?, Box::new(Hydro::start(&program)?)];
     compare(context, "Two-phase commit against Hydro", &mut targets, &[100, 1000])
 }
 
-fn launch(name: &str, protocol: Arc<dyn Protocol>) -> Result<Box<dyn Target>> {
-    let deployment = Deployment::local(protocol.as_ref(), &[1, 3]);
-    launch_two_pc(name, protocol, deployment, false)
+fn launch_compared() -> Result<Box<dyn Target>> {
+    launch("Anabranch", Deployment::local(two_pc::protocol(), &[1, 3]), false)
+}
+
+/// Starts two-phase commit, with 16-byte payloads. With `aborts` they are random letters, and the participants reject
+/// one in 676. The other implementations never abort, so comparisons with them go without.
+pub fn launch(name: &str, deployment: Deployment, aborts: bool) -> Result<Box<dyn Target>> {
+    let fixed = (!aborts).then(|| ("payload".to_owned(), "\"sixteen letters.\"".to_owned()));
+    let mix = [Share { request: "commit".into(), weight: 1, fixed: fixed.into_iter().collect() }];
+    let workload = Workload::new(two_pc::protocol(), &deployment.layout(), &mix, &Shape::default())?;
+    Ok(Box::new(Deployed::launch(name, Arc::new(two_pc::protocol()), deployment, workload)?))
 }
 
 /// Interleaves the targets. Fails if a request does.
@@ -47,7 +47,7 @@ pub fn measure(
     targets: &mut [Box<dyn Target>],
     clients: &[usize],
 ) -> Result<Report> {
-    let effort = context.options.effort;
+    let effort = context.options.effort();
     let plan = Plan {
         clients: clients.to_vec(),
         rounds: effort.rounds,
@@ -58,7 +58,7 @@ pub fn measure(
     let report = interleave(targets, &plan, |what| context.progress.step(what))?;
     context.findings.measurements.extend(report.runs.iter().map(|run| json!(run)));
     if let Some(run) = report.runs.iter().find(|run| run.operations == 0 || run.refused + run.unknown > 0) {
-        return Err(Error::other(format!("requests to {} fail at {} clients", run.target, run.clients)));
+        bail!("requests to {} fail at {} clients", run.target, run.clients);
     }
     Ok(report)
 }

@@ -3,7 +3,7 @@
 //! The simulator finds the instances that the original protocol cannot do without. A host's failure disables its
 //! instance: for all keys if the node shares fate or is not partitioned, and otherwise for the keys of its partition.
 
-use crate::Measuring;
+use super::{Experiment, JobError};
 use anabranch::core::node::{Layout, NodeIndex, NodePosition, Protocol};
 use anabranch_verifier::sim::Tester;
 use anabranch_verifier::sim::outage::{Instance, REQUESTS, fatal_sets};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Availability {
     /// The deployments, and the workload.
-    pub availability_of: Measuring,
+    pub availability_of: Experiment,
 }
 
 /// The failures that stop a deployment.
@@ -37,21 +37,20 @@ pub struct Fatal {
 }
 
 impl Availability {
-    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<Vec<Outages>, String> {
-        let measuring = &self.availability_of;
-        let (original, deployment) = measuring.parse(0, protocols)?;
+    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<Vec<Outages>, JobError> {
+        let experiment = &self.availability_of;
+        let (original, deployment) = experiment.parse(0, protocols)?;
         let layout = deployment.layout();
-        let workload =
-            measuring.workload()?.workload(original, &layout).map_err(|error| error.to_string())?;
+        let workload = experiment.workload()?.workload(original, &layout)?;
         let requests = (0..REQUESTS as u64).map(|n| workload.nth(n)).map(|one| (one.tag, one.args.to_vec()));
-        let tester =
-            Tester::new(original, Layout::clone(&layout), deployment.params).map_err(|all| all.join("\n"))?;
-        let fatal = fatal_sets(tester, &Vec::from_iter(requests))?;
+        let tester = Tester::new(original, Layout::clone(&layout), deployment.params)
+            .map_err(|all| JobError::verifier(all.join("\n")))?;
+        let fatal = fatal_sets(tester, &Vec::from_iter(requests)).map_err(JobError::verifier)?;
         let count = |number| {
-            let (protocol, deployment) = measuring.parse(number, protocols)?;
+            let (protocol, deployment) = experiment.parse(number, protocols)?;
             Ok(Outages::of(original, &fatal, protocol, &deployment.layout()))
         };
-        (0..measuring.deployments.len()).map(count).collect()
+        (0..experiment.deployments.len()).map(count).collect()
     }
 }
 
@@ -70,7 +69,9 @@ impl Outages {
                 node.instance == instance
                     && protocol.roles()[usize::from(whole)] == original.roles()[usize::from(role)]
             };
-            Vec::from_iter((0..layout.nodes()).filter_map(|node| layout.seat(NodeIndex(node))).filter(is_of))
+            Vec::from_iter(
+                (0..layout.nodes()).filter_map(|node| layout.position(NodeIndex(node))).filter(is_of),
+            )
         };
         let is_partial = |node: &NodePosition| {
             let role = usize::from(node.role);

@@ -1,10 +1,10 @@
 //! The jobs that `scale` sends to a worker, and the worker's responses.
 
-use crate::Profiled;
+use super::{JobError, Profiled};
+use crate::{Deployed, Gains, Sweep, WorkloadFile, gains};
 use anabranch::core::node::Protocol;
 use anabranch::deploy::Deployment;
 use anabranch::launch::LaunchOptions;
-use anabranch_measure::{Deployed, Gains, Sweep, WorkloadFile, gains};
 use anabranch_verifier::equivalence::check::{Judgement, Options, TableSource, of_compiled};
 use anabranch_verifier::equivalence::progress;
 use serde::{Deserialize, Serialize};
@@ -19,13 +19,13 @@ const RUN: Duration = Duration::from_millis(200);
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Job {
     /// Profile the first deployment, whose protocol was compiled with probes.
-    Profile(Measuring),
+    Profile(Experiment),
     /// Measure all deployments against the first, also with this number of clients.
-    Measure(Measuring, Option<usize>),
+    Measure(Experiment, Option<usize>),
     /// Compare the compiled protocols of the first two deployments.
     Compare {
         /// Only their protocols and params are used.
-        deployments: Measuring,
+        deployments: Experiment,
         /// The number of states to explore.
         budget: usize,
         /// Whether nodes may crash.
@@ -37,7 +37,7 @@ pub enum Job {
 
 /// Deployments under a workload.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Measuring {
+pub struct Experiment {
     /// For each deployment, its protocol and the text of its file.
     pub deployments: Vec<(String, String)>,
     /// The text of the workload file.
@@ -48,7 +48,7 @@ pub struct Measuring {
 
 /// A line of a worker's output.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Said {
+pub enum WorkerMessage {
     /// A progress message. Any other variant is the last line.
     Progress(String),
     /// Why the job failed.
@@ -84,28 +84,33 @@ pub enum Verdict {
 }
 
 impl Job {
-    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<Said, String> {
+    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<WorkerMessage, JobError> {
         match self {
-            Job::Profile(measuring) => crate::profile::profile(measuring, protocols).map(Said::Profiled),
-            Job::Measure(measuring, clients) => measure(measuring, protocols, *clients).map(Said::Measured),
+            Job::Profile(experiment) => {
+                super::profile::profile(experiment, protocols).map(WorkerMessage::Profiled)
+            }
+            Job::Measure(experiment, clients) => {
+                measure(experiment, protocols, *clients).map(WorkerMessage::Measured)
+            }
             Job::Compare { deployments, budget, crashes, tables } => {
                 let ((original, deployment), (scaled, _)) =
                     (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
                 let tables = tables.iter().map(|words| TableSource::from_words(words)).collect();
-                let wanted = Options {
+                let options = Options {
                     budget: *budget,
                     crashes: (!crashes).then_some(0),
                     tables,
                     ..Options::default()
                 };
-                let compare = || of_compiled(original, scaled, &deployment.params, &wanted);
-                let checked = progress::watch(|text| crate::say(&Said::Progress(text)), compare)?;
+                let compare = || of_compiled(original, scaled, &deployment.params, &options);
+                let checked = progress::watch(|text| super::send(&WorkerMessage::Progress(text)), compare)
+                    .map_err(JobError::verifier)?;
                 let verdict = match checked.judgement() {
                     Judgement::Matched => Verdict::Matched,
                     Judgement::Different => Verdict::Different,
                     Judgement::Incomplete | Judgement::Vacuous => Verdict::Incomplete,
                 };
-                Ok(Said::Compared(Compared {
+                Ok(WorkerMessage::Compared(Compared {
                     verdict,
                     covered: checked.covered(),
                     report: checked.to_string(),
@@ -115,24 +120,20 @@ impl Job {
     }
 }
 
-impl Measuring {
+impl Experiment {
     pub(crate) fn parse(
         &self,
         number: usize,
         protocols: &[&'static dyn Protocol],
-    ) -> Result<(&'static dyn Protocol, Deployment), String> {
-        let (name, text) = self.deployments.get(number).ok_or("the job lacks a deployment")?;
+    ) -> Result<(&'static dyn Protocol, Deployment), JobError> {
+        let (name, text) = self.deployments.get(number).ok_or(JobError::NoDeployment)?;
         let protocol = protocols.iter().find(|protocol| protocol.name() == name);
-        let protocol = *protocol.ok_or_else(|| format!("the crate's program has no protocol `{name}`"))?;
-        let deployment = Deployment::parse(&self.directory.join("deployment.toml"), text, protocol);
-        Ok((
-            protocol,
-            deployment.map_err(|errors| format!("the deployment to measure is not valid:\n{errors}"))?,
-        ))
+        let protocol = *protocol.ok_or_else(|| JobError::NoProtocol(name.clone()))?;
+        Ok((protocol, Deployment::parse(&self.directory.join("deployment.toml"), text, protocol)?))
     }
 
-    pub(crate) fn workload(&self) -> Result<WorkloadFile, String> {
-        WorkloadFile::parse(&self.workload)
+    pub(crate) fn workload(&self) -> Result<WorkloadFile, JobError> {
+        Ok(WorkloadFile::parse(&self.workload)?)
     }
 
     /// Starts a deployment with empty state. `probes` are the nodes' further arguments.
@@ -141,34 +142,31 @@ impl Measuring {
         number: usize,
         protocols: &[&'static dyn Protocol],
         probes: &[&str],
-    ) -> Result<(&'static dyn Protocol, Deployed), String> {
+    ) -> Result<(&'static dyn Protocol, Deployed), JobError> {
         let (protocol, mut deployment) = self.parse(number, protocols)?;
         deployment.data_dir =
             self.directory.join(format!("data-{number}-{}", probes.first().unwrap_or(&"plain")));
         deployment.file = None;
-        let workload = self
-            .workload()?
-            .workload(protocol, &deployment.layout())
-            .map_err(|e| format!("the workload: {e}"))?;
+        let workload = self.workload()?.workload(protocol, &deployment.layout())?;
         let options = LaunchOptions::this_program(&[&["node"], probes].concat());
         let deployed = options.and_then(|options| {
             Deployed::launch_with(protocol.name(), Arc::new(protocol), deployment, workload, options)
         });
-        Ok((protocol, deployed.map_err(|error| format!("`{}` does not start: {error}", protocol.name()))?))
+        Ok((protocol, deployed.map_err(|error| JobError::Start(protocol.name(), error))?))
     }
 }
 
 fn measure(
-    measuring: &Measuring,
+    experiment: &Experiment,
     protocols: &[&'static dyn Protocol],
     clients: Option<usize>,
-) -> Result<Gains, String> {
-    let progress = |text: &str| crate::say(&Said::Progress(text.into()));
-    let launch = |number| measuring.launch(number, protocols, &[]).map(|(_, deployed)| deployed);
+) -> Result<Gains, JobError> {
+    let progress = |text: &str| super::send(&WorkerMessage::Progress(text.into()));
+    let launch = |number| experiment.launch(number, protocols, &[]).map(|(_, deployed)| deployed);
     let mut running: Vec<Deployed> =
-        (0..measuring.deployments.len()).map(launch).collect::<Result<_, _>>()?;
+        (0..experiment.deployments.len()).map(launch).collect::<Result<_, _>>()?;
     progress("loading keys");
     let sweep = Sweep { clients: Vec::from_iter(clients), rounds: ROUNDS, duration: RUN };
     let prepared = running.iter_mut().try_for_each(|deployed| deployed.prepare().map(drop));
-    prepared.and_then(|()| gains(&mut running, &sweep, progress)).map_err(|error| error.to_string())
+    prepared.and_then(|()| gains(&mut running, &sweep, progress)).map_err(JobError::Run)
 }

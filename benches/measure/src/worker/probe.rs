@@ -18,13 +18,13 @@ pub(crate) const TIME: &str = "time";
 /// The argument with which it samples its events.
 pub(crate) const SAMPLE: &str = "sample";
 /// Firings of later rules are not counted.
-const MOST_RULES: usize = 1 << 14;
+const MAX_RULES: usize = 1 << 14;
 /// How many of a column's most frequent values a node reports.
 const FREQUENT: usize = 8;
 
 static IS_TIMING: AtomicBool = AtomicBool::new(false);
 static IS_SAMPLING: AtomicBool = AtomicBool::new(false);
-static FIRINGS: [AtomicU64; MOST_RULES] = [const { AtomicU64::new(0) }; MOST_RULES];
+static FIRINGS: [AtomicU64; MAX_RULES] = [const { AtomicU64::new(0) }; MAX_RULES];
 /// For each set of rules that is timed together: the number of intervals, and their sum.
 static TIMES: Mutex<BTreeMap<&'static [usize], (u32, Duration)>> = Mutex::new(BTreeMap::new());
 static SAMPLES: Mutex<BTreeMap<&'static str, Sample>> = Mutex::new(BTreeMap::new());

@@ -1,12 +1,12 @@
 //! Profiles a protocol that was compiled with probes: one run times its rules, and another samples its inputs.
 
-use crate::Measuring;
-use crate::probe::{self, Counts, Sample};
+use super::probe::{self, Counts, Sample};
+use super::{Experiment, JobError};
+use crate::{Target, slowed};
 use anabranch::Req;
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
 use anabranch::core::wire::Reader;
-use anabranch_measure::{Target, slowed};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,11 +78,11 @@ struct Probed {
 }
 
 pub(crate) fn profile(
-    measuring: &Measuring,
+    experiment: &Experiment,
     protocols: &[&'static dyn Protocol],
-) -> Result<Profiled, String> {
-    let timed = run(measuring, protocols, probe::TIME, TIMED_RUN)?;
-    let sampled = run(measuring, protocols, probe::SAMPLE, SAMPLED_RUN)?;
+) -> Result<Profiled, JobError> {
+    let timed = run(experiment, protocols, probe::TIME, TIMED_RUN)?;
+    let sampled = run(experiment, protocols, probe::SAMPLE, SAMPLED_RUN)?;
     let mut samples: BTreeMap<String, Sample> = BTreeMap::new();
     let mut nodes = Vec::new();
     for ((role, instance, cpu_ns, counts), (.., rows)) in timed.nodes.into_iter().zip(&sampled.nodes) {
@@ -101,16 +101,15 @@ pub(crate) fn profile(
         rows.samples.iter().for_each(|(name, sample)| add(samples.entry(name.clone()).or_default(), sample));
     }
     let mut columns = BTreeMap::from_iter(samples.into_iter().map(|(name, sample)| (name, columns(&sample))));
-    let keys = command_keys(measuring, protocols)?;
+    let keys = command_keys(experiment, protocols)?;
     columns.insert(COMMAND_KEYS.into(), keys.map(|commonest| Column { commonest, bytes: 0.0 }).into());
     Ok(Profiled { mix: timed.mix, nodes, columns })
 }
 
 /// See [`Profiled::command_keys`]. An argument is a command if the state machine can apply it.
-fn command_keys(measuring: &Measuring, protocols: &[&'static dyn Protocol]) -> Result<[f64; 2], String> {
-    let (protocol, deployment) = measuring.parse(0, protocols)?;
-    let workload =
-        measuring.workload()?.workload(protocol, &deployment.layout()).map_err(|e| e.to_string())?;
+fn command_keys(experiment: &Experiment, protocols: &[&'static dyn Protocol]) -> Result<[f64; 2], JobError> {
+    let (protocol, deployment) = experiment.parse(0, protocols)?;
+    let workload = experiment.workload()?.workload(protocol, &deployment.layout())?;
     let machines = Vec::from_iter((0..).map_while(|number| protocol.leaves().machine(number)));
     let (requests, mut keys) = (protocol.requests(), BTreeMap::<_, f64>::new());
     for prepared in (0..KEYS_SAMPLED).map(|n| workload.nth(n)).filter(|_| !machines.is_empty()) {
@@ -135,34 +134,34 @@ fn command_keys(measuring: &Measuring, protocols: &[&'static dyn Protocol]) -> R
 }
 
 fn run(
-    measuring: &Measuring,
+    experiment: &Experiment,
     protocols: &[&'static dyn Protocol],
     mode: &str,
     duration: Duration,
-) -> Result<Probed, String> {
+) -> Result<Probed, JobError> {
     let (protocol, mut deployed) =
-        measuring.launch(0, protocols, &[mode, &measuring.directory.to_string_lossy()])?;
+        experiment.launch(0, protocols, &[mode, &experiment.directory.to_string_lossy()])?;
     let (processes, layout) = (deployed.nodes(), deployed.deployment().layout());
     let run = deployed.prepare().and_then(|throughput| {
         let clients = ((throughput * SATURATING.as_secs_f64()) as usize).clamp(16, 8192);
         slowed::run(&mut deployed, slowed::slowdown(processes.len()), clients, duration)
     });
     deployed.stop();
-    let slowed::Run { cpu_ns, operations, .. } = run.map_err(|error| error.to_string())?;
+    let slowed::Run { cpu_ns, operations, .. } = run.map_err(JobError::Run)?;
     let mut nodes = Vec::new();
     for ((index, process), cpu_ns) in (0..).map(NodeIndex).zip(processes).zip(cpu_ns) {
-        let seat = layout.seat(index).expect("each process is a node of the layout");
-        let counts = std::fs::read(probe::file(&measuring.directory, process.pid)).ok();
+        let position = layout.position(index).expect("each process is a node of the layout");
+        let counts = std::fs::read(probe::file(&experiment.directory, process.pid)).ok();
         let counts = counts.and_then(|json| serde_json::from_slice(&json).ok());
-        let counts = counts.ok_or_else(|| format!("{} exited without writing its profile", process.name))?;
+        let counts = counts.ok_or_else(|| JobError::NoProfile(process.name.clone()))?;
         nodes.push((
-            protocol.roles()[usize::from(seat.role)].to_owned(),
-            seat.instance as usize,
+            protocol.roles()[usize::from(position.role)].to_owned(),
+            position.instance as usize,
             cpu_ns,
             counts,
         ));
     }
-    Ok(Probed { answered: operations as f64, nodes, mix: measuring.workload()?.mix(protocol) })
+    Ok(Probed { answered: operations as f64, nodes, mix: experiment.workload()?.mix(protocol) })
 }
 
 fn add(sum: &mut Sample, sample: &Sample) {

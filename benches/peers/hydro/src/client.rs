@@ -1,4 +1,4 @@
-//! The client messages of the hand-written baseline (`benches/src/baseline/wire.rs`), whose load generator is used.
+//! The client messages of the hand-written baseline (`benches/evaluation/src/baseline/wire.rs`), whose load generator is used.
 
 use std::io::{Error, Result};
 use tokio_util::bytes::{Buf, BytesMut};

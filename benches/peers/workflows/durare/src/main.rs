@@ -1,4 +1,4 @@
-//! Three-step workflows with `durare` on SQLite, driven by `anabranch-workflows-load --beside`. Every commit is
+//! Three-step workflows with `durare` on SQLite, driven by `cargo bench -- --beside`. Every commit is
 //! fsynced, which is not that library's default.
 //!
 //! `durare-three-steps FILE`
