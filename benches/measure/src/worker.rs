@@ -1,8 +1,8 @@
 //! The part of `anabranch scale` that is compiled with a user's protocol.
 //!
-//! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`](crate::main). The resulting program
-//! reads one [`Job`] or [`Availability`] from standard input, and writes [`WorkerMessage`] lines or its [`Outages`] to standard
-//! output, all as JSON. It also serves as the nodes that it starts.
+//! `scale` copies the user's crate and replaces `anabranch_cli::main!` with this crate's [`main!`](crate::main). The
+//! resulting program reads one [`Job`] or [`Availability`] from standard input, and writes [`WorkerMessage`] lines or its
+//! [`Outages`] to standard output, all as JSON. It also serves as the nodes that it starts.
 
 mod availability;
 mod error;
