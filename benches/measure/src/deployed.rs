@@ -1,0 +1,262 @@
+//! A running Anabranch deployment as a target.
+
+use super::process::{NodeProcess, Usage};
+use super::{Recorder, Target, Workload};
+use anabranch::client::{LoadClient, LoadOptions};
+use anabranch::control::{Control, QueryError};
+use anabranch::core::data::Schema;
+use anabranch::core::node::{NodeIndex, Protocol};
+use anabranch::core::wire::Reader;
+use anabranch::deploy::Deployment;
+use anabranch::launch::{Cluster, LaunchOptions};
+use anabranch::members::Survey;
+use std::collections::BTreeMap;
+use std::io::{Error, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The argument that makes a program run as a node. See [`Deployed::launch`].
+pub const NODE: &str = "deployed-node";
+/// The least number of sessions that the load comes from. A single one would give nodes unusually large batches.
+const CONNECTIONS: usize = 4;
+
+/// A node did not report its statistics.
+#[derive(Debug, thiserror::Error)]
+#[error("{context}: {source}")]
+struct StatsError {
+    context: String,
+    source: QueryError,
+}
+
+/// A running deployment with known addresses. It stops the nodes only if it launched them.
+pub struct Deployed {
+    name: String,
+    protocol: Arc<dyn Protocol>,
+    deployment: Deployment,
+    pub(crate) workload: Workload,
+    nodes: Vec<(NodeProcess, Control)>,
+    /// The load generator's client. It outlasts a run, because its clock must stay with those of slowed nodes.
+    pub(crate) client: Option<LoadClient>,
+    /// Stops the nodes when dropped.
+    cluster: Option<Cluster>,
+    /// Whether the nodes may be on other hosts, where their process ids mean nothing here.
+    pub(crate) is_remote: bool,
+    /// The least number of sessions.
+    pub(crate) connections: usize,
+    /// The requests of the workload that were sent so far.
+    pub(crate) sent: u64,
+    pub(crate) slowdown: u32,
+}
+
+impl Deployed {
+    fn new(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        workload: Workload,
+        nodes: Vec<(NodeProcess, Control)>,
+        cluster: Option<Cluster>,
+    ) -> Deployed {
+        Deployed {
+            name: name.to_owned(),
+            protocol,
+            deployment,
+            workload,
+            nodes,
+            client: None,
+            is_remote: cluster.is_none(),
+            cluster,
+            connections: CONNECTIONS,
+            sent: 0,
+            slowdown: 1,
+        }
+    }
+
+    /// Connects to a deployment that runs on any hosts. All nodes that have joined it must be ready.
+    pub fn attach(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: &Deployment,
+        workload: Workload,
+    ) -> Result<Deployed> {
+        let deployment = Survey::take(protocol.as_ref(), deployment).deployment().clone();
+        let ask = |node| {
+            let mut control = Control::connect(protocol.as_ref(), &deployment, node)?;
+            control.stats().map(|stats| (stats, control))
+        };
+        let answers: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(ask).collect();
+        let members = answers.iter().flatten().filter(|(stats, _)| stats.ready);
+        let absent: Vec<String> = members.flat_map(|(stats, _)| stats.absent.clone()).collect();
+        let mut nodes = Vec::new();
+        for (node, answer) in (0..).map(|node| deployment.node_name(NodeIndex(node))).zip(answers) {
+            if !absent.contains(&node) {
+                let (stats, control) = answer.map_err(Error::other)?;
+                stats.serves().map_err(|why| Error::other(format!("{node} is not ready: {why}")))?;
+                nodes.push((NodeProcess { name: node, pid: stats.pid }, control));
+            }
+        }
+        Ok(Deployed::new(name, protocol, deployment, workload, nodes, None))
+    }
+
+    /// Starts a process per node. The nodes run the current executable, which must call `launch::child` if its argument
+    /// is [`NODE`]. The load comes over one connection, as that of peers does.
+    pub fn launch(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        workload: Workload,
+    ) -> Result<Deployed> {
+        let options = LaunchOptions::this_program(&[NODE])?;
+        let mut deployed = Deployed::launch_with(name, protocol, deployment, workload, options)?;
+        deployed.connections = 1;
+        Ok(deployed)
+    }
+
+    /// Starts a process per node with the given command, and loads it with a workload.
+    pub fn launch_with(
+        name: &str,
+        protocol: Arc<dyn Protocol>,
+        deployment: Deployment,
+        workload: Workload,
+        options: LaunchOptions,
+    ) -> Result<Deployed> {
+        if !cfg!(target_os = "linux") {
+            return Err(Error::other("measuring needs Linux: the CPU time of nodes is read from /proc"));
+        }
+        let cluster =
+            Cluster::launch(protocol.clone(), deployment, options, &mut |_| {}).map_err(Error::other)?;
+        let deployment = cluster.deployment().clone();
+        let mut nodes = Vec::new();
+        for index in (0..deployment.layout().nodes()).map(NodeIndex) {
+            let mut control =
+                Control::connect(protocol.as_ref(), &deployment, index).map_err(Error::other)?;
+            let stats = control.stats().map_err(Error::other)?;
+            nodes.push((NodeProcess { name: stats.node, pid: stats.pid }, control));
+        }
+        Ok(Deployed::new(name, protocol, deployment, workload, nodes, Some(cluster)))
+    }
+
+    pub(crate) fn connect(&self) -> Result<LoadClient> {
+        self.check_alive()?;
+        LoadClient::connect(self.protocol.as_ref(), &self.deployment, LoadOptions::default())
+            .map_err(Error::other)
+    }
+
+    /// Fails if a node that was launched here has exited.
+    pub(crate) fn check_alive(&self) -> Result<()> {
+        let mut local = self.nodes.iter().filter(|_| !self.is_remote);
+        local.find(|(node, _)| !node.is_alive()).map_or(Ok(()), |(node, _)| {
+            Err(Error::other(format!(
+                "{} exited under this workload\n  help: `anabranch verify` finds rules that stop a node, such as two rows for one key",
+                node.name
+            )))
+        })
+    }
+
+    /// Slows the nodes and the client's clock.
+    pub(crate) fn slow_down(&mut self, factor: u32) -> Result<()> {
+        let mut client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        let cluster = self.cluster.as_mut();
+        cluster
+            .ok_or_else(|| Error::other("only nodes that were started here can be slowed"))?
+            .slow_down(factor);
+        client.slow_down(factor);
+        (self.client, self.slowdown) = (Some(client), factor);
+        Ok(())
+    }
+
+    /// By node: the CPU time that it has used while slowed.
+    pub(crate) fn slowed_cpu_ns(&mut self) -> Result<Vec<u64>> {
+        let ask = |(node, control): &mut (NodeProcess, Control)| {
+            control
+                .stats()
+                .map(|stats| stats.slowed_cpu_ns)
+                .map_err(|source| Error::other(StatsError { context: node.name.clone(), source }))
+        };
+        let all = self.nodes.iter_mut().map(ask).collect();
+        self.check_alive().and(all)
+    }
+
+    /// The error of a refused request, as text.
+    pub(crate) fn refusal(&self, tag: u16, error: &[u8]) -> String {
+        let schema = self
+            .protocol
+            .requests()
+            .into_iter()
+            .find(|request| request.tag == tag)
+            .and_then(|request| request.error);
+        let print = |schema: Schema| {
+            Some(schema.print(&schema.decode(&mut Reader::new(error)).ok()?, self.protocol.roles()))
+        };
+        schema.and_then(print).unwrap_or_default()
+    }
+
+    /// The deployment, with the nodes' actual addresses.
+    pub fn deployment(&self) -> &Deployment {
+        &self.deployment
+    }
+
+    /// Stops the nodes, if they were launched here.
+    pub fn stop(&mut self) {
+        self.nodes.clear();
+        self.client = None;
+        if let Some(mut cluster) = self.cluster.take() {
+            cluster.slow_down(1);
+            cluster.stop(Duration::from_secs(5));
+        }
+    }
+}
+
+/// Slowed nodes would take long to stop.
+impl Drop for Deployed {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Target for Deployed {
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn nodes(&self) -> Vec<NodeProcess> {
+        self.nodes.iter().map(|n| n.0.clone()).collect()
+    }
+
+    fn drive(&mut self, recorder: &mut Recorder) -> Result<()> {
+        self.closed_loop(recorder)
+    }
+
+    fn reported_usage(&mut self) -> Result<Option<Vec<Usage>>> {
+        let report = |(node, control): &mut (NodeProcess, Control)| {
+            let lost = |source| {
+                let context = format!("{} restarted or became unreachable during the measurement", node.name);
+                Error::other(StatsError { context, source })
+            };
+            let stats = control.stats().map_err(lost)?;
+            Ok(Usage {
+                cpu_ns: 1000 * (stats.cpu_user_us + stats.cpu_system_us),
+                user_ticks: stats.cpu_user_us,
+                system_ticks: stats.cpu_system_us,
+                wakeups: stats.counters.rounds,
+                preemptions: 0,
+                rss_kib: stats.rss_bytes / 1024,
+            })
+        };
+        self.is_remote.then(|| self.nodes.iter_mut().map(report).collect()).transpose()
+    }
+
+    fn counters(&mut self) -> BTreeMap<String, BTreeMap<String, u64>> {
+        let mut all = BTreeMap::new();
+        for (node, control) in &mut self.nodes {
+            let Ok(stats) = control.stats() else { continue };
+            // Take every numeric counter, so that a new one needs no change here.
+            let Ok(serde_json::Value::Object(counters)) = serde_json::to_value(&stats.counters) else {
+                continue;
+            };
+            let numbers = counters.into_iter().filter_map(|(k, v)| Some((k, v.as_u64()?)));
+            all.insert(node.name.clone(), numbers.collect());
+        }
+        all
+    }
+}

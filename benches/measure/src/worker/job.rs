@@ -1,0 +1,172 @@
+//! The jobs that `scale` sends to a worker, and the worker's responses.
+
+use super::{JobError, Profiled};
+use crate::{Deployed, Gains, Sweep, WorkloadFile, gains};
+use anabranch::core::node::Protocol;
+use anabranch::deploy::Deployment;
+use anabranch::launch::LaunchOptions;
+use anabranch_verifier::equivalence::check::{Judgement, Options, TableSource, of_compiled};
+use anabranch_verifier::equivalence::progress;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ROUNDS: usize = 6;
+const RUN: Duration = Duration::from_millis(200);
+
+/// A job.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Job {
+    /// Profile the first deployment, whose protocol was compiled with probes.
+    Profile(Experiment),
+    /// Measure all deployments against the first, also with this number of clients.
+    Measure(Experiment, Option<usize>),
+    /// Compare the compiled protocols of the first two deployments.
+    Compare {
+        /// Only their protocols and params are used.
+        deployments: Experiment,
+        /// The number of states to explore.
+        budget: usize,
+        /// Whether nodes may crash.
+        crashes: bool,
+        /// Where the second keeps the tables of the first, as [`TableSource::words`].
+        tables: Vec<Vec<String>>,
+    },
+}
+
+/// Deployments under a workload.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Experiment {
+    /// For each deployment, its protocol and the text of its file.
+    pub deployments: Vec<(String, String)>,
+    /// The text of the workload file.
+    pub workload: String,
+    /// An empty directory for the nodes' data.
+    pub directory: PathBuf,
+}
+
+/// A line of a worker's output.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum WorkerMessage {
+    /// A progress message. Any other variant is the last line.
+    Progress(String),
+    /// Why the job failed.
+    Failed(String),
+    /// The result of [`Job::Profile`].
+    Profiled(Profiled),
+    /// The result of [`Job::Measure`].
+    Measured(Gains),
+    /// The result of [`Job::Compare`].
+    Compared(Compared),
+}
+
+/// A comparison of compiled protocols.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Compared {
+    /// Its verdict.
+    pub verdict: Verdict,
+    /// What it covered, in one line.
+    pub covered: String,
+    /// The report that `verify --against` prints.
+    pub report: String,
+}
+
+/// The verdict of a comparison.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Verdict {
+    /// No difference was found.
+    Matched,
+    /// Clients can tell the two apart.
+    Different,
+    /// Too little could be compared.
+    Incomplete,
+}
+
+impl Job {
+    pub(crate) fn run(&self, protocols: &[&'static dyn Protocol]) -> Result<WorkerMessage, JobError> {
+        match self {
+            Job::Profile(experiment) => {
+                super::profile::profile(experiment, protocols).map(WorkerMessage::Profiled)
+            }
+            Job::Measure(experiment, clients) => {
+                measure(experiment, protocols, *clients).map(WorkerMessage::Measured)
+            }
+            Job::Compare { deployments, budget, crashes, tables } => {
+                let ((original, deployment), (scaled, _)) =
+                    (deployments.parse(0, protocols)?, deployments.parse(1, protocols)?);
+                let tables = tables.iter().map(|words| TableSource::from_words(words)).collect();
+                let options = Options {
+                    budget: *budget,
+                    crashes: (!crashes).then_some(0),
+                    tables,
+                    ..Options::default()
+                };
+                let compare = || of_compiled(original, scaled, &deployment.params, &options);
+                let checked = progress::watch(|text| super::send(&WorkerMessage::Progress(text)), compare)
+                    .map_err(JobError::verifier)?;
+                let verdict = match checked.judgement() {
+                    Judgement::Matched => Verdict::Matched,
+                    Judgement::Different => Verdict::Different,
+                    Judgement::Incomplete | Judgement::Vacuous => Verdict::Incomplete,
+                };
+                Ok(WorkerMessage::Compared(Compared {
+                    verdict,
+                    covered: checked.covered(),
+                    report: checked.to_string(),
+                }))
+            }
+        }
+    }
+}
+
+impl Experiment {
+    pub(crate) fn parse(
+        &self,
+        number: usize,
+        protocols: &[&'static dyn Protocol],
+    ) -> Result<(&'static dyn Protocol, Deployment), JobError> {
+        let (name, text) = self.deployments.get(number).ok_or(JobError::NoDeployment)?;
+        let protocol = protocols.iter().find(|protocol| protocol.name() == name);
+        let protocol = *protocol.ok_or_else(|| JobError::NoProtocol(name.clone()))?;
+        Ok((protocol, Deployment::parse(&self.directory.join("deployment.toml"), text, protocol)?))
+    }
+
+    pub(crate) fn workload(&self) -> Result<WorkloadFile, JobError> {
+        Ok(WorkloadFile::parse(&self.workload)?)
+    }
+
+    /// Starts a deployment with empty state. `probes` are the nodes' further arguments.
+    pub(crate) fn launch(
+        &self,
+        number: usize,
+        protocols: &[&'static dyn Protocol],
+        probes: &[&str],
+    ) -> Result<(&'static dyn Protocol, Deployed), JobError> {
+        let (protocol, mut deployment) = self.parse(number, protocols)?;
+        deployment.data_dir =
+            self.directory.join(format!("data-{number}-{}", probes.first().unwrap_or(&"plain")));
+        deployment.file = None;
+        let workload = self.workload()?.workload(protocol, &deployment.layout())?;
+        let options = LaunchOptions::this_program(&[&["node"], probes].concat());
+        let deployed = options.and_then(|options| {
+            Deployed::launch_with(protocol.name(), Arc::new(protocol), deployment, workload, options)
+        });
+        Ok((protocol, deployed.map_err(|error| JobError::Start(protocol.name(), error))?))
+    }
+}
+
+fn measure(
+    experiment: &Experiment,
+    protocols: &[&'static dyn Protocol],
+    clients: Option<usize>,
+) -> Result<Gains, JobError> {
+    let progress = |text: &str| super::send(&WorkerMessage::Progress(text.into()));
+    let launch = |number| experiment.launch(number, protocols, &[]).map(|(_, deployed)| deployed);
+    let mut running: Vec<Deployed> =
+        (0..experiment.deployments.len()).map(launch).collect::<Result<_, _>>()?;
+    progress("loading keys");
+    let sweep = Sweep { clients: Vec::from_iter(clients), rounds: ROUNDS, duration: RUN };
+    let prepared = running.iter_mut().try_for_each(|deployed| deployed.prepare().map(drop));
+    prepared.and_then(|()| gains(&mut running, &sweep, progress)).map_err(JobError::Run)
+}
