@@ -2,7 +2,7 @@
 
 use crate::tls::Acceptor;
 use crate::token::Token;
-use crate::{Answer, Refusal};
+use crate::{Answer, Refusal, TlsError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
@@ -19,6 +19,11 @@ pub struct Access {
     pub(crate) errors: Option<fn(StatusCode, &str) -> Answer>,
 }
 
+/// A server may not listen at this address without a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("other machines can reach {0}, and it requires no token")]
+pub struct UnprotectedAddress(SocketAddr);
+
 impl Access {
     /// Requires this token in every request: as a bearer token, or as the password of basic authentication, which
     /// browsers can ask for.
@@ -31,7 +36,7 @@ impl Access {
     ///
     /// # Errors
     /// If the files cannot be used, or the feature `tls` is off.
-    pub fn with_tls(self, certificate: &Path, key: &Path) -> Result<Access, String> {
+    pub fn with_tls(self, certificate: &Path, key: &Path) -> Result<Access, TlsError> {
         Ok(Access { tls: Some(Acceptor::new(certificate, key)?), ..self })
     }
 
@@ -54,10 +59,10 @@ impl Access {
     ///
     /// # Errors
     /// If other machines could connect without a token, and that is not allowed.
-    pub fn check(&self, address: SocketAddr) -> Result<(), String> {
+    pub fn check(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         match address.ip().is_loopback() || self.token.is_some() || self.is_insecure {
             true => Ok(()),
-            false => Err(format!("other machines can reach {address}, and it requires no token")),
+            false => Err(UnprotectedAddress(address)),
         }
     }
 

@@ -1,31 +1,25 @@
 //! A client for one URL, which keeps its credentials out of messages.
 
-use crate::proxy::Proxy;
-use crate::tls::Connector;
-use crate::token::Token;
+use crate::{EndpointError, RequestError, Token, tls};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, PROXY_AUTHORIZATION, USER_AGENT};
-use hyper::{Method, Request, Response, Uri};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Bytes;
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::{Method, Response, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
-use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
+use reqwest::{Client, Proxy, RequestBuilder, Url, redirect, retry};
 use std::cmp::Reverse;
-use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-
-type Connection = http1::SendRequest<Full<Bytes>>;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, SystemTime};
 
 /// Gateways forget idle connections without notice, so older ones are not reused.
 const IDLE: Duration = Duration::from_secs(30);
+/// A NAT gateway forgets a connection that is silent for minutes, as during a long step.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
 /// Shorter parts of a path or query are taken for ordinary words, and are not redacted by themselves.
 const SHORTEST_SECRET: usize = 8;
 /// The number of characters that [`Endpoint::quote`] keeps.
@@ -35,18 +29,19 @@ const QUOTED: usize = 500;
 pub struct Endpoint {
     /// Host and port, as the URL has them.
     authority: String,
-    host: String,
-    port: u16,
-    /// Path and query.
-    target: String,
-    tls: Option<Connector>,
-    proxy: Option<Proxy>,
+    /// Without the user and the password.
+    url: Url,
+    is_loopback: bool,
+    /// The connection pool, which all requests share.
+    client: Client,
+    /// The host and port of the proxy, if there is one.
+    proxy: Option<String>,
     /// The URL's user and password, encoded for basic authentication.
     basic: Option<String>,
     token: Option<Token>,
     /// Parts of the URL that must not be quoted.
     secrets: Vec<String>,
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    reuses_connections: AtomicBool,
 }
 
 /// A complete response.
@@ -56,7 +51,6 @@ pub struct Received {
     body: Bytes,
     /// The token that was sent. Its file may have changed since.
     token: Option<String>,
-    connection: Connection,
 }
 
 impl Received {
@@ -84,61 +78,85 @@ impl Received {
 }
 
 impl Endpoint {
-    /// Parses an `http://` or `https://` URL. HTTPS trusts the certificates in the PEM file `authority`, or else the
+    /// Parses an `http://` or `https://` URL. HTTPS trusts the certificates in the PEM file `ca_file`, or else the
     /// system's. A user and password in the URL are sent as basic authentication. Requests to other machines use the
     /// proxy in `HTTP_PROXY` or `HTTPS_PROXY`, unless `NO_PROXY` lists the host.
     ///
     /// # Errors
-    /// If the URL or the authority cannot be used. The message does not quote the URL.
-    pub fn new(url: &str, authority: Option<&Path>) -> Result<Endpoint, String> {
-        Endpoint::with_proxies(url, authority, &Matcher::from_env())
+    /// If the URL or `ca_file` cannot be used. The message does not quote the URL.
+    pub fn new(url: &str, ca_file: Option<&Path>) -> Result<Endpoint, EndpointError> {
+        Endpoint::with_proxies(url, ca_file, &Matcher::from_env())
     }
 
-    fn with_proxies(url: &str, authority: Option<&Path>, proxies: &Matcher) -> Result<Endpoint, String> {
-        let uri = url.parse::<Uri>().map_err(|error| format!("the URL is invalid: {error}"))?;
-        let (secure, whole) = match (uri.scheme_str(), uri.authority()) {
-            (Some("http"), Some(whole)) => (false, whole),
-            (Some("https"), Some(whole)) => (true, whole),
-            _ => return Err("the URL must begin with `http://` or `https://` and a host".into()),
+    fn with_proxies(url: &str, ca_file: Option<&Path>, proxies: &Matcher) -> Result<Endpoint, EndpointError> {
+        let uri = url.parse::<Uri>()?;
+        let (Some(scheme @ ("http" | "https")), Some(whole)) = (uri.scheme_str(), uri.authority()) else {
+            return Err(EndpointError::Url("must begin with `http://` or `https://` and a host"));
         };
         let (user, address) = whole.as_str().rsplit_once('@').unwrap_or(("", whole.as_str()));
-        let port = match whole.port_u16() {
-            Some(port) => port,
-            None if address.trim_end_matches(':') == whole.host() => [80, 443][usize::from(secure)],
-            None => {
-                return Err(
-                    "the URL has an invalid port; in a password, percent-encode `/`, `?` and `#`".into()
-                );
-            }
-        };
-        let host = whole.host().trim_matches(['[', ']']);
-        let (path, query) = (uri.path(), uri.query().unwrap_or_default());
-        let target = if query.is_empty() { path.to_string() } else { format!("{path}?{query}") };
+        if whole.port_u16().is_none() && address.trim_end_matches(':') != whole.host() {
+            return Err(EndpointError::Url(
+                "has an invalid port; in a password, percent-encode `/`, `?` and `#`",
+            ));
+        }
+        let mut url = Url::parse(&format!("{scheme}://{address}/"))
+            .map_err(|_| EndpointError::Url("has an invalid host name"))?;
+        url.set_path(uri.path());
+        url.set_query(uri.query().filter(|query| !query.is_empty()));
+        // `Url` normalises these, and a server echoes them as they are sent.
+        let (path, query) = (url.path(), url.query().unwrap_or_default());
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
         let basic = (!user.is_empty()).then(|| {
             let pair: Vec<u8> = percent_decode_str(&format!("{name}:{password}")).collect();
             BASE64_STANDARD.encode(pair)
         });
 
-        let parts =
-            target.split(['/', '?', '&', '=']).chain([name]).filter(|part| part.len() >= SHORTEST_SECRET);
+        let parts = [path, query].into_iter().flat_map(|part| part.split(['/', '?', '&', '=']));
+        let parts = parts.chain([name]).filter(|part| part.len() >= SHORTEST_SECRET);
         let entire = [user, password, query, path].into_iter().filter(|part| !matches!(*part, "" | "/"));
         let mut secrets: Vec<String> = basic.iter().cloned().collect();
         for part in parts.chain(entire) {
             secrets.push(part.to_string());
             secrets.push(percent_decode_str(part).decode_utf8_lossy().into_owned());
         }
+
+        let mut client = tls::client_builder(scheme == "https", ca_file)?
+            .user_agent(concat!("anabranch/", env!("CARGO_PKG_VERSION")))
+            .redirect(redirect::Policy::none())
+            .retry(retry::never())
+            .http1_only()
+            .pool_idle_timeout(IDLE)
+            .tcp_keepalive(TCP_KEEPALIVE)
+            .no_proxy();
+        // Callers have their own timeouts. This one would break the connection to a server that is too busy to read.
+        #[cfg(target_os = "linux")]
+        {
+            client = client.tcp_user_timeout(None::<Duration>);
+        }
+        let host = whole.host().trim_matches(['[', ']']);
+        let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let mut proxy = None;
+        if !is_loopback && let Some(selected) = proxies.intercept(&uri) {
+            let at = selected.uri();
+            if at.scheme_str() != Some("http") {
+                return Err(EndpointError::UnsupportedProxy);
+            }
+            let host_and_port = format!("{}:{}", at.host().unwrap_or_default(), at.port_u16().unwrap_or(80));
+            let settings = Proxy::all(format!("http://{host_and_port}"))?;
+            client = client
+                .proxy(selected.basic_auth().cloned().into_iter().fold(settings, Proxy::custom_http_auth));
+            proxy = Some(host_and_port);
+        }
         Ok(Endpoint {
             authority: address.to_string(),
-            host: host.to_string(),
-            port,
-            target,
-            tls: if secure { Some(Connector::new(host, authority)?) } else { None },
-            proxy: if is_loopback(host) { None } else { Proxy::select(proxies, &uri)? },
+            url,
+            is_loopback,
+            client: client.build()?,
+            proxy,
             basic,
             token: None,
             secrets,
-            idle: Mutex::default(),
+            reuses_connections: AtomicBool::new(false),
         })
     }
 
@@ -149,33 +167,34 @@ impl Endpoint {
 
     /// Whether it is on this machine.
     pub fn is_loopback(&self) -> bool {
-        is_loopback(&self.host)
+        self.is_loopback
     }
 
     /// Whether requests carry a token or password to another machine without encryption.
     pub fn exposes_credentials(&self) -> bool {
-        (self.token.is_some() || self.basic.is_some()) && self.tls.is_none() && !is_loopback(&self.host)
+        (self.token.is_some() || self.basic.is_some()) && self.url.scheme() == "http" && !self.is_loopback
     }
 
     /// Sends a GET request.
     ///
     /// # Errors
-    /// If there is no response, or its body has more than `most` bytes.
-    pub async fn get(&self, most: usize) -> Result<Received, String> {
-        self.send(Method::GET, Bytes::new(), most).await
+    /// If there is no response, or its body has more than `max_bytes` bytes.
+    pub async fn get(&self, max_bytes: usize) -> Result<Received, RequestError> {
+        self.send(Method::GET, Bytes::new(), max_bytes).await
     }
 
-    /// Posts JSON. The server may receive it twice, if a [kept](Endpoint::keep) connection breaks.
+    /// Posts JSON. A request that the server may have received is not repeated.
     ///
     /// # Errors
-    /// If there is no response, or its body has more than `most` bytes.
-    pub async fn post(&self, json: String, most: usize) -> Result<Received, String> {
-        self.send(Method::POST, Bytes::from(json), most).await
+    /// If there is no response, or its body has more than `max_bytes` bytes.
+    pub async fn post(&self, json: String, max_bytes: usize) -> Result<Received, RequestError> {
+        self.send(Method::POST, Bytes::from(json), max_bytes).await
     }
 
-    /// Keeps a response's connection open for a later request.
-    pub fn keep(&self, received: Received) {
-        self.idle().push((received.connection, Instant::now()));
+    /// Sets whether later requests leave their connection open. At first they do not, because an idle connection blocks
+    /// a server that handles one connection at a time.
+    pub fn reuse_connections(&self, reuses: bool) {
+        self.reuses_connections.store(reuses, Relaxed);
     }
 
     /// Makes text from a response fit for a message: one short line without credentials, which error pages often echo.
@@ -194,7 +213,7 @@ impl Endpoint {
                 self.quote(received, &String::from_utf8_lossy(&received.body))
             );
         };
-        let path = self.target.split('?').next().unwrap_or_default();
+        let path = self.url.path();
         let remedy = match location.ends_with(&format!("{path}/")) {
             true => "add a `/` to the end of the URL's path",
             false => "use that URL",
@@ -216,128 +235,37 @@ impl Endpoint {
         text.trim().chars().take(QUOTED).map(|c| if c.is_control() { ' ' } else { c }).collect()
     }
 
-    async fn send(&self, method: Method, body: Bytes, most: usize) -> Result<Received, String> {
+    async fn send(&self, method: Method, body: Bytes, max_bytes: usize) -> Result<Received, RequestError> {
         let token = self.token.as_ref().map(Token::current).transpose()?;
-        let mut reused = None;
-        if let Some(connection) = self.take_idle() {
-            // The server may have just closed the idle connection, so retry on a new one.
-            let request = self.request(&method, &body, token.as_deref())?;
-            reused = exchange(connection, request).await.ok();
-        }
-        let (response, connection) = match reused {
-            Some(exchanged) => exchanged,
-            None => {
-                let request = self.request(&method, &body, token.as_deref())?;
-                let connection = self.connect().await?;
-                exchange(connection, request).await?
-            }
-        };
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, most).collect().await;
-        let body = body.map_err(|error| format!("the response, which may have {most} bytes: {error}"))?;
-        Ok(Received {
-            status: head.status.as_u16(),
-            headers: head.headers,
-            body: body.to_bytes(),
-            token,
-            connection,
-        })
+        let request = self.request(method, body, token.as_deref());
+        let response =
+            request.send().await.map_err(|error| RequestError::new(error, self.proxy.as_deref()))?;
+        let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
+        let body = Limited::new(body, max_bytes).collect().await;
+        let body = body.map_err(|source| RequestError::Body { max_bytes, source })?;
+        Ok(Received { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes(), token })
     }
 
-    fn request(
-        &self,
-        method: &Method,
-        body: &Bytes,
-        token: Option<&str>,
-    ) -> Result<Request<Full<Bytes>>, String> {
-        let mut request = Request::builder()
-            .method(method.clone())
-            .uri(self.target.as_str())
-            .header(HOST, self.authority.as_str())
-            .header(USER_AGENT, concat!("anabranch/", env!("CARGO_PKG_VERSION")));
-        // Without TLS, a proxy forwards the request itself.
-        if let Some(proxy) = self.proxy.as_ref().filter(|_| self.tls.is_none()) {
-            request = request.uri(format!("{self}{}", self.target));
-            if let Some(authorization) = &proxy.authorization {
-                request = request.header(PROXY_AUTHORIZATION, authorization);
-            }
+    fn request(&self, method: Method, body: Bytes, token: Option<&str>) -> RequestBuilder {
+        let mut request = self.client.request(method, self.url.clone());
+        if !self.reuses_connections.load(Relaxed) {
+            request = request.header(CONNECTION, HeaderValue::from_static("close"));
         }
         if !body.is_empty() {
-            request = request.header(CONTENT_TYPE, "application/json");
+            request = request.header(CONTENT_TYPE, HeaderValue::from_static("application/json")).body(body);
         }
-        if let Some(basic) = &self.basic {
-            request = request.header(AUTHORIZATION, format!("Basic {basic}"));
-        } else if let Some(token) = token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        match (&self.basic, token) {
+            (Some(basic), _) => request.header(AUTHORIZATION, format!("Basic {basic}")),
+            (None, Some(token)) => request.bearer_auth(token),
+            (None, None) => request,
         }
-        request.body(Full::new(body.clone())).map_err(|error| error.to_string())
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle();
-        idle.retain(|(connection, since)| !connection.is_closed() && since.elapsed() < IDLE);
-        idle.pop().map(|(connection, _)| connection)
-    }
-
-    async fn connect(&self) -> Result<Connection, String> {
-        let socket = match &self.proxy {
-            Some(proxy) => {
-                let host =
-                    if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
-                proxy.connect(self.tls.as_ref().map(|_| format!("{host}:{}", self.port))).await?
-            }
-            None => {
-                let socket = TcpStream::connect((self.host.as_str(), self.port)).await;
-                socket.map_err(|error| format!("cannot connect: {error}"))?
-            }
-        };
-        let _ = socket.set_nodelay(true);
-        // A NAT gateway forgets a connection that is silent for minutes, as during a long step.
-        let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
-        let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
-        let Some(tls) = &self.tls else { return handshake(socket).await };
-        let stream =
-            tls.connect(socket).await.map_err(|error| format!("the TLS handshake failed: {error}"))?;
-        handshake(stream).await
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.authority)
+        write!(f, "{}://{}", self.url.scheme(), self.authority)
     }
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
-async fn handshake<S>(stream: S) -> Result<Connection, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (connection, driver) =
-        http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await.map_err(described)?;
-    // The driver ends when the connection is dropped, and reports its errors through it.
-    tokio::spawn(driver);
-    Ok(connection)
-}
-
-async fn exchange(
-    mut connection: Connection,
-    request: Request<Full<Bytes>>,
-) -> Result<(Response<Incoming>, Connection), String> {
-    connection.ready().await.map_err(described)?;
-    let response = connection.send_request(request).await.map_err(described)?;
-    Ok((response, connection))
-}
-
-fn described(error: hyper::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 #[cfg(test)]
@@ -349,10 +277,37 @@ mod tests {
     #[test]
     fn credentials_go_into_the_authorization_header() {
         let endpoint = Endpoint::new(URL, None).unwrap();
-        let request = endpoint.request(&Method::POST, &Bytes::new(), Some("token")).unwrap();
-        assert_eq!(request.headers()[HOST], "localhost:8000");
+        let request = endpoint.request(Method::POST, Bytes::new(), Some("token")).build().unwrap();
         assert_eq!(request.headers()[AUTHORIZATION], "Basic YWRhOnBhc3Mvd29yZA==");
-        assert_eq!(request.uri().to_string(), "/hook/path-secret?code=query-secret&a=1");
+        assert_eq!(request.url().as_str(), "http://localhost:8000/hook/path-secret?code=query-secret&a=1");
+    }
+
+    #[test]
+    fn connections_are_reused_only_on_request() {
+        let endpoint = Endpoint::new(URL, None).unwrap();
+        let request = || endpoint.request(Method::GET, Bytes::new(), None).build().unwrap();
+        assert_eq!(request().headers()[CONNECTION], "close");
+        endpoint.reuse_connections(true);
+        assert!(!request().headers().contains_key(CONNECTION));
+    }
+
+    #[test]
+    fn failures_are_classified_without_the_url() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            // The socket owns its port, and refuses connections until it listens.
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            let url = format!("http://{}/path-secret", socket.local_addr().unwrap());
+            let endpoint = Endpoint::new(&url, None).unwrap();
+            let refused = endpoint.get(0).await.err().unwrap();
+            assert!(matches!(refused, RequestError::Connect(_)), "{refused:?}");
+            let listener = socket.listen(1).unwrap();
+            let (broken, ()) = tokio::join!(endpoint.get(0), async { drop(listener.accept().await) });
+            let broken = broken.err().unwrap();
+            assert!(matches!(broken, RequestError::Broken(_)), "{broken:?}");
+            assert!(!format!("{refused} {refused:?} {broken} {broken:?}").contains("secret"));
+        });
     }
 
     #[test]
@@ -388,11 +343,19 @@ mod tests {
 
             let (received, _) = tokio::join!(app.get(0), respond("429 X\r\nretry-after: 120"));
             assert_eq!(received.unwrap().retry_after(), Some(Duration::from_secs(120)));
-            let tunnel = app.proxy.as_ref().unwrap().connect(Some("app.invalid:443".into()));
-            let (refused, head) = tokio::join!(tunnel, respond("407 X"));
-            assert!(
-                head.starts_with("connect app.invalid:443 ") && refused.unwrap_err().ends_with("status 407")
-            );
+            if cfg!(feature = "tls") {
+                // The handshake never begins, so the client needs no certificate authority.
+                let mut app = app;
+                app.url.set_scheme("https").unwrap();
+                let (refused, head) = tokio::join!(app.get(0), respond("407 X"));
+                assert!(
+                    head.starts_with("connect app.invalid:443 ") && head.contains("proxy-authorization"),
+                    "{head}"
+                );
+                let refused = refused.err().unwrap().to_string();
+                assert!(refused.starts_with("cannot connect through the proxy 127.0.0.1:"), "{refused}");
+                assert!(refused.ends_with("proxy authorization required"), "{refused}");
+            }
         });
     }
 
@@ -405,7 +368,7 @@ mod tests {
         for url in
             ["ftp://ada:secret@localhost/", "http://ada:secret/x@localhost/", "http://local host/secret"]
         {
-            let why = Endpoint::new(url, None).err().expect(url);
+            let why = Endpoint::new(url, None).err().expect(url).to_string();
             assert!(!why.contains("secret"), "{why}");
         }
     }

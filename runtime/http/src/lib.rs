@@ -7,19 +7,26 @@
 //! - It bounds its connections, and the memory of all bodies.
 //! - It treats `HEAD` as `GET`, and responds to `GET /healthz` itself, without a token.
 //!
-//! [`Access`] adds a token and TLS to a server. [`Endpoint`] is the matching client.
+//! [`Access`] adds a token and TLS to a server. `Endpoint`, with the feature `client`, is the matching client.
 
 mod access;
+#[cfg(feature = "client")]
 mod client;
+#[cfg(feature = "client")]
+mod client_error;
 mod memory;
-mod proxy;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]
 mod tls;
+mod tls_error;
 mod token;
 
-pub use access::Access;
+pub use access::{Access, UnprotectedAddress};
+#[cfg(feature = "client")]
 pub use client::{Endpoint, Received};
-pub use token::Token;
+#[cfg(feature = "client")]
+pub use client_error::{EndpointError, RequestError};
+pub use tls_error::TlsError;
+pub use token::{Token, TokenError};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -112,11 +119,15 @@ pub async fn serve_until<R>(
 ) where
     R: Future<Output = Answer> + Send + 'static,
 {
-    let address = listener.local_addr().map_err(|error| error.to_string());
-    let here = match address.and_then(|address| access.check(address).map(|()| address.ip().is_loopback())) {
-        Ok(here) => here,
-        Err(why) => return tracing::error!("the HTTP API is not served: {why}"),
+    let not_served = |error: &dyn std::error::Error| tracing::error!("the HTTP API is not served: {error}");
+    let address = match listener.local_addr() {
+        Ok(address) => address,
+        Err(error) => return not_served(&error),
     };
+    if let Err(error) = access.check(address) {
+        return not_served(&error);
+    }
+    let here = address.ip().is_loopback();
     if !here && access.token.is_some() && access.tls.is_none() {
         tracing::warn!("the HTTP API receives its token unencrypted: serve TLS, unless a proxy does");
     }
@@ -262,7 +273,7 @@ impl Gate {
         let body = self.memory.read(body, if authenticated.is_ok() { self.most } else { 0 }).await;
         authenticated?;
         let body = body?;
-        if let Err(site) = check_site(&parts.headers, self.checks_host, &self.hosts) {
+        if let Some(site) = untrusted_site(&parts.headers, self.checks_host, &self.hosts) {
             let mut why = format!("pages of other sites may not ask, and this request names {site:?}");
             // Any site can send the origin `null`, so do not suggest trusting it.
             if site != "null" {
@@ -288,11 +299,10 @@ fn for_browsers(mut response: Answer) -> Answer {
     response
 }
 
-/// Rejects a cross-site request, with the offending site as the error. Browsers send an `Origin` header; other programs
-/// do not.
+/// The offending site of a cross-site request. Browsers send an `Origin` header; other programs do not.
 ///
 /// With `checks_host`, the name in `Host` must be trusted too. `hosts` are the trusted names, in lower case.
-fn check_site(headers: &HeaderMap, checks_host: bool, hosts: &[String]) -> Result<(), String> {
+fn untrusted_site(headers: &HeaderMap, checks_host: bool, hosts: &[String]) -> Option<String> {
     let text = |name| headers.get(name).map(|v: &HeaderValue| v.to_str().unwrap_or("?").to_ascii_lowercase());
     let host = &text(HOST).unwrap_or_default();
     // DNS rebinding can point a site's name at this machine, but cannot forge an IP address.
@@ -300,11 +310,11 @@ fn check_site(headers: &HeaderMap, checks_host: bool, hosts: &[String]) -> Resul
     let number = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let known = |name: &str| hosts.iter().any(|host| host == name);
     if checks_host && !number && !["localhost", ""].contains(&name) && !known(name) {
-        return Err(name.to_string());
+        return Some(name.to_string());
     }
-    let Some(origin) = &text(ORIGIN) else { return Ok(()) };
+    let origin = &text(ORIGIN)?;
     let site = origin.split_once("://").map_or(&**origin, |(_, site)| site);
-    if site == host || known(without_port(site)) { Ok(()) } else { Err(without_port(site).to_string()) }
+    (site != host && !known(without_port(site))).then(|| without_port(site).to_string())
 }
 
 fn without_port(host: &str) -> &str {
@@ -397,6 +407,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "client")]
     fn a_token_is_required_and_follows_its_file() {
         let file = std::env::temp_dir().join(format!("anabranch-http-token-{}", std::process::id()));
         std::fs::write(&file, "first\n").expect("a file");
@@ -430,7 +441,7 @@ mod tests {
             headers.insert(HOST, HeaderValue::from_static(host));
             origin.map(|origin| headers.insert(ORIGIN, HeaderValue::from_static(origin)));
             let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-            check_site(&headers, here, &hosts).is_ok()
+            untrusted_site(&headers, here, &hosts).is_none()
         };
         for host in ["localhost:7490", "LocalHost", "127.0.0.1:7490", "[::1]:7490", "[::1]"] {
             assert!(asks(host, None, true, &[]), "{host}");

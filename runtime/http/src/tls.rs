@@ -1,15 +1,16 @@
 //! TLS for the server and the client.
 
+use crate::TlsError;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::{TlsAcceptor, server};
 
 #[derive(Clone)]
 pub(crate) struct Acceptor(Arc<Mutex<Loaded>>);
@@ -27,7 +28,7 @@ fn written(files: &[PathBuf; 2]) -> [Option<SystemTime>; 2] {
 }
 
 impl Acceptor {
-    pub fn new(certificate: &Path, key: &Path) -> Result<Acceptor, String> {
+    pub fn new(certificate: &Path, key: &Path) -> Result<Acceptor, TlsError> {
         let files = [certificate.into(), key.into()];
         let loaded = Loaded { written: written(&files), acceptor: Acceptor::load(&files)?, files };
         Ok(Acceptor(Arc::new(Mutex::new(loaded))))
@@ -46,16 +47,17 @@ impl Acceptor {
         loaded.acceptor.clone()
     }
 
-    fn load([certificate, key]: &[PathBuf; 2]) -> Result<TlsAcceptor, String> {
+    fn load([certificate, key]: &[PathBuf; 2]) -> Result<TlsAcceptor, TlsError> {
         let chain = certificates(certificate)?;
-        // The parser's errors quote lines of the file, which is secret.
         let private = PrivateKeyDer::from_pem_slice(&read(key)?)
-            .map_err(|_| format!("{} holds no unencrypted private key in PEM format", key.display()))?;
+            .map_err(|_| missing(key, "unencrypted private key in PEM format"))?;
         let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private))
-            .map_err(|error| {
-                format!("cannot use {} with the key {}: {error}", certificate.display(), key.display())
+            .map_err(|error| TlsError::KeyPair {
+                certificate: certificate.clone(),
+                key: key.clone(),
+                source: Box::new(error),
             })?;
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
@@ -65,40 +67,30 @@ impl Acceptor {
     }
 }
 
-pub(crate) struct Connector {
-    connector: TlsConnector,
-    host: ServerName<'static>,
-}
-
-impl Connector {
-    /// Trusts the authorities in a file, or else those of the system.
-    pub fn new(host: &str, authority: Option<&Path>) -> Result<Connector, String> {
-        let host = ServerName::try_from(host.to_string()).map_err(|_| "the URL has an invalid host name")?;
-        let trusted = match authority {
+/// Begins a client that trusts the certificate authorities in `ca_file`, or else those of the system.
+#[cfg(feature = "client")]
+pub(crate) fn client_builder(
+    is_https: bool,
+    ca_file: Option<&Path>,
+) -> Result<reqwest::ClientBuilder, TlsError> {
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+    let mut roots = RootCertStore::empty();
+    if is_https {
+        roots.add_parsable_certificates(match ca_file {
             Some(path) => certificates(path)?,
             None => rustls_native_certs::load_native_certs().certs,
-        };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted);
+        });
         if roots.is_empty() {
-            return Err(match authority {
-                Some(path) => format!("{} holds no valid certificate", path.display()),
-                None => {
-                    "the system has no certificate authorities: install them, or set SSL_CERT_FILE".into()
-                }
-            });
+            return Err(ca_file.map_or(TlsError::NoAuthorities, |path| missing(path, "valid certificate")));
         }
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Connector { connector: TlsConnector::from(Arc::new(config)), host })
     }
-
-    pub async fn connect(&self, socket: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
-        self.connector.connect(self.host.clone(), socket).await
-    }
+    // Plain HTTP needs a configuration too: without one, reqwest panics for lack of a default provider.
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions of TLS")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(reqwest::Client::builder().tls_backend_preconfigured(config))
 }
 
 /// Uses *ring*, which compiles in a fraction of the time that AWS-LC takes.
@@ -107,14 +99,16 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+fn missing(path: &Path, expected: &'static str) -> TlsError {
+    TlsError::Missing { path: path.into(), expected }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    std::fs::read(path).map_err(|source| TlsError::Unreadable { path: path.into(), source })
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = read(path)?;
     let all: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    all.ok()
-        .filter(|all| !all.is_empty())
-        .ok_or_else(|| format!("{} holds no certificate in PEM format", path.display()))
+    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| missing(path, "certificate in PEM format"))
 }

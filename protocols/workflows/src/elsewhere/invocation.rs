@@ -227,7 +227,7 @@ impl Invocation {
             if !is_again || !is_changed && seconds.is_none() {
                 return Ok(received);
             }
-            remote.endpoint.keep(received);
+            remote.endpoint.reuse_connections(true);
             adaptations += 1;
         }
     }
@@ -281,9 +281,7 @@ impl Invocation {
         let said = response.and_then(|response| self.understand(&response, permit, position));
         let said = said.map_err(|why| format!("{}; the response was {}", quote(&why), body()))?;
         // A server of version 1 may handle one connection at a time, and an idle one would block it.
-        if matches!(&said, Said::Did(name, _) if name == VERSION_2) {
-            endpoint.keep(received);
-        }
+        endpoint.reuse_connections(matches!(&said, Said::Did(name, _) if name == VERSION_2));
         Ok(said)
     }
 
