@@ -10,7 +10,7 @@ use anabranch::calls::CallId;
 use anabranch::core::data::StableHasher;
 use anabranch::{Bytes, Data, kept};
 use std::convert::Infallible;
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::future::{pending, poll_fn};
 use std::marker::PhantomData;
 use std::pin::pin;
@@ -121,29 +121,17 @@ impl<T> Awaited for Signal<T> {
 }
 
 /// The run was cancelled, or a child that it awaited was.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the run was cancelled")]
 pub struct Cancelled;
 
-impl Display for Cancelled {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the run was cancelled")
-    }
-}
-impl std::error::Error for Cancelled {}
-
 /// The timeout of [`Ctx::within`] has expired.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the time limit has ended")]
 pub struct TimedOut {
     /// The ID of the external step that was abandoned, if any. Its effect may have happened, or may still happen.
     pub unknown: Option<CallId>,
 }
-
-impl Display for TimedOut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the time limit has ended")
-    }
-}
-impl std::error::Error for TimedOut {}
 
 /// Why a step did not happen.
 pub(crate) enum Interrupt {
@@ -674,7 +662,7 @@ impl Ctx {
     /// Decodes a step's result as the type that the current program expects. A mismatch fails the function.
     pub(crate) async fn value<T: Data>(&self, at: u64, name: &str, given: Given) -> T {
         let decoded = match &given {
-            Given::Value(bytes) => failure::decode(bytes),
+            Given::Value(bytes) => failure::decode(bytes).map_err(|error| error.to_string()),
             Given::Late => Err("its time ran out, and the function has no limit there now".into()),
             other => Err(format!("{other:?}")),
         };

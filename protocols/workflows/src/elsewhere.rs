@@ -6,6 +6,7 @@
 
 mod apps;
 mod command;
+mod error;
 mod history;
 mod invocation;
 mod remote;
@@ -15,15 +16,17 @@ mod version1;
 mod version2;
 
 pub use apps::Apps;
+pub(crate) use error::DiscoveryError;
 pub(crate) use remote::Remote;
 
 use crate::ctx::Ctx;
+use crate::error::ValueError;
 use crate::failure::final_error;
 use crate::replay::{Definition, Running, Workflow};
 use crate::signature::Signature;
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, kept};
-use anabranch_http::Endpoint;
+use anabranch_http::{Endpoint, EndpointError};
 use command::Reply;
 use invocation::Invocation;
 use serde_json::Value;
@@ -67,7 +70,7 @@ impl<A: Data, R: Data> Workflow<A, R> {
     ///
     /// # Errors
     /// If the URL does not begin with `http://` or `https://` and a host. HTTPS needs the feature `tls`.
-    pub fn at(self, url: &str) -> Result<Definition, String> {
+    pub fn at(self, url: &str) -> Result<Definition, EndpointError> {
         Ok(self.at_endpoint(Arc::new(Endpoint::new(url, None)?)))
     }
 
@@ -81,8 +84,8 @@ impl<A: Data, R: Data> Workflow<A, R> {
 }
 
 /// Begins an execution of an HTTP function.
-pub(crate) fn begin(ctx: Ctx, function: Arc<Signature>, arguments: &Bytes) -> Result<Running, String> {
-    let arguments = function.arguments.decode(arguments).map_err(|why| format!("its arguments: {why}"))?;
+pub(crate) fn begin(ctx: Ctx, function: Arc<Signature>, arguments: &Bytes) -> Result<Running, ValueError> {
+    let arguments = function.arguments.decode(arguments)?;
     Ok(Box::pin(run(ctx, function, arguments)))
 }
 

@@ -1,5 +1,6 @@
 //! Final errors. A run that ends with one stores it in place of its result, so the rules need not know the difference.
 
+use crate::error::ValueError;
 use anabranch::json::{Json, write};
 use anabranch::{Bytes, Data, kept};
 use serde_json::{Value, json};
@@ -24,13 +25,12 @@ pub(crate) struct Failure {
     pub detail: Option<Value>,
 }
 
-impl From<String> for Failure {
-    fn from(message: String) -> Failure {
-        Failure { message, detail: None }
-    }
-}
-
 impl Failure {
+    /// A final error without a detail.
+    pub fn new(message: impl ToString) -> Failure {
+        Failure { message: message.to_string(), detail: None }
+    }
+
     pub fn encode(self) -> Bytes {
         match self {
             Failure { message, detail: None } => kept::encode(&FinalError { message }),
@@ -43,7 +43,7 @@ impl Failure {
     /// `None` if a stored result is no final error.
     pub fn decode(result: &[u8]) -> Option<Failure> {
         if let Ok(FinalError { message }) = kept::decode(result) {
-            return Some(message.into());
+            return Some(Failure { message, detail: None });
         }
         let DetailedError { message, detail } = kept::decode(result).ok()?;
         Some(Failure { message, detail: serde_json::from_str(&detail.0).ok() })
@@ -56,13 +56,11 @@ pub fn final_error(result: &[u8]) -> Option<String> {
 }
 
 /// Decodes a step's result. A child's final error becomes `Err(message)`, if the type can express that.
-pub(crate) fn decode<T: Data>(bytes: &[u8]) -> Result<T, String> {
-    kept::decode::<T>(bytes).or_else(|why| {
-        let message = final_error(bytes).ok_or(why)?;
-        let converted = write(&T::schema(), &json!({ "Err": message }));
-        converted.and_then(|bytes| kept::decode::<T>(&bytes)).map_err(|_| {
-            format!("a final error, which only the result type `Result<_, String>` can hold: {message}")
-        })
+pub(crate) fn decode<T: Data>(bytes: &[u8]) -> Result<T, ValueError> {
+    kept::decode::<T>(bytes).or_else(|error| {
+        let message = final_error(bytes).ok_or(ValueError::Stored(error))?;
+        let converted = write(&T::schema(), &json!({ "Err": message })).ok();
+        converted.and_then(|bytes| kept::decode::<T>(&bytes).ok()).ok_or(ValueError::FinalError(message))
     })
 }
 
@@ -73,11 +71,11 @@ mod tests {
     #[test]
     fn a_rust_parent_receives_a_final_error_as_err() {
         let detailed = Failure { message: "sold out".into(), detail: Some(json!([1])) }.encode();
-        assert_eq!(decode::<Result<u64, String>>(&detailed), Ok(Err("sold out".to_string())));
+        assert_eq!(decode::<Result<u64, String>>(&detailed).unwrap(), Err("sold out".to_string()));
         assert_eq!(Failure::decode(&detailed).and_then(|failure| failure.detail), Some(json!([1])));
-        let failed = Failure::from("sold out".to_string()).encode();
-        assert_eq!(decode::<Result<u64, String>>(&failed), Ok(Err("sold out".to_string())));
-        assert!(decode::<u64>(&failed).is_err_and(|why| why.ends_with("sold out")));
+        let failed = Failure::new("sold out").encode();
+        assert_eq!(decode::<Result<u64, String>>(&failed).unwrap(), Err("sold out".to_string()));
+        assert!(decode::<u64>(&failed).is_err_and(|error| error.to_string().ends_with("sold out")));
         assert_eq!(final_error(&kept::encode(&"sold out".to_string())), None);
     }
 }

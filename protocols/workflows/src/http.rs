@@ -5,6 +5,7 @@
 //! Without a token ([`serve_with`]), it serves only on loopback, where every client has full access. Pages of other sites are refused.
 
 use crate::elsewhere;
+use crate::error::TooLarge;
 use crate::failure::{Failure, final_error};
 use crate::replay::{ANY, answer_to, args_of, result_of};
 use crate::service::{Listed, Refused, Workflows};
@@ -54,8 +55,8 @@ fn wrong(why: impl Into<String>) -> Wrong {
     (StatusCode::BAD_REQUEST, why.into())
 }
 
-fn too_large(why: String) -> Wrong {
-    (StatusCode::PAYLOAD_TOO_LARGE, why)
+fn too_large(error: TooLarge) -> Wrong {
+    (StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
 }
 
 /// Awaits a response that should be immediate. After a timeout, the error names the nodes that do not respond.
@@ -231,7 +232,8 @@ async fn answer(workflows: &Workflows, request: Request<Bytes>) -> Result<Answer
                         "`repeat` takes the identifier of this send, and needs an HTTP function",
                     ));
                 }
-                let sent = json!({ "id": percent_decode_str(id).decode_utf8_lossy(), "value": shape.decode(&value).map_err(wrong)? });
+                let value = shape.decode(&value).map_err(|error| wrong(error.to_string()))?;
+                let sent = json!({ "id": percent_decode_str(id).decode_utf8_lossy(), "value": value });
                 let value = kept::encode(&Json(sent.to_string()));
                 // The name gets a number.
                 workflows.fits_request(run.len() + signal.len() + 21 + value.len()).map_err(too_large)?;

@@ -1,5 +1,6 @@
 //! Detects that a table's key type has changed. Its rows would not be found, and the table would look empty.
 
+use crate::error::KeyTypeChanged;
 use crate::step::{Next, Place, Step, Text};
 use anabranch::Data;
 use anabranch::core::node::Node;
@@ -34,14 +35,10 @@ impl KeyTypes {
     }
 
     /// Fails if the step uses a table whose rows have another key type.
-    pub fn check(&self, next: Next) -> Result<Next, String> {
+    pub fn check(&self, next: Next) -> Result<Next, KeyTypeChanged> {
         let Next::Step(_, Step::Touch(place, _), _) = &next else { return Ok(next) };
         match self.0.read().unwrap_or_else(PoisonError::into_inner).get(&place.table) {
-            Some(marks) if !marks.contains(mark(place)) => Err(format!(
-                "the rows of the table `{}` have another key type, and would not be found: go back to that type, or \
-                 declare a table with a new name, and copy the rows with a function",
-                place.table
-            )),
+            Some(marks) if !marks.contains(mark(place)) => Err(KeyTypeChanged(place.table.clone())),
             _ => Ok(next),
         }
     }

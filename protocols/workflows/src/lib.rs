@@ -37,6 +37,7 @@
 
 mod ctx;
 mod elsewhere;
+mod error;
 mod failure;
 pub mod http;
 mod key_types;
@@ -52,7 +53,7 @@ mod text;
 mod tx;
 mod workers;
 
-pub use anabranch_http::{Access, Endpoint, Token};
+pub use anabranch_http::{Access, Endpoint, EndpointError, TlsError, Token, TokenError};
 pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
 pub use elsewhere::{Apps, said};
 pub use failure::final_error;

@@ -6,6 +6,7 @@
 
 use crate::ctx::{Ctx, Signal, TimedOut};
 use crate::elsewhere::{self, Apps, Remote};
+use crate::error::{ReplayError, ValueError};
 use crate::rules::workflows;
 use crate::signature::{Shape, Signature, Signatures};
 use crate::step::{
@@ -20,6 +21,7 @@ use anabranch::core::node::Protocol;
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, kept};
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -69,8 +71,8 @@ impl<A: Data, R: Data> Workflow<A, R> {
     where
         O: Future<Output = R> + Send + 'static,
     {
-        let begin = move |ctx, args: &Bytes| -> Result<Running, String> {
-            let args = kept::decode(args).map_err(|why| format!("its arguments: {why}"))?;
+        let begin = move |ctx, args: &Bytes| -> Result<Running, ValueError> {
+            let args = kept::decode(args)?;
             let result = function(ctx, args);
             Ok(Box::pin(async move { kept::encode(&result.await) }))
         };
@@ -92,7 +94,7 @@ pub struct Definition {
     begin: Begin,
 }
 
-type Begin = Box<dyn Fn(Ctx, &Bytes) -> Result<Running, String> + Send + Sync>;
+type Begin = Box<dyn Fn(Ctx, &Bytes) -> Result<Running, ValueError> + Send + Sync>;
 
 impl Definition {
     pub(crate) fn new(signature: Arc<Signature>, begin: Begin) -> Definition {
@@ -177,10 +179,8 @@ pub fn with_rules(
                 let next =
                     if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await };
                 // A function's failure is returned as a value, because it says nothing about the node's health.
-                Ok::<_, String>(
-                    next.and_then(|next| key_types.check(next))
-                        .unwrap_or_else(|why| Next::Fails(why, NO_LIMIT)),
-                )
+                let next = next.and_then(|next| key_types.check(next).map_err(|error| error.to_string()));
+                Ok::<_, Infallible>(next.unwrap_or_else(|error| Next::Fails(error, NO_LIMIT)))
             }
         });
         function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(at_once)
@@ -192,7 +192,7 @@ pub fn with_rules(
     let outside = function("outside", true).on_recovery(move |node| key_types.learn(node));
     let meet = Function::new("meet", move |_, (_, _, report): (u64, Req, Report)| {
         let elsewhere = elsewhere.clone();
-        async move { Ok::<_, String>(elsewhere.meet(report).await) }
+        async move { Ok::<_, Infallible>(elsewhere.meet(report).await) }
     });
     let nobody = |_: (u64, Req, Report)| Ok(Vec::<(u64, Turn)>::new());
     equip(rules, [advance, outside, meet.model(nobody).early().max_concurrent(usize::MAX)])
@@ -246,7 +246,9 @@ impl Worker {
     /// replays.
     fn model(&self, turn: Turn) -> Result<Next, String> {
         let may = turn.may;
-        let Some(mut replay) = self.resume(None, turn)? else { return Ok(Next::Forgotten) };
+        let Some(mut replay) = self.resume(None, turn).map_err(|error| error.to_string())? else {
+            return Ok(Next::Forgotten);
+        };
         match replay.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(next) => next,
             // A `read` that is not ready at once.
@@ -259,7 +261,9 @@ impl Worker {
 
     /// Returns the function's next action and, unless it has finished or failed, the suspended function.
     async fn go_on(&self, kept: Option<Replay>, turn: Turn) -> Result<(Next, Option<Replay>), String> {
-        let Some(mut replay) = self.resume(kept, turn)? else { return Ok((Next::Forgotten, None)) };
+        let Some(mut replay) = self.resume(kept, turn).map_err(|error| error.to_string())? else {
+            return Ok((Next::Forgotten, None));
+        };
         let mut polled = |cx: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| replay.poll(cx)));
         let next =
             poll_fn(|cx| polled(cx).unwrap_or_else(|panic| Poll::Ready(Err(panic_message(&*panic))))).await?;
@@ -268,7 +272,7 @@ impl Worker {
     }
 
     /// Prepares the function for its turn. Returns `None` if the worker needs the whole history.
-    fn resume(&self, kept: Option<Replay>, turn: Turn) -> Result<Option<Replay>, String> {
+    fn resume(&self, kept: Option<Replay>, turn: Turn) -> Result<Option<Replay>, ReplayError> {
         let Turn { run, born, at, now, may, told } = turn;
         let (replay, last) = match told {
             // Discards a suspended function, because it may have seen results that never became durable.
@@ -299,20 +303,20 @@ impl Worker {
         args: &Bytes,
         log: Vec<(u64, Text, Given)>,
         at: u64,
-    ) -> Result<Replay, String> {
+    ) -> Result<Replay, ReplayError> {
         let signature = self
             .signatures
             .get(function)
-            .ok_or_else(|| format!("the program has no workflow `{function}`"))?;
+            .ok_or_else(|| ReplayError::UnknownFunction(function.to_string()))?;
         let is_remote = signature.remote.is_some();
         let (steps, functions) = (without_rolled_back(log), self.signatures.clone());
         let past =
             Arc::new(Mutex::new(Past { run, born, functions, is_remote, at, steps, ..Past::default() }));
         let running = match self.all.get(function) {
-            Some(definition) => (definition.begin)(Ctx::new(past.clone()), args)?,
-            None => elsewhere::begin(Ctx::new(past.clone()), signature, args)?,
+            Some(definition) => (definition.begin)(Ctx::new(past.clone()), args),
+            None => elsewhere::begin(Ctx::new(past.clone()), signature, args),
         };
-        Ok(Replay { past, running, over: false })
+        Ok(Replay { past, running: running.map_err(ReplayError::Arguments)?, over: false })
     }
 }
 

@@ -1,7 +1,8 @@
 //! [`Workflows`], the handle with which a program embeds a node, or connects to nodes, and controls runs.
 
 use crate::ctx::Signal;
-use crate::elsewhere::{Apps, repeated};
+use crate::elsewhere::{Apps, DiscoveryError, repeated};
+use crate::error::TooLarge;
 use crate::failure::final_error;
 use crate::replay::{ANY, Definition, Worker, Workflow, answer_to, args_of, protocol, result_of};
 use crate::rules::workflows::{self, Client};
@@ -16,7 +17,6 @@ use anabranch::embed::{LocalCluster, SupervisedCluster};
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, StartError, kept};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::fs::File;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -64,26 +64,10 @@ fn with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Prot
     (protocol(definitions), Shapes { defined, apps })
 }
 
-impl fmt::Display for NoResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NoResult::Refused(why) => f.write_str(why),
-            NoResult::Cancelled => f.write_str("the run was cancelled"),
-        }
-    }
-}
-impl std::error::Error for NoResult {}
-
 /// The reason why a request is invalid.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Refused(pub String);
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-impl std::error::Error for Refused {}
 
 /// The result of [`Workflows::list`].
 #[derive(Clone, Debug, Default)]
@@ -130,7 +114,7 @@ impl Workflows {
         };
         let told = tell_tools(folder.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
-        let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;
+        let found = found.map_err(|error| StartError::Io(std::io::Error::other(error)))?;
         Ok(Workflows { node: Some((node.supervised()?, told)), protocol, shapes, ..found })
     }
 
@@ -201,7 +185,7 @@ impl Workflows {
     }
 
     /// Asks the apps for a function, unless it is known. Fails if it stays unknown and an app does not respond.
-    pub(crate) async fn look_for(&self, function: &str) -> Result<(), String> {
+    pub(crate) async fn look_for(&self, function: &str) -> Result<(), DiscoveryError> {
         let is_unknown = || self.inside(&args_of(function)).is_none();
         for apps in self.shapes.apps.iter().filter(|_| is_unknown()) {
             apps.refresh().await;
@@ -226,29 +210,22 @@ impl Workflows {
 
     /// No node would read a request that is too long, so it would be retried for ever. `bytes` counts the run's key,
     /// a function's or signal's name, and the value.
-    pub(crate) fn fits_request(&self, bytes: usize) -> Result<(), String> {
-        let most = self.deployment.limits.frame_bytes.saturating_sub(ENVELOPE);
-        if bytes <= most {
-            return Ok(());
-        }
-        Err(format!(
-            "key, name and value have {bytes} bytes, and there is room for {most} (`frame_bytes` of a deployment)"
-        ))
+    pub(crate) fn fits_request(&self, bytes: usize) -> Result<(), TooLarge> {
+        self.fits_frame("key, name and value", bytes, ENVELOPE)
     }
 
-    fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), String> {
-        let most = self.deployment.limits.frame_bytes.saturating_sub(HEAD);
-        if args.len() <= most {
-            return self.fits_request(key.len() + function.len() + args.len());
-        }
-        Err(format!(
-            "the arguments have {} bytes, and there is room for {most} (`frame_bytes` of a deployment)",
-            args.len()
-        ))
+    fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), TooLarge> {
+        self.fits_frame("the arguments", args.len(), HEAD)?;
+        self.fits_request(key.len() + function.len() + args.len())
+    }
+
+    fn fits_frame(&self, what: &'static str, bytes: usize, reserved: usize) -> Result<(), TooLarge> {
+        let max_bytes = self.deployment.limits.frame_bytes.saturating_sub(reserved);
+        if bytes <= max_bytes { Ok(()) } else { Err(TooLarge { what, bytes, max_bytes }) }
     }
 
     pub(crate) async fn start_raw(&self, key: &str, function: &str, args: Bytes) -> Result<(), Refused> {
-        self.fits(key, function, &args).map_err(Refused)?;
+        self.fits(key, function, &args).map_err(|error| Refused(error.to_string()))?;
         loop {
             match self.client.launch(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(Refused(why)),
@@ -277,7 +254,7 @@ impl Workflows {
     }
 
     pub(crate) async fn run_raw(&self, key: &str, function: &str, args: Bytes) -> Result<Bytes, NoResult> {
-        self.fits(key, function, &args).map_err(NoResult::Refused)?;
+        self.fits(key, function, &args).map_err(|error| NoResult::Refused(error.to_string()))?;
         loop {
             match self.client.run(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(why),

@@ -1,8 +1,10 @@
 //! What a program knows about its functions without their Rust types.
 
 use crate::elsewhere::{Apps, Remote};
+use crate::error::ValueError;
 use anabranch::core::data::Schema;
-use anabranch::json::{read, write};
+use anabranch::json::{JsonError, read, write};
+use anabranch::kept::KeptError;
 use anabranch::{Bytes, Data, kept};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -63,7 +65,7 @@ pub(crate) struct Signature {
 pub(crate) struct Shape {
     pub schema: Schema,
     /// Fails if Rust cannot decode a value of this schema. A map has the schema of a list, but must be sorted.
-    pub check: fn(&[u8]) -> Result<(), String>,
+    pub check: fn(&[u8]) -> Result<(), KeptError>,
 }
 
 impl Shape {
@@ -71,13 +73,13 @@ impl Shape {
         Shape { schema: T::schema(), check: |bytes| kept::decode::<T>(bytes).map(drop) }
     }
 
-    pub fn encode(&self, json: &Value) -> Result<Bytes, String> {
+    pub fn encode(&self, json: &Value) -> Result<Bytes, ValueError> {
         let bytes = write(&self.schema, json)?;
         (self.check)(&bytes)?;
         Ok(bytes)
     }
 
-    pub fn decode(&self, bytes: &[u8]) -> Result<Value, String> {
+    pub fn decode(&self, bytes: &[u8]) -> Result<Value, JsonError> {
         read(&self.schema, bytes)
     }
 }

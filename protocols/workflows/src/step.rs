@@ -157,11 +157,13 @@ pub enum Given {
 }
 
 /// Why a run has no result.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Data, thiserror::Error)]
 pub enum NoResult {
     /// The request is invalid, for this reason.
+    #[error("{0}")]
     Refused(String),
     /// The run was cancelled.
+    #[error("the run was cancelled")]
     Cancelled,
 }
 

@@ -136,14 +136,16 @@ fn check(end: &RunEnd<'_>) -> Result<(), String> {
         let [_, Value::Str(_), _] = &args[..] else { continue }; // a `cancel` request
         let Value::Bytes(result) = &reply[0] else { return Err(format!("{reply:?} is no result")) };
         if args[1] == Value::str(COUNT.name()) {
-            let n = kept::decode::<i64>(result)?;
+            let n = kept::decode::<i64>(result).map_err(|error| error.to_string())?;
             if n != 5 {
                 return Err(format!("{:?} counted to {n} instead of 5", args[0]));
             }
-        } else if args[1] == Value::str(LIMITS.name()) && !kept::decode::<bool>(result)? {
+        } else if args[1] == Value::str(LIMITS.name())
+            && !kept::decode::<bool>(result).map_err(|error| error.to_string())?
+        {
             return Err(format!("{:?} had no limits", args[0]));
         } else if args[1] == Value::str(AUDIT.name()) {
-            let all = kept::decode::<Vec<i64>>(result)?;
+            let all = kept::decode::<Vec<i64>>(result).map_err(|error| error.to_string())?;
             if all.iter().sum::<i64>() != ACCOUNTS as i64 * START || all.iter().any(|n| *n < 0) {
                 return Err(format!("{:?} found {all:?}", args[0]));
             }

@@ -1,6 +1,7 @@
 //! Finds HTTP functions by asking apps for their names.
 
 use super::Remote;
+use super::error::{DiscoveryError, ExchangeError};
 use crate::replay::{Definition, Workflow};
 use crate::signature::{Shape, Signature};
 use anabranch::json::Json;
@@ -36,7 +37,7 @@ struct Known {
     /// By app: its last list.
     lists: BTreeMap<usize, Vec<String>>,
     /// By app: why the last request failed.
-    errors: BTreeMap<usize, String>,
+    errors: BTreeMap<usize, Arc<ExchangeError>>,
 }
 
 #[derive(Deserialize)]
@@ -97,14 +98,16 @@ impl Apps {
         *round = Some(began);
     }
 
-    fn learn(&self, app: usize, list: Result<Vec<String>, String>) {
+    fn learn(&self, app: usize, list: Result<Vec<String>, ExchangeError>) {
         let (endpoint, mut known) = (&self.endpoints[app], self.known());
         let list = match list {
             Ok(list) => list,
-            Err(why) => {
-                if known.errors.insert(app, why.clone()).as_ref() != Some(&why) {
+            Err(error) => {
+                let message = error.to_string();
+                // Logs a repeated failure once.
+                if known.errors.insert(app, Arc::new(error)).is_none_or(|last| last.to_string() != message) {
                     tracing::warn!(
-                        "the app at {endpoint} does not list its functions, and is asked again: {why}"
+                        "the app at {endpoint} does not list its functions, and is asked again: {message}"
                     );
                 }
                 return;
@@ -140,15 +143,10 @@ impl Apps {
     }
 
     /// Why a name is refused, if several apps have it.
-    fn contested(&self, known: &Known, name: &str) -> Option<String> {
+    fn contested(&self, known: &Known, name: &str) -> Option<DiscoveryError> {
         let owners = known.lists.iter().filter(|(_, list)| list.iter().any(|other| other == name));
         let owners = Vec::from_iter(owners.map(|(app, _)| self.endpoints[*app].to_string()));
-        (owners.len() > 1).then(|| {
-            format!(
-                "the apps at {} both have `{name}`, so neither runs it: remove or rename one",
-                owners.join(" and ")
-            )
-        })
+        (owners.len() > 1).then(|| DiscoveryError::Contested { function: name.to_string(), apps: owners })
     }
 
     pub(crate) fn names(&self) -> Vec<&'static str> {
@@ -157,13 +155,14 @@ impl Apps {
     }
 
     /// Why an app may have functions that are not known.
-    pub(crate) fn error(&self) -> Option<String> {
+    pub(crate) fn error(&self) -> Option<DiscoveryError> {
         let known = self.known();
-        let silent = |(app, why): (&usize, _)| {
-            format!("the app at {} does not list its functions: {why}", self.endpoints[*app])
+        let unlisted = |(app, error): (&usize, &Arc<ExchangeError>)| DiscoveryError::Unlisted {
+            app: self.endpoints[*app].to_string(),
+            source: error.clone(),
         };
         let contested = known.functions.keys().find_map(|name| self.contested(&known, name));
-        contested.or_else(|| known.errors.first_key_value().map(silent))
+        contested.or_else(|| known.errors.first_key_value().map(unlisted))
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -171,15 +170,16 @@ impl Apps {
     }
 }
 
-async fn list(endpoint: &Endpoint) -> Result<Vec<String>, String> {
+async fn list(endpoint: &Endpoint) -> Result<Vec<String>, ExchangeError> {
     let received = timeout(TIMEOUT, endpoint.post(REQUEST.into(), RESPONSE_BYTES)).await;
-    let received = received.map_err(|_| format!("no response within {TIMEOUT:?}"))??;
+    let received =
+        received.map_err(|_| ExchangeError::TimedOut { seconds: TIMEOUT.as_secs_f64(), remedy: "" })??;
     match serde_json::from_slice::<List>(received.body()) {
         Ok(list) if received.status() == 200 => Ok(list.functions),
-        _ if matches!(received.status(), 200 | 400) => Err(format!(
+        _ if matches!(received.status(), 200 | 400) => Err(ExchangeError::Status(format!(
             "{}; upgrade its package, or name its functions as FUNCTION=URL",
             endpoint.describe(&received)
-        )),
-        _ => Err(endpoint.describe(&received)),
+        ))),
+        _ => Err(ExchangeError::Status(endpoint.describe(&received))),
     }
 }

@@ -3,6 +3,7 @@
 //! A run has one invocation of its own function, and one for each call inside a transaction.
 
 use super::command::{Command, Policy, Position, Reply};
+use super::error::{ExchangeError, InvocationError, ResponseError, violation};
 use super::history::History;
 use super::remote::Unanswered;
 use super::{ASK, Remote, Said, VERSION_2, millis, row, version1};
@@ -109,7 +110,7 @@ struct Request<'a> {
 
 /// Decodes a function's stored result for its caller: a value, or a final error.
 pub(super) fn outcome(function: &Signature, result: &[u8]) -> Result<Value, Failure> {
-    Failure::decode(result).map_or_else(|| Ok(function.result.decode(result)?), Err)
+    Failure::decode(result).map_or_else(|| function.result.decode(result).map_err(Failure::new), Err)
 }
 
 impl Invocation {
@@ -181,34 +182,36 @@ impl Invocation {
         position: Position,
         may_cancel: bool,
         way: Way,
-    ) -> Result<Said, String> {
+    ) -> Result<Said, InvocationError> {
         // Tools replay functions without a runtime, and must not send requests.
         if Handle::try_current().is_err() {
             return pending().await;
         }
-        let remote = self.function.remote.as_ref().ok_or("only HTTP functions take requests")?;
+        let remote = self.function.remote.as_ref().ok_or(InvocationError::NotRemote)?;
         let response = self.exchange(remote, &permit, &way).await;
-        if let (Err(Unanswered { why, has_run: true }), Permit::Step(step, _, Some(policy))) =
+        if let (Err(Unanswered { error, has_run: true }), Permit::Step(step, _, Some(policy))) =
             (&response, &permit)
         {
-            tracing::warn!(run = ?self.run, "an attempt of `{step}` counts as failed: {why}");
+            tracing::warn!(run = ?self.run, "an attempt of `{step}` counts as failed: {error}");
             let retry = policy.pause(self.retried.map_or(0, |(_, failed)| failed));
-            let reply = json!({ "version": 2, "performed": { "step": step, "error": why, "retry": retry } });
+            let performed = json!({ "step": step, "error": error.to_string(), "retry": retry });
+            let reply = json!({ "version": 2, "performed": performed });
             return Ok(Said::Did(VERSION_2.to_string(), Json(reply.to_string())));
         }
-        let response = response.map_err(|unanswered| unanswered.why);
+        let response = response.map_err(|unanswered| unanswered.error);
         let status = response.as_ref().ok().map(Received::status);
         // In a block the next command may be `end`, which only functions that send this header can tell from a cancellation.
         let has_no_effect = response.as_ref().is_ok_and(|received| received.header(NO_EFFECT).is_some())
             || matches!(permit, Permit::Nothing) && position != Position::Block;
         let said = async { self.receive(&remote.endpoint, response?, &permit, position).await };
-        said.await.map_err(|why| {
+        said.await.map_err(|source| {
             if may_cancel && has_no_effect {
                 way.fails_without_effect();
             }
-            let why = format!("`{}` at {}: {why}", self.function.name, remote.endpoint);
-            tracing::warn!(run = ?self.run, status, "a request failed, and will be retried: {why}");
-            why
+            let (function, endpoint) = (self.function.name, remote.endpoint.to_string());
+            let error = InvocationError::Failed { function, endpoint, source };
+            tracing::warn!(run = ?self.run, status, "a request failed, and will be retried: {error}");
+            error
         })
     }
 
@@ -261,25 +264,26 @@ impl Invocation {
         received: Received,
         permit: &Permit,
         position: Position,
-    ) -> Result<Said, String> {
+    ) -> Result<Said, ExchangeError> {
         match received.status() {
             200 => {}
             413 => {
                 let (status, bytes) = (endpoint.describe(&received), self.history.bytes);
-                return Err(format!(
+                return Err(ExchangeError::Status(format!(
                     "{status}; the run's history of {bytes} bytes exceeds the host's request limit"
-                ));
+                )));
             }
-            _ => return Err(endpoint.describe(&received)),
+            _ => return Err(ExchangeError::Status(endpoint.describe(&received))),
         }
         let response = match parse(received.body()) {
             Ok(response) => Ok(self.with_known_callees(response).await),
-            Err(why) => Err(why),
+            Err(error) => Err(ResponseError::Syntax(error)),
         };
         let quote = |text: &str| endpoint.quote(&received, text);
         let body = || quote(&String::from_utf8_lossy(received.body()));
         let said = response.and_then(|response| self.understand(&response, permit, position));
-        let said = said.map_err(|why| format!("{}; the response was {}", quote(&why), body()))?;
+        let said =
+            said.map_err(|error| ExchangeError::Invalid { reason: quote(&error.to_string()), body: body() })?;
         // A server of version 1 may handle one connection at a time, and an idle one would block it.
         endpoint.reuse_connections(matches!(&said, Said::Did(name, _) if name == VERSION_2));
         Ok(said)
@@ -308,48 +312,55 @@ impl Invocation {
     }
 
     /// Validates a response before it is recorded, so that a corrected function can continue the run.
-    fn understand(&self, response: &Value, permit: &Permit, position: Position) -> Result<Said, String> {
+    fn understand(
+        &self,
+        response: &Value,
+        permit: &Permit,
+        position: Position,
+    ) -> Result<Said, ResponseError> {
         if response.get("version").is_none() {
             return match permit {
                 Permit::AnyStep(_) => version1::understand(response, &self.function.result),
-                _ if position.in_transaction() => Err("a transaction needs protocol version 2".into()),
-                _ => Err("this run has protocol version 2, and cannot return to version 1".into()),
+                _ if position.in_transaction() => Err(violation("a transaction needs protocol version 2")),
+                _ => Err(violation("this run has protocol version 2, and cannot return to version 1")),
             };
         }
-        let reply = Reply::deserialize(response).map_err(|error| error.to_string())?;
+        let reply = Reply::deserialize(response).map_err(ResponseError::Fields)?;
         if reply.version != 2 {
-            return Err("the service supports responses with `\"version\": 2` or without a version".into());
+            return Err(violation(
+                "the service supports responses with `\"version\": 2` or without a version",
+            ));
         }
         match (&reply.performed, permit) {
             (Some(_), Permit::Nothing) => {
-                return Err(
-                    "the request had no `id`, so the function must not perform an external step".into()
-                );
+                return Err(violation(
+                    "the request had no `id`, so the function must not perform an external step",
+                ));
             }
             (Some(performed), Permit::Step(name, ..)) if performed.step != *name => {
-                return Err(format!("the request permitted only the step `{name}`"));
+                return Err(violation(format!("the request permitted only the step `{name}`")));
             }
             (Some(performed), Permit::AnyStep(_)) if performed.retry.is_some() => {
-                return Err("only a step that `perform` names can be retried by a policy".into());
+                return Err(violation("only a step that `perform` names can be retried by a policy"));
             }
             (Some(_), _) => {}
             (None, _) => {
-                let first = reply.commands.first().ok_or("a command is expected")?;
+                let first = reply.commands.first().ok_or_else(|| violation("a command is expected"))?;
                 if let ((Action::Run(next, _), _), Permit::Step(name, ..)) =
                     (self.check(first, position)?, permit)
                     && next == *name
                 {
-                    return Err(format!("the function did not perform the step `{name}`"));
+                    return Err(violation(format!("the function did not perform the step `{name}`")));
                 }
             }
         }
         Ok(Said::Did(VERSION_2.to_string(), Json(response.to_string())))
     }
 
-    fn check(&self, json: &Value, position: Position) -> Result<(Action, Value), String> {
-        let command = Command::deserialize(json).map_err(|error| format!("invalid command: {error}"))?;
+    fn check(&self, json: &Value, position: Position) -> Result<(Action, Value), ResponseError> {
+        let command = Command::deserialize(json).map_err(ResponseError::Command)?;
         if let Some(why) = command.refusal(position) {
-            return Err(format!("the command {} is refused: {why}", json["do"]));
+            return Err(violation(format!("the command {} is refused: {why}", json["do"])));
         }
         let label = command.label();
         let place = |table: &str, key: &Value| row::place(self.function.name, table, key);
@@ -366,7 +377,7 @@ impl Invocation {
             }
             Command::Sleep { seconds } => Action::Sleep(time(seconds)),
             Command::Signal { name, .. } if !is_free(&name) => {
-                return Err("a signal's name must not be empty or contain a `/`".into());
+                return Err(violation("a signal's name must not be empty or contain a `/`"));
             }
             Command::Signal { name, within, repeat } => {
                 let within = within.map_or(Duration::ZERO, |seconds| time(seconds.max(0.001)));
@@ -375,7 +386,9 @@ impl Invocation {
             Command::Call { function, arguments } => {
                 let (callee, arguments) = self.callee(&function, &arguments)?;
                 if position.in_transaction() && callee.remote.is_none() {
-                    return Err(format!("a transaction cannot call `{function}`, which is a Rust function"));
+                    return Err(violation(format!(
+                        "a transaction cannot call `{function}`, which is a Rust function"
+                    )));
                 }
                 Action::Call(callee, arguments)
             }
@@ -389,7 +402,7 @@ impl Invocation {
             Command::First { of, repeat } => {
                 if of.is_empty() || of.iter().any(|name| !is_free(name) && !self.children.contains_key(name))
                 {
-                    return Err("`first` needs at least one signal name or key of a spawned run".into());
+                    return Err(violation("`first` needs at least one signal name or key of a spawned run"));
                 }
                 Action::First { names: of, is_repeated: repeat == Some(true) }
             }
@@ -406,19 +419,25 @@ impl Invocation {
         Ok((action, label))
     }
 
-    fn callee(&self, name: &str, arguments: &Value) -> Result<(Arc<Signature>, Bytes), String> {
+    fn callee(&self, name: &str, arguments: &Value) -> Result<(Arc<Signature>, Bytes), ResponseError> {
         let Some(callee) = self.functions.get(name) else {
             let remedy =
                 if self.functions.can_grow() { "no app lists it" } else { "restart it with that function" };
-            return Err(format!("the service has no function `{name}`: {remedy}"));
+            return Err(violation(format!("the service has no function `{name}`: {remedy}")));
         };
         let encoded = callee.arguments.encode(arguments);
-        let encoded =
-            encoded.map_err(|why| format!("`{name}` takes `{}`: {why}", callee.arguments.schema))?;
+        let encoded = encoded.map_err(|source| ResponseError::Arguments {
+            function: name.to_string(),
+            expected: callee.arguments.schema.to_string(),
+            source,
+        })?;
         Ok((callee, encoded))
     }
 
-    fn child(&self, run: &str) -> Result<Arc<Signature>, String> {
-        self.children.get(run).cloned().ok_or_else(|| format!("this function has not spawned a run {run:?}"))
+    fn child(&self, run: &str) -> Result<Arc<Signature>, ResponseError> {
+        self.children
+            .get(run)
+            .cloned()
+            .ok_or_else(|| violation(format!("this function has not spawned a run {run:?}")))
     }
 }

@@ -1,5 +1,6 @@
 //! Sends requests to one HTTP function, with a concurrency limit and a timeout.
 
+use super::error::ExchangeError;
 use crate::ctx::Way;
 use anabranch_http::{Endpoint, Received};
 use std::pin::pin;
@@ -28,7 +29,7 @@ const RUNNING_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a request got no response from its function.
 pub(super) struct Unanswered {
-    pub why: String,
+    pub error: ExchangeError,
     /// Whether the function has probably run, and has outlasted a time limit.
     pub has_run: bool,
 }
@@ -91,10 +92,10 @@ impl Remote {
         };
         let is_late = began.elapsed() >= RUNNING_AFTER;
         let received = response.map_err(|_| {
-            let remedy = "if a step needs longer, raise the function's `step_timeout`";
-            Unanswered { why: format!("no response within {seconds}s; {remedy}"), has_run: true }
+            let remedy = "; if a step needs longer, raise the function's `step_timeout`";
+            Unanswered { error: ExchangeError::TimedOut { seconds, remedy }, has_run: true }
         })?;
-        let received = received.map_err(|why| Unanswered { why, has_run: is_late })?;
+        let received = received.map_err(|error| Unanswered { error: error.into(), has_run: is_late })?;
         if let Some(pause) = received.retry_after() {
             self.wishes().not_before = Some(Instant::now() + pause.min(LONGEST_PAUSE));
         }
@@ -102,7 +103,7 @@ impl Remote {
             let (status, seconds) = (self.endpoint.describe(&received), began.elapsed().as_secs());
             let remedy = "if the step needs longer, raise the proxy's time limit, or divide the step";
             return Err(Unanswered {
-                why: format!("{status}; a proxy gave up after {seconds}s: {remedy}"),
+                error: ExchangeError::Status(format!("{status}; a proxy gave up after {seconds}s: {remedy}")),
                 has_run: true,
             });
         }

@@ -21,12 +21,13 @@ pub(super) fn encode(value: &Value) -> Option<Bytes> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<Value, String> {
+fn decode(bytes: &[u8]) -> Result<Value, Failure> {
     if let Ok(number) = kept::decode::<i64>(bytes) {
         return Ok(Value::from(number));
     }
-    let Json(text) = kept::decode::<Json>(bytes).map_err(|_| "the row holds a Rust value, not JSON")?;
-    serde_json::from_str(&text).map_err(|error| error.to_string())
+    let Json(text) =
+        kept::decode::<Json>(bytes).map_err(|_| Failure::new("the row holds a Rust value, not JSON"))?;
+    serde_json::from_str(&text).map_err(Failure::new)
 }
 
 /// The result of an operation as the function receives it: a value, or a final error.
@@ -37,11 +38,11 @@ pub(super) fn outcome(op: &Op, given: Given) -> Result<Value, Failure> {
     };
     match (op, found) {
         (Op::Replace(expected, _), found) => Ok(Value::Bool(found == *expected)),
-        (Op::Add(_), None) => Err("the sum overflows 64 bits, so the row is unchanged".to_string().into()),
+        (Op::Add(_), None) => Err(Failure::new("the sum overflows 64 bits, so the row is unchanged")),
         (_, None) => Ok(Value::Null),
         (Op::Add(_), Some(sum)) => kept::decode::<i64>(&sum)
             .map(Value::from)
-            .map_err(|_| "cannot add to a row that does not hold a 64-bit integer".to_string().into()),
-        (_, Some(bytes)) => Ok(decode(&bytes)?),
+            .map_err(|_| Failure::new("cannot add to a row that does not hold a 64-bit integer")),
+        (_, Some(bytes)) => decode(&bytes),
     }
 }

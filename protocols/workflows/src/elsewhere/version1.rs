@@ -1,6 +1,7 @@
 //! Version 1 of the protocol: each request may perform an external step, and each response is one step.
 
 use super::command::Position;
+use super::error::{ResponseError, violation};
 use super::invocation::{Invocation, Permit};
 use super::{ASK, Said, VERSION_2, millis};
 use crate::ctx::{Ctx, interruptible};
@@ -29,8 +30,9 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Option<By
         return None;
     }
     let Said::Done(Json(result)) = last else { return ctx.give_up().await };
-    let result = serde_json::from_str::<Value>(&result).map_err(|error| error.to_string());
-    let result = result.and_then(|result| invocation.function.result.encode(&result));
+    let result = serde_json::from_str::<Value>(&result).map_err(ResponseError::Fields);
+    let result =
+        result.and_then(|result| invocation.function.result.encode(&result).map_err(ResponseError::Result));
     match result {
         Ok(result) => Some(result),
         Err(why) => ctx.fail(format!("its result: {why}")).await,
@@ -64,16 +66,21 @@ async fn signal(ctx: &mut Ctx, name: &str, within: Duration) -> Value {
 }
 
 /// Validates a response before it is recorded, so that a corrected function can continue the run.
-pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, String> {
+pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, ResponseError> {
     let name = |value: &Value| {
-        value.as_str().filter(|name| *name != VERSION_2).map(str::to_string).ok_or("a name is a string")
+        value
+            .as_str()
+            .filter(|name| *name != VERSION_2)
+            .map(str::to_string)
+            .ok_or_else(|| violation("a name is a string"))
     };
-    let ms = |value: &Value| value.as_f64().map(millis).ok_or("a time is a number of seconds");
-    let members = answer.as_object().ok_or("an object is expected")?;
+    let ms =
+        |value: &Value| value.as_f64().map(millis).ok_or_else(|| violation("a time is a number of seconds"));
+    let members = answer.as_object().ok_or_else(|| violation("an object is expected"))?;
     let forms = [&["result"][..], &["step", "value"], &["sleep"], &["signal", "within"], &["cancelled"]];
     let form = forms.into_iter().find(|form| members.contains_key(form[0])).unwrap_or_default();
     if let Some(other) = members.keys().find(|name| !form.is_empty() && !form.contains(&name.as_str())) {
-        return Err(format!("`{}` has no field `{other}` beside it", form[0]));
+        return Err(violation(format!("`{}` has no field `{other}` beside it", form[0])));
     }
     if let Some(value) = members.get("result") {
         result.encode(value)?;
@@ -89,7 +96,7 @@ pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, String>
     if let Some(signal) = members.get("signal") {
         let signal = name(signal)?;
         if !is_free(&signal) {
-            return Err("a signal has a name without a `/`".into());
+            return Err(violation("a signal has a name without a `/`"));
         }
         let within = members
             .get("within")
@@ -99,7 +106,7 @@ pub(super) fn understand(answer: &Value, result: &Shape) -> Result<Said, String>
     }
     match members.get("cancelled") {
         Some(Value::Bool(true)) => Ok(Said::Cancelled),
-        _ => Err("one of `result`, `step`, `sleep`, `signal` and `cancelled` is expected".into()),
+        _ => Err(violation("one of `result`, `step`, `sleep`, `signal` and `cancelled` is expected")),
     }
 }
 
@@ -109,7 +116,7 @@ mod tests {
 
     #[track_caller]
     fn answers(answer: Value, expected: Result<Said, &str>) {
-        match (understand(&answer, &Shape::of::<u64>()), expected) {
+        match (understand(&answer, &Shape::of::<u64>()).map_err(|error| error.to_string()), expected) {
             (Err(why), Err(part)) => assert!(why.contains(part), "{why}"),
             (said, expected) => assert_eq!(said, expected.map_err(str::to_string)),
         }
