@@ -12,13 +12,12 @@ use anabranch::client::{CallError, ConnectError};
 use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, DeploymentFile};
 use anabranch::embed::{LocalCluster, SupervisedCluster};
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, StartError, kept};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -92,7 +91,8 @@ impl Workflows {
         let (protocol, shapes) = with(definitions);
         // Reuses the previous partitions and addresses: the directory may have been rescaled, and workers know the old
         // addresses.
-        let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
+        let before =
+            DeploymentFile::read(&folder.as_ref().join(FILE)).and_then(|file| file.resolve(protocol)).ok();
         let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
         let anywhere =
             Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(folder.as_ref());
@@ -404,21 +404,20 @@ impl Workflows {
 /// runs. That distinguishes it from the file in a copied directory, which names the original's node.
 fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
     let addresses = deployment.addresses().unwrap_or_default();
-    let text = format!(
-        "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\nprotocol = \"{}\"\nname = \"{}\"\ndata_dir = \".\"\n\n\
-         [roles.shard]\ninstances = 1\npartitions = {}\naddresses = {:?}\n",
-        folder.display(),
-        deployment.protocol,
-        deployment.name,
-        addresses.len(),
-        addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    );
-    let (file, new) = (folder.join(FILE), folder.join(format!("{FILE}.new")));
-    let mut told = File::create(&new)?;
-    told.write_all(text.as_bytes())?;
-    told.lock()?;
-    std::fs::rename(new, file)?;
-    Ok(told)
+    let mut file = DeploymentFile::new(&folder.join(FILE), &deployment.protocol);
+    file.set_heading(&format!(
+        "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\n",
+        folder.display()
+    ));
+    file.set(&["name"], deployment.name.as_str());
+    file.set(&["data_dir"], ".");
+    file.set(&["roles", "shard", "instances"], 1_i64);
+    file.set(&["roles", "shard", "partitions"], addresses.len() as i64);
+    file.set_addresses("shard", addresses);
+    file.write()?;
+    let locked = File::options().write(true).open(file.path())?;
+    locked.lock()?;
+    Ok(locked)
 }
 
 /// Decodes a table's rows as tuples of type `T`.
