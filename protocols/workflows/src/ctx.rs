@@ -1,9 +1,9 @@
 //! [`Ctx`], through which a workflow function takes its steps, and the types that those steps use.
 
 use crate::failure;
-use crate::replay::{Past, Scope, TURN_TIMEOUT, Workflow, locked};
+use crate::replay::{ReplayState, Scope, TURN_TIMEOUT, Workflow, locked};
 use crate::step::{
-    ABORT, BEGIN, CANCEL, Given, Job, NOTED, Op, Owner, Place, READ, RUN, Step, Text, child, marked,
+    ABORT, BEGIN, CANCEL, Given, Job, Op, Owner, Place, READ, RECORDED, RUN, Step, Text, child, marked,
 };
 use crate::tx::Tx;
 use anabranch::calls::CallId;
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 /// Maximum duration of a Rust function's external step under a timeout. It expires before the node's own limit, which ignores the
 /// timeout.
-const LONGEST: Duration = TURN_TIMEOUT.saturating_sub(Duration::from_secs(1));
+const LONGEST_EFFECT: Duration = TURN_TIMEOUT.saturating_sub(Duration::from_secs(1));
 
 /// Rounds up to whole milliseconds, capped at about a thousand years.
 fn millis(time: Duration) -> u64 {
@@ -140,136 +140,141 @@ pub(crate) enum Interrupt {
 }
 
 /// Runs `steps` until they complete or are interrupted. For callers that manage their own [`Scope`].
-pub(crate) async fn interruptible<F: Future>(past: &Mutex<Past>, steps: F) -> Result<F::Output, Interrupt> {
+pub(crate) async fn interruptible<F: Future>(
+    state: &Mutex<ReplayState>,
+    steps: F,
+) -> Result<F::Output, Interrupt> {
     let mut steps = pin!(steps);
     poll_fn(|cx| {
         if let Poll::Ready(value) = steps.as_mut().poll(cx) {
             return Poll::Ready(Ok(value));
         }
-        let mut past = locked(past);
-        if past.take_cancelled() {
+        let mut state = locked(state);
+        if state.take_cancelled() {
             return Poll::Ready(Err(Interrupt::Cancelled));
         }
-        past.timed_out
+        state
+            .timed_out
             .take()
             .map_or(Poll::Pending, |timed_out| Poll::Ready(Err(Interrupt::TimedOut(timed_out))))
     })
     .await
 }
 
-/// Lets an external step yield while it waits; see [`Ctx::way`].
-pub(crate) struct Way {
-    past: Arc<Mutex<Past>>,
+/// Lets an external step yield while it waits; see [`Ctx::yielder`].
+pub(crate) struct Yielder {
+    state: Arc<Mutex<ReplayState>>,
     name: &'static str,
 }
 
-impl Way {
+impl Yielder {
     /// Yields to the node, and returns when the step may continue. Meanwhile, other functions run and cancellation is
     /// processed.
-    pub async fn give(&self) {
-        let outside = |cx: &mut Context<'_>| match locked(&self.past).outside(self.name, cx.waker()) {
-            Poll::Ready(Err(_)) => Poll::Ready(()),
-            _ => Poll::Pending,
-        };
-        poll_fn(outside).await;
+    pub async fn yield_turn(&self) {
+        let may_continue =
+            |cx: &mut Context<'_>| match locked(&self.state).external_step(self.name, cx.waker()) {
+                Poll::Ready(Err(_)) => Poll::Ready(()),
+                _ => Poll::Pending,
+            };
+        poll_fn(may_continue).await;
     }
 
-    /// Like [`give`](Way::give), for a step that may have had its effect: cancellation must wait for its result.
-    pub async fn give_in_flight(&self) {
-        let was = std::mem::replace(&mut locked(&self.past).scope.sheltered, true);
-        self.give().await;
-        locked(&self.past).scope.sheltered = was;
+    /// Like [`yield_turn`](Yielder::yield_turn), for a step that may have had its effect: cancellation must wait for its result.
+    pub async fn yield_in_flight(&self) {
+        let was = std::mem::replace(&mut locked(&self.state).scope.defers_cancel, true);
+        self.yield_turn().await;
+        locked(&self.state).scope.defers_cancel = was;
     }
 
     /// Declares that the step is about to fail without any effect, so that cancellation may replace it.
     pub fn fails_without_effect(&self) {
-        locked(&self.past).fails_between_steps = true;
+        locked(&self.state).fails_between_steps = true;
     }
 }
 
 /// A function's access to state, time and external effects. Each method is a *step*: its result is recorded once, and
 /// is returned immediately on replay.
 pub struct Ctx {
-    past: Arc<Mutex<Past>>,
+    state: Arc<Mutex<ReplayState>>,
 }
 
 impl Ctx {
-    pub(crate) fn new(past: Arc<Mutex<Past>>) -> Ctx {
-        Ctx { past }
+    pub(crate) fn new(state: Arc<Mutex<ReplayState>>) -> Ctx {
+        Ctx { state }
     }
 
-    pub(crate) fn past(&self) -> Arc<Mutex<Past>> {
-        self.past.clone()
+    pub(crate) fn state(&self) -> Arc<Mutex<ReplayState>> {
+        self.state.clone()
     }
 
     pub(crate) fn scope(&self) -> Scope {
-        locked(&self.past).scope
+        locked(&self.state).scope
     }
 
     /// Sets the scope of the following steps, and returns the previous scope.
     pub(crate) fn enter(&mut self, scope: Scope) -> Scope {
-        std::mem::replace(&mut locked(&self.past).scope, scope)
+        std::mem::replace(&mut locked(&self.state).scope, scope)
     }
 
     /// Returns a handle with which the external step `name` can yield while it waits.
-    pub(crate) fn way(&self, name: &'static str) -> Way {
-        Way { past: self.past.clone(), name }
+    pub(crate) fn yielder(&self, name: &'static str) -> Yielder {
+        Yielder { state: self.state.clone(), name }
     }
 
     /// The run's key.
     pub fn key(&self) -> String {
-        locked(&self.past).run.to_string()
+        locked(&self.state).run.to_string()
     }
 
     /// Performs an external side effect at least once, and records one result.
     ///
     /// The effect is retried with backoff after an `Err`, and after a crash that precedes the recording. Pass the ID on
     /// as an idempotency key. Return a final error as a result: `Ok(Err(..))`.
-    pub async fn run<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce(CallId) -> O) -> T
+    pub async fn run<T: Data, E: Display, O>(&mut self, name: &str, effect: impl FnOnce(CallId) -> O) -> T
     where
         O: Future<Output = Result<T, E>>,
     {
-        self.leave().await;
-        let (at, given) = match poll_fn(|cx| locked(&self.past).outside(name, cx.waker())).await {
-            Ok(known) => known,
-            Err(id) => self.keep(name, RUN, || outside(id)).await,
+        self.release_dropped_tx().await;
+        let (at, given) = match poll_fn(|cx| locked(&self.state).external_step(name, cx.waker())).await {
+            Ok(recorded) => recorded,
+            Err(id) => self.perform(name, RUN, || effect(id)).await,
         };
-        let unknown = (given == Given::Late).then(|| locked(&self.past).id(name));
-        locked(&self.past).did(name);
+        let unknown = (given == Given::Late).then(|| locked(&self.state).id(name));
+        locked(&self.state).count_completed(name);
         self.result(at, name, given, unknown).await
     }
 
     /// Performs an external read that has no side effects. It is like [`run`](Ctx::run), but faster, because it does
     /// not wait for earlier steps to be durable.
-    pub async fn read<T: Data, E: Display, O>(&mut self, name: &str, outside: impl FnOnce() -> O) -> T
+    pub async fn read<T: Data, E: Display, O>(&mut self, name: &str, effect: impl FnOnce() -> O) -> T
     where
         O: Future<Output = Result<T, E>>,
     {
-        self.leave().await;
-        let (at, given) = match self.known(&marked(name, READ)) {
-            Some(known) => known,
-            None if locked(&self.past).is_stopped() => pending().await,
-            None => self.keep(name, READ, outside).await,
+        self.release_dropped_tx().await;
+        let (at, given) = match self.take_recorded(&marked(name, READ)) {
+            Some(recorded) => recorded,
+            None if locked(&self.state).is_stopped() => pending().await,
+            None => self.perform(name, READ, effect).await,
         };
         self.result(at, name, given, None).await
     }
 
     /// Performs an external operation within the current timeout, and records its outcome as a step.
-    async fn keep<T: Data, E: Display, O>(
+    async fn perform<T: Data, E: Display, O>(
         &mut self,
         name: &str,
         kind: [char; 1],
-        outside: impl FnOnce() -> O,
+        effect: impl FnOnce() -> O,
     ) -> (u64, Given)
     where
         O: Future<Output = Result<T, E>>,
     {
         // Neither the value nor the error is held across an await, so they need not be `Send`.
-        let done = async || match outside().await {
+        let done = async || match effect().await {
             Ok(value) => Ok(Step::Ran(kept::encode(&value))),
             Err(error) => Err(format!("`{name}`: {error}")),
         };
-        let longest = if locked(&self.past).is_remote { Duration::MAX } else { LONGEST };
+        let longest = if locked(&self.state).is_remote { Duration::MAX } else { LONGEST_EFFECT };
         let step = match self.time_left() {
             None => done().await,
             Some(0) => Ok(Step::Late),
@@ -278,13 +283,13 @@ impl Ctx {
             Some(ms) => match timeout(Duration::from_millis(ms).min(longest), done()).await {
                 Ok(done) => done,
                 Err(_) if ms <= millis(longest) => Ok(Step::Late),
-                Err(_) => Err(format!("`{name}`: no response within {LONGEST:?}")),
+                Err(_) => Err(format!("`{name}`: no response within {LONGEST_EFFECT:?}")),
             },
         };
         match step {
             Ok(step) => self.step(&marked(name, kind), step).await,
             Err(why) => {
-                locked(&self.past).fail_outside(why);
+                locked(&self.state).fail_external_step(why);
                 pending().await
             }
         }
@@ -292,8 +297,8 @@ impl Ctx {
 
     /// Milliseconds until the current timeout expires, if there is one.
     fn time_left(&self) -> Option<u64> {
-        let past = locked(&self.past);
-        Some(past.scope.limit?.saturating_sub(past.now))
+        let state = locked(&self.state);
+        Some(state.scope.limit?.saturating_sub(state.now))
     }
 
     /// Returns a step's value, or interrupts the function if the timeout expired at that step.
@@ -311,7 +316,7 @@ impl Ctx {
     }
 
     async fn time_out<T>(&self, unknown: Option<CallId>) -> T {
-        locked(&self.past).timed_out = Some(TimedOut { unknown });
+        locked(&self.state).timed_out = Some(TimedOut { unknown });
         pending().await
     }
 
@@ -339,43 +344,45 @@ impl Ctx {
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
     ) -> Result<T, TimedOut> {
         let until = self.deadline(time).await;
-        let outer = locked(&self.past).scope;
+        let outer = locked(&self.state).scope;
         // Of nested timeouts, the earliest fires.
         let is_first = outer.limit.is_none_or(|limit| until < limit);
         let scope = Scope { limit: if is_first { Some(until) } else { outer.limit }, ..outer };
-        self.scoped(scope, steps, |past| past.timed_out.take_if(|_| is_first)).await
+        self.scoped(scope, steps, |state| state.timed_out.take_if(|_| is_first)).await
     }
 
     /// Records and returns the deadline of a timeout that starts at this step.
     pub(crate) async fn deadline(&mut self, time: Duration) -> u64 {
-        let now = locked(&self.past).now;
-        self.noted("time limit", now + millis(time)).await
+        let now = locked(&self.state).now;
+        self.record_value("time limit", now + millis(time)).await
     }
 
-    /// Runs `steps` in `scope` until they complete, or until `ends` returns a reason to drop them.
+    /// Runs `steps` in `scope` until they complete, or until `stop_reason` returns a reason to drop them.
     async fn scoped<T, E>(
         &mut self,
         scope: Scope,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
-        ends: impl Fn(&mut Past) -> Option<E>,
+        stop_reason: impl Fn(&mut ReplayState) -> Option<E>,
     ) -> Result<T, E> {
-        let past = self.past.clone();
-        let outer = std::mem::replace(&mut locked(&past).scope, scope);
+        let state = self.state.clone();
+        let outer = std::mem::replace(&mut locked(&state).scope, scope);
         let mut steps = pin!(steps(self));
         let ended = poll_fn(|cx| match steps.as_mut().poll(cx) {
             Poll::Ready(value) => Poll::Ready(Ok(value)),
-            Poll::Pending => ends(&mut locked(&past)).map_or(Poll::Pending, |why| Poll::Ready(Err(why))),
+            Poll::Pending => {
+                stop_reason(&mut locked(&state)).map_or(Poll::Pending, |why| Poll::Ready(Err(why)))
+            }
         });
         let ended = ended.await;
-        locked(&past).scope = outer;
+        locked(&state).scope = outer;
         ended
     }
 
     /// Records a time-dependent value, so that replay returns the value of the first execution.
-    async fn noted<T: Data>(&mut self, name: &str, value: T) -> T {
+    async fn record_value<T: Data>(&mut self, name: &str, value: T) -> T {
         let value = kept::encode(&value);
-        self.leave().await;
-        let (at, given) = self.step(&marked(name, NOTED), Step::Ran(value)).await;
+        self.release_dropped_tx().await;
+        let (at, given) = self.step(&marked(name, RECORDED), Step::Ran(value)).await;
         self.value(at, name, given).await
     }
 
@@ -410,8 +417,8 @@ impl Ctx {
         &mut self,
         steps: impl AsyncFnOnce(&mut Ctx) -> T,
     ) -> Result<T, Cancelled> {
-        let scope = locked(&self.past).scope;
-        self.scoped(scope, steps, |past| past.take_cancelled().then_some(Cancelled)).await
+        let scope = locked(&self.state).scope;
+        self.scoped(scope, steps, |state| state.take_cancelled().then_some(Cancelled)).await
     }
 
     /// Runs `steps`, and defers cancellation and outer timeouts until they complete. Use it for compensation, and for
@@ -423,8 +430,8 @@ impl Ctx {
 
     /// Returns the time at the run's node. Replay returns the same value.
     pub async fn now(&mut self) -> SystemTime {
-        let now = Duration::from_millis(locked(&self.past).now);
-        UNIX_EPOCH + self.noted("now", now).await
+        let now = Duration::from_millis(locked(&self.state).now);
+        UNIX_EPOCH + self.record_value("now", now).await
     }
 
     /// Returns a random number, which is the same on replay. It is not for secrets: it derives from the run's key, its
@@ -432,7 +439,7 @@ impl Ctx {
     pub async fn random(&mut self) -> u64 {
         let mut hasher = StableHasher::new(0);
         self.owner().stable_hash(&mut hasher);
-        self.noted("random", hasher.finish()).await
+        self.record_value("random", hasher.finish()).await
     }
 
     /// Reads a row.
@@ -494,11 +501,11 @@ impl Ctx {
 
     /// Like [`signal`](Ctx::signal), but returns `None` after `time`.
     pub async fn signal_within<T: Data>(&mut self, signal: Signal<T>, time: Duration) -> Option<T> {
-        self.answer(signal.name, time.max(Duration::from_millis(1))).await
+        self.signal_by_name(signal.name, time.max(Duration::from_millis(1))).await
     }
 
     /// Like `signal_within`, for a name that is known only at run time. A `time` of zero means no timeout.
-    pub(crate) async fn answer<T: Data>(&mut self, signal: &str, time: Duration) -> Option<T> {
+    pub(crate) async fn signal_by_name<T: Data>(&mut self, signal: &str, time: Duration) -> Option<T> {
         let step = format!("signal {signal}");
         match self.wait(&step, signal.into(), time).await {
             (_, Given::Late) => None,
@@ -515,9 +522,9 @@ impl Ctx {
 
     /// Starts a child run, and returns its key.
     pub(crate) async fn begin_run(&mut self, function: &str, args: Bytes) -> Text {
-        self.leave().await;
+        self.release_dropped_tx().await;
         if let Some(left) = self.time_left()
-            && self.noted("time is over", left == 0).await
+            && self.record_value("time is over", left == 0).await
         {
             return self.time_out(None).await;
         }
@@ -556,9 +563,9 @@ impl Ctx {
             return self.fail("`first` of nothing would wait for ever".into()).await;
         }
         // The step's name includes the list, so that replay detects a changed list.
-        let shown: Vec<&str> =
+        let labels: Vec<&str> =
             of.iter().map(|one| one.mail().rsplit('/').next().unwrap_or_default()).collect();
-        let step = format!("first of {}", shown.join(", "));
+        let step = format!("first of {}", labels.join(", "));
         let names = of.iter().map(|one| one.mail().into()).collect();
         let (at, given) = self.wait_for(&step, Text::default(), 0, names).await;
         self.value::<u64>(at, &step, given).await as usize
@@ -585,13 +592,15 @@ impl Ctx {
     }
 
     async fn wait_for(&mut self, step: &str, mail: Text, ms: u64, either: Vec<Text>) -> (u64, Given) {
-        self.leave().await;
+        self.release_dropped_tx().await;
         if mail.is_empty() && either.is_empty() && ms == 0 {
-            return (self.number(), Given::Late);
+            return (self.step_number(), Given::Late);
         }
         // This is recorded as a step, so that replay knows whether the wait's own limit or the outer timeout expired.
         let left = match self.time_left() {
-            Some(left) => self.noted("time left", Some(left).filter(|left| ms == 0 || *left < ms)).await,
+            Some(left) => {
+                self.record_value("time left", Some(left).filter(|left| ms == 0 || *left < ms)).await
+            }
             None => None,
         };
         match self.step(step, Step::Wait(mail, left.map_or(ms, |left| left.max(1)), either)).await {
@@ -610,53 +619,53 @@ impl Ctx {
 
     /// Executes one operation on a row, as the step `name`.
     pub(crate) async fn touch_row(&mut self, name: &str, place: Place, op: Op) -> (u64, Given) {
-        self.leave().await;
-        let job = Job { owner: self.owner(), at: self.number(), op };
+        self.release_dropped_tx().await;
+        let job = Job { owner: self.owner(), at: self.step_number(), op };
         self.step(name, Step::Touch(place, job.into())).await
     }
 
     /// The lock owner for a transaction that begins now, or for a single table step.
     pub(crate) fn owner(&self) -> Owner {
-        let past = locked(&self.past);
-        Owner { born: past.born, run: past.run.clone(), first: past.number() }
+        let state = locked(&self.state);
+        Owner { born: state.born, run: state.run.clone(), first: state.step_number() }
     }
 
-    pub(crate) fn number(&self) -> u64 {
-        locked(&self.past).number()
+    pub(crate) fn step_number(&self) -> u64 {
+        locked(&self.state).step_number()
     }
 
-    fn known(&self, name: &str) -> Option<(u64, Given)> {
-        locked(&self.past).known(name)
+    fn take_recorded(&self, name: &str) -> Option<(u64, Given)> {
+        locked(&self.state).take_recorded(name)
     }
 
     /// Takes one step. Unless its result is already recorded, the function suspends until a node has executed the step.
     pub(crate) async fn step(&mut self, name: &str, step: Step) -> (u64, Given) {
-        poll_fn(|cx| locked(&self.past).step(name, &step, cx.waker())).await
+        poll_fn(|cx| locked(&self.state).step(name, &step, cx.waker())).await
     }
 
     /// Fails this attempt. The function is retried later.
     pub(crate) async fn fail<T>(&self, why: String) -> T {
-        locked(&self.past).fail(why);
+        locked(&self.state).fail(why);
         pending().await
     }
 
     /// Ends the run as cancelled.
-    pub(crate) async fn give_up<T>(&self) -> T {
-        locked(&self.past).cancelled = true;
+    pub(crate) async fn end_as_cancelled<T>(&self) -> T {
+        locked(&self.state).cancelled = true;
         pending().await
     }
 
     /// Releases the locks of a transaction that was dropped without `commit`, if there is one.
-    pub(crate) async fn leave(&mut self) {
-        let left = locked(&self.past).leave();
-        if let Some(release) = left {
+    pub(crate) async fn release_dropped_tx(&mut self) {
+        let step = locked(&self.state).release_step();
+        if let Some(release) = step {
             self.step(ABORT, release).await;
-            locked(&self.past).left = None;
+            locked(&self.state).dropped_tx = None;
         }
     }
 
-    pub(crate) fn left(&mut self, owner: Owner, places: Vec<Place>) {
-        locked(&self.past).left = Some((owner, places));
+    pub(crate) fn note_dropped_tx(&mut self, owner: Owner, places: Vec<Place>) {
+        locked(&self.state).dropped_tx = Some((owner, places));
     }
 
     /// Decodes a step's result as the type that the current program expects. A mismatch fails the function.

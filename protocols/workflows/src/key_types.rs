@@ -21,10 +21,11 @@ fn mark(place: &Place) -> &[u8] {
 
 impl KeyTypes {
     pub fn learn(&self, node: &dyn Node) {
-        const AT_ONCE: usize = 1 << 16;
+        const PAGE_ROWS: usize = 1 << 16;
         let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let pages = (0..)
-            .map_while(|page| node.some_rows("row", page * AT_ONCE, AT_ONCE).filter(|rows| !rows.is_empty()));
+        let pages = (0..).map_while(|page| {
+            node.some_rows("row", page * PAGE_ROWS, PAGE_ROWS).filter(|rows| !rows.is_empty())
+        });
         for row in pages.flatten() {
             if let Value::Tuple(columns) = row
                 && let Some(place) = columns.first().and_then(Place::from_value)

@@ -19,12 +19,12 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 //! # runtime.block_on(async {
-//! # let folder = std::env::temp_dir().join(format!("anabranch-greet-{}", std::process::id()));
-//! let workflows = Workflows::open(&folder, [GREET.is(greet)]).await?;
+//! # let directory = std::env::temp_dir().join(format!("anabranch-greet-{}", std::process::id()));
+//! let workflows = Workflows::open(&directory, [GREET.is(greet)]).await?;
 //! assert_eq!(workflows.run(GREET, "first", "Ada".into()).await?, 1);
 //! assert_eq!(workflows.run(GREET, "first", "Ada".into()).await?, 1);    // the same run: nothing happens again
 //! # workflows.close();
-//! # std::fs::remove_dir_all(folder)?;
+//! # std::fs::remove_dir_all(directory)?;
 //! # Ok(())
 //! # })
 //! # }
@@ -36,11 +36,11 @@
 //! be deterministic between steps. The [rules](mod@rules) are written for one node, and sharded by the rewriter.
 
 mod ctx;
-mod elsewhere;
 mod error;
 mod failure;
 pub mod http;
 mod key_types;
+mod remote;
 mod replay;
 #[path = "workflows.rs"]
 #[doc(hidden)]
@@ -55,8 +55,8 @@ mod workers;
 
 pub use anabranch_http::{Access, Endpoint, EndpointError, TlsError, Token, TokenError};
 pub use ctx::{Awaited, Cancelled, Child, Ctx, Signal, Table, TimedOut};
-pub use elsewhere::{Apps, said};
 pub use failure::final_error;
+pub use remote::{Apps, describe_step};
 pub use replay::{Definition, Workflow, protocol, with_rules};
 pub use service::{Listed, Refused, Workflows};
 pub use step::NoResult;

@@ -5,15 +5,15 @@
 //! If the future is lost, for example in a crash, a new one replays the recorded steps to reach the same point.
 
 use crate::ctx::{Ctx, Signal, TimedOut};
-use crate::elsewhere::{self, Apps, Remote};
 use crate::error::{ReplayError, ValueError};
+use crate::remote::{self, Apps, RemoteFunction};
 use crate::rules::workflows;
 use crate::signature::{Shape, Signature, Signatures};
 use crate::step::{
     ABORT, BETWEEN_STEPS, Given, NO_LIMIT, Next, Owner, Place, RUN, Report, Step, Text, Told, Turn, Write,
-    marked, shown,
+    marked, without_mark,
 };
-use crate::workers::Elsewhere;
+use crate::workers::RemoteWorkers;
 use anabranch::calls::{CallId, Function, equip, panic_message};
 use anabranch::core::data::StableHasher;
 use anabranch::core::id::Req;
@@ -33,12 +33,12 @@ use std::time::Duration;
 /// Timeout for running a function from one step to the next, including any external effect.
 pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum number of functions that a node runs concurrently.
-const AT_ONCE: usize = 1024;
+const MAX_CONCURRENT: usize = 1024;
 /// The same if all are HTTP functions. Most then only wait for their turn at a slow function, and must leave room for
 /// the others.
-const REMOTE_AT_ONCE: usize = 16 * AT_ONCE;
+const MAX_CONCURRENT_REMOTE: usize = 16 * MAX_CONCURRENT;
 /// Maximum number of suspended functions that are kept. The others are replayed.
-pub(crate) const KEPT: usize = 10_000;
+pub(crate) const MAX_SUSPENDED: usize = 10_000;
 
 /// The typed name of a workflow function, used to start runs.
 pub struct Workflow<A, R> {
@@ -79,7 +79,7 @@ impl<A: Data, R: Data> Workflow<A, R> {
         Definition::new(self.signature(None), Box::new(begin))
     }
 
-    pub(crate) fn signature(self, remote: Option<Remote>) -> Arc<Signature> {
+    pub(crate) fn signature(self, remote: Option<RemoteFunction>) -> Arc<Signature> {
         Arc::new(Signature { name: self.name, arguments: Shape::of::<A>(), result: Shape::of::<R>(), remote })
     }
 }
@@ -108,19 +108,19 @@ impl Definition {
     /// Declares that the function waits for `signal`, so that `anabranch workflows signal` and the HTTP API can send
     /// it.
     pub fn with_signal<T: Data>(mut self, signal: Signal<T>) -> Definition {
-        self.shapes.push((answer_to(signal.name(), self.signature.name), Shape::of::<T>()));
+        self.shapes.push((signal_of(signal.name(), self.signature.name), Shape::of::<T>()));
         self
     }
 
     /// Declares that the function accepts signals of any name, with JSON values.
-    pub(crate) fn hears_anything(mut self) -> Definition {
-        self.shapes.push((answer_to(ANY, self.signature.name), Shape::of::<Json>()));
+    pub(crate) fn accepts_any_signal(mut self) -> Definition {
+        self.shapes.push((signal_of(ANY_SIGNAL, self.signature.name), Shape::of::<Json>()));
         self
     }
 }
 
 /// The wildcard for a signal's name.
-pub(crate) const ANY: &str = "any signal";
+pub(crate) const ANY_SIGNAL: &str = "any signal";
 
 /// The name under which tools find a function's argument type
 /// ([`Functions::inside`](anabranch::core::node::Functions::inside)).
@@ -134,7 +134,7 @@ pub(crate) fn result_of(function: &str) -> String {
 }
 
 /// Like [`args_of`], for the type of a signal.
-pub(crate) fn answer_to(signal: &str, function: &str) -> String {
+pub(crate) fn signal_of(signal: &str, function: &str) -> String {
     format!("answer to {signal} in {function}")
 }
 
@@ -161,29 +161,35 @@ pub fn with_rules(
     definitions: impl IntoIterator<Item = Definition>,
 ) -> &'static dyn Protocol {
     let worker = Arc::new(Worker::new(definitions));
-    let (elsewhere, key_types) =
-        (Arc::new(Elsewhere::default()), Arc::new(crate::key_types::KeyTypes::default()));
-    let at_once = if worker.signatures.are_remote() { REMOTE_AT_ONCE } else { AT_ONCE };
+    let (remote_workers, key_types) =
+        (Arc::new(RemoteWorkers::default()), Arc::new(crate::key_types::KeyTypes::default()));
+    let max_concurrent = if worker.signatures.are_remote() { MAX_CONCURRENT_REMOTE } else { MAX_CONCURRENT };
     let function = |name, may: bool| {
         let turn = move |(run, born, at, now, told): Advance| Turn { run, born, at, now, may, told };
-        let (here, pure, elsewhere) = (worker.clone(), worker.clone(), elsewhere.clone());
+        let (local, simulated, remote_workers) = (worker.clone(), worker.clone(), remote_workers.clone());
         let key_types = key_types.clone();
         let function = Function::new(name, move |_, args: Advance| {
-            let (here, elsewhere, turn) = (here.clone(), elsewhere.clone(), turn(args));
+            let (local, remote_workers, turn) = (local.clone(), remote_workers.clone(), turn(args));
             let key_types = key_types.clone();
             async move {
-                let is_here = match &turn.told {
-                    Told::All(function, ..) => here.signatures.get(function).is_some(),
-                    _ => !elsewhere.keeps(&turn),
+                let is_local = match &turn.told {
+                    Told::All(function, ..) => local.signatures.get(function).is_some(),
+                    _ => !remote_workers.has_run(&turn),
                 };
-                let next =
-                    if is_here { here.advance(turn).await } else { Box::pin(elsewhere.advance(turn)).await };
+                let next = if is_local {
+                    local.advance(turn).await
+                } else {
+                    Box::pin(remote_workers.advance(turn)).await
+                };
                 // A function's failure is returned as a value, because it says nothing about the node's health.
                 let next = next.and_then(|next| key_types.check(next).map_err(|error| error.to_string()));
                 Ok::<_, Infallible>(next.unwrap_or_else(|error| Next::Fails(error, NO_LIMIT)))
             }
         });
-        function.model(move |args| pure.model(turn(args))).within(TURN_TIMEOUT).max_concurrent(at_once)
+        function
+            .model(move |args| simulated.model(turn(args)))
+            .within(TURN_TIMEOUT)
+            .max_concurrent(max_concurrent)
     };
     let mut advance = function("advance", false).early();
     for (name, shape) in worker.all.values().flat_map(|definition| definition.shapes.clone()) {
@@ -191,18 +197,18 @@ pub fn with_rules(
     }
     let outside = function("outside", true).on_recovery(move |node| key_types.learn(node));
     let meet = Function::new("meet", move |_, (_, _, report): (u64, Req, Report)| {
-        let elsewhere = elsewhere.clone();
-        async move { Ok::<_, Infallible>(elsewhere.meet(report).await) }
+        let remote_workers = remote_workers.clone();
+        async move { Ok::<_, Infallible>(remote_workers.meet(report).await) }
     });
-    let nobody = |_: (u64, Req, Report)| Ok(Vec::<(u64, Turn)>::new());
-    equip(rules, [advance, outside, meet.model(nobody).early().max_concurrent(usize::MAX)])
+    let no_turns = |_: (u64, Req, Report)| Ok(Vec::<(u64, Turn)>::new());
+    equip(rules, [advance, outside, meet.model(no_turns).early().max_concurrent(usize::MAX)])
 }
 
 /// Runs functions.
 pub(crate) struct Worker {
     all: BTreeMap<&'static str, Definition>,
     signatures: Signatures,
-    kept: Mutex<Kept>,
+    suspended: Mutex<Suspended>,
 }
 
 impl Worker {
@@ -219,7 +225,7 @@ impl Worker {
             signatures.insert(name, definition.signature.clone());
             assert!(all.insert(name, definition).is_none(), "there are two workflows `{name}`");
         }
-        Worker { all, signatures: Signatures::new(signatures, apps), kept: Mutex::default() }
+        Worker { all, signatures: Signatures::new(signatures, apps), suspended: Mutex::default() }
     }
 
     /// The names of the worker's functions.
@@ -230,13 +236,13 @@ impl Worker {
     /// Runs a function to its next step. If two turns of one run overlap, the one whose call began later wins.
     pub fn advance(self: Arc<Worker>, turn: Turn) -> impl Future<Output = Result<Next, String>> {
         let key = (turn.run.clone(), turn.born);
-        let (number, kept, evicted) = self.kept().lend(&key);
+        let (number, suspended, evicted) = self.suspended().lend(&key);
         async move {
             drop(evicted);
-            let went = self.go_on(kept, turn).await;
+            let outcome = self.run_turn(suspended, turn).await;
             let (next, replay) =
-                went.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
-            let outdated = self.kept().give_back(&key, number, replay);
+                outcome.map_or_else(|why| (Err(why), None), |(next, replay)| (Ok(next), replay));
+            let outdated = self.suspended().give_back(&key, number, replay);
             drop(outdated);
             next
         }
@@ -252,7 +258,7 @@ impl Worker {
         match replay.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(next) => next,
             // A `read` that is not ready at once.
-            Poll::Pending if !may => Ok(Next::Outside(locked(&replay.past).scope.sheltered)),
+            Poll::Pending if !may => Ok(Next::Outside(locked(&replay.state).scope.defers_cancel)),
             Poll::Pending => {
                 Err("the function waits for an external side effect, which deterministic simulation does not provide".into())
             }
@@ -260,39 +266,43 @@ impl Worker {
     }
 
     /// Returns the function's next action and, unless it has finished or failed, the suspended function.
-    async fn go_on(&self, kept: Option<Replay>, turn: Turn) -> Result<(Next, Option<Replay>), String> {
-        let Some(mut replay) = self.resume(kept, turn).map_err(|error| error.to_string())? else {
+    async fn run_turn(
+        &self,
+        suspended: Option<Replay>,
+        turn: Turn,
+    ) -> Result<(Next, Option<Replay>), String> {
+        let Some(mut replay) = self.resume(suspended, turn).map_err(|error| error.to_string())? else {
             return Ok((Next::Forgotten, None));
         };
         let mut polled = |cx: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| replay.poll(cx)));
         let next =
             poll_fn(|cx| polled(cx).unwrap_or_else(|panic| Poll::Ready(Err(panic_message(&*panic))))).await?;
-        let over = replay.over || matches!(next, Next::Fails(..));
-        Ok((next, (!over).then_some(replay)))
+        let is_finished = replay.is_finished || matches!(next, Next::Fails(..));
+        Ok((next, (!is_finished).then_some(replay)))
     }
 
     /// Prepares the function for its turn. Returns `None` if the worker needs the whole history.
-    fn resume(&self, kept: Option<Replay>, turn: Turn) -> Result<Option<Replay>, ReplayError> {
+    fn resume(&self, suspended: Option<Replay>, turn: Turn) -> Result<Option<Replay>, ReplayError> {
         let Turn { run, born, at, now, may, told } = turn;
         let (replay, last) = match told {
             // Discards a suspended function, because it may have seen results that never became durable.
             Told::All(function, args, log) => {
-                drop(kept);
+                drop(suspended);
                 (Some(self.begin(run, born, &function, &args, log, at)?), None)
             }
             // A transaction restarts, so the function must be replayed.
             Told::Last(_, Given::Back(_)) => (None, None),
             Told::Last(name, given) => {
-                (kept.filter(|replay| replay.is_at(at.wrapping_sub(1))), Some((name, given)))
+                (suspended.filter(|replay| replay.is_at(at.wrapping_sub(1))), Some((name, given)))
             }
-            Told::Go => (kept.filter(|replay| replay.is_at(at)), None),
+            Told::Go => (suspended.filter(|replay| replay.is_at(at)), None),
         };
-        Ok(replay.inspect(|replay| replay.tell(may, at, now, last)))
+        Ok(replay.inspect(|replay| replay.resume_at(may, at, now, last)))
     }
 
     /// User code must not run under this lock, so removed futures are dropped after it is released.
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn suspended(&self) -> MutexGuard<'_, Suspended> {
+        self.suspended.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn begin(
@@ -310,13 +320,20 @@ impl Worker {
             .ok_or_else(|| ReplayError::UnknownFunction(function.to_string()))?;
         let is_remote = signature.remote.is_some();
         let (steps, functions) = (without_rolled_back(log), self.signatures.clone());
-        let past =
-            Arc::new(Mutex::new(Past { run, born, functions, is_remote, at, steps, ..Past::default() }));
+        let state = Arc::new(Mutex::new(ReplayState {
+            run,
+            born,
+            functions,
+            is_remote,
+            at,
+            steps,
+            ..ReplayState::default()
+        }));
         let running = match self.all.get(function) {
-            Some(definition) => (definition.begin)(Ctx::new(past.clone()), args),
-            None => elsewhere::begin(Ctx::new(past.clone()), signature, args),
+            Some(definition) => (definition.begin)(Ctx::new(state.clone()), args),
+            None => remote::begin(Ctx::new(state.clone()), signature, args),
         };
-        Ok(Replay { past, running: running.map_err(ReplayError::Arguments)?, over: false })
+        Ok(Replay { state, running: running.map_err(ReplayError::Arguments)?, is_finished: false })
     }
 }
 
@@ -325,14 +342,14 @@ impl Worker {
 /// Under speculative durability, a call from a rolled-back state may still be running when the run's next call begins.
 /// Its function has seen results that never happened, so only the latest call may put its function back.
 #[derive(Default)]
-struct Kept {
+struct Suspended {
     /// The number of the run's latest call, and its function unless that call is using it.
     functions: HashMap<(Text, u64), (u64, Option<Replay>)>,
     by_age: BTreeMap<u64, (Text, u64)>,
     count: u64,
 }
 
-impl Kept {
+impl Suspended {
     /// Begins a call. Returns its number, the run's suspended function, and any function that was evicted.
     fn lend(&mut self, run: &(Text, u64)) -> (u64, Option<Replay>, Option<Replay>) {
         self.count += 1;
@@ -341,7 +358,7 @@ impl Kept {
             self.by_age.remove(&before);
             return (self.count, replay, None);
         }
-        let oldest = (self.functions.len() > KEPT).then(|| self.by_age.pop_first()).flatten();
+        let oldest = (self.functions.len() > MAX_SUSPENDED).then(|| self.by_age.pop_first()).flatten();
         (self.count, None, oldest.and_then(|(_, run)| self.functions.remove(&run)?.1))
     }
 
@@ -361,25 +378,25 @@ impl Kept {
 
 /// A running or suspended function.
 struct Replay {
-    past: Arc<Mutex<Past>>,
+    state: Arc<Mutex<ReplayState>>,
     running: Running,
     /// Whether the function has ended, and must not be polled again.
-    over: bool,
+    is_finished: bool,
 }
 
 impl Replay {
     /// Whether the function's next step has the number `at`.
     fn is_at(&self, at: u64) -> bool {
-        locked(&self.past).at == at
+        locked(&self.state).at == at
     }
 
     /// Moves the function to step `at`. `last` is the result of the previous step, unless the function already has it.
-    fn tell(&self, may: bool, at: u64, now: u64, last: Option<(Text, Given)>) {
+    fn resume_at(&self, may: bool, at: u64, now: u64, last: Option<(Text, Given)>) {
         let waker = {
-            let mut past = locked(&self.past);
-            past.steps.extend(last.map(|(name, given)| (at - 1, name, given)));
-            (past.at, past.may, past.now) = (at, may, now);
-            past.waker.take()
+            let mut state = locked(&self.state);
+            state.steps.extend(last.map(|(name, given)| (at - 1, name, given)));
+            (state.at, state.effect_allowed, state.now) = (at, may, now);
+            state.waker.take()
         };
         // The waiting step may be in one of several futures that the function has joined.
         if let Some(waker) = waker {
@@ -389,21 +406,21 @@ impl Replay {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Next, String>> {
         let mut result = self.running.as_mut().poll(cx).map(Some);
-        self.over = result.is_ready();
+        self.is_finished = result.is_ready();
         {
-            let mut past = locked(&self.past);
-            if let Some(next) = past.next.take() {
+            let mut state = locked(&self.state);
+            if let Some(next) = state.next.take() {
                 return Poll::Ready(next);
             }
-            if result.is_pending() && past.take_cancelled() {
+            if result.is_pending() && state.take_cancelled() {
                 result = Poll::Ready(None);
             }
         }
         let Poll::Ready(result) = result else { return Poll::Pending };
-        self.over = true;
+        self.is_finished = true;
         // Dropping the future also drops any open transaction, which marks its locks for release.
         self.running = Box::pin(pending());
-        Poll::Ready(locked(&self.past).end(result.is_none()).unwrap_or(Ok(Next::Done(result))))
+        Poll::Ready(locked(&self.state).end(result.is_none()).unwrap_or(Ok(Next::Done(result))))
     }
 }
 
@@ -420,24 +437,24 @@ fn without_rolled_back(log: Vec<(u64, Text, Given)>) -> VecDeque<(u64, Text, Giv
 }
 
 /// Describes a replay mismatch in which the step has the same name but a different mark.
-const ANOTHER: &str = "that with another row or run, or another kind of step of that name";
+const DIFFERENT_MARK: &str = "that with another row or run, or another kind of step of that name";
 
 /// The settings that `uninterrupted` and `within` apply to the steps inside them.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scope {
     /// Whether cancellation is deferred.
-    pub sheltered: bool,
+    pub defers_cancel: bool,
     /// The deadline, in milliseconds since 1970.
     pub limit: Option<u64>,
 }
 
 impl Scope {
-    pub const UNINTERRUPTED: Scope = Scope { sheltered: true, limit: None };
+    pub const UNINTERRUPTED: Scope = Scope { defers_cancel: true, limit: None };
 }
 
 /// A function's history and replay state, shared between its [`Ctx`] and the worker.
 #[derive(Default)]
-pub(crate) struct Past {
+pub(crate) struct ReplayState {
     /// The run's key.
     pub run: Text,
     /// The run's start time.
@@ -451,7 +468,7 @@ pub(crate) struct Past {
     /// The node's time at the start of this turn.
     pub now: u64,
     /// Whether the function may perform one external effect in this turn.
-    may: bool,
+    effect_allowed: bool,
     /// The number of completed external steps, by name.
     done: BTreeMap<String, u64>,
     /// The number of the first step without a recorded result.
@@ -459,7 +476,7 @@ pub(crate) struct Past {
     /// Recorded steps that remain to be replayed.
     steps: VecDeque<(u64, Text, Given)>,
     /// A dropped transaction, with the rows that it still locks.
-    pub left: Option<(Owner, Vec<Place>)>,
+    pub dropped_tx: Option<(Owner, Vec<Place>)>,
     /// The next step or the error at which the function has stopped.
     next: Option<Result<Next, String>>,
     /// Whether the function has stopped at a cancellation that it has not handled yet.
@@ -472,19 +489,19 @@ pub(crate) struct Past {
 }
 
 /// Ignores poisoning: nothing panics under this lock, and a function that did would be replayed from the start.
-pub(crate) fn locked(past: &Mutex<Past>) -> MutexGuard<'_, Past> {
-    past.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn locked(state: &Mutex<ReplayState>) -> MutexGuard<'_, ReplayState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Past {
+impl ReplayState {
     /// The number of the function's next step.
-    pub fn number(&self) -> u64 {
+    pub fn step_number(&self) -> u64 {
         self.steps.front().map_or(self.at, |(at, ..)| *at)
     }
 
     /// Takes the next recorded step's number and result, if there is one. Fails the function if that step has another
     /// name.
-    pub fn known(&mut self, name: &str) -> Option<(u64, Given)> {
+    pub fn take_recorded(&mut self, name: &str) -> Option<(u64, Given)> {
         if self.cancelled {
             return None;
         }
@@ -495,11 +512,11 @@ impl Past {
             return None;
         }
         // Existing logs may have step names without marks.
-        if was == name || was == shown(name) {
+        if was == name || was == without_mark(name) {
             return Some((at, given));
         }
-        let (was, name) = (shown(&was), shown(name));
-        let does = if was == name { ANOTHER.into() } else { format!("`{name}`") };
+        let (was, name) = (without_mark(&was), without_mark(name));
+        let does = if was == name { DIFFERENT_MARK.into() } else { format!("`{name}`") };
         self.fail(format!("step {at} was `{was}`, and the function now does {does}"));
         None
     }
@@ -507,26 +524,26 @@ impl Past {
     /// Returns the next step's recorded result. If there is none, reports the step to the node and suspends.
     pub fn step(&mut self, name: &str, step: &Step, waker: &Waker) -> Poll<(u64, Given)> {
         let name = step.named(name);
-        if let Some(known) = self.known(&name) {
-            return Poll::Ready(known);
+        if let Some(recorded) = self.take_recorded(&name) {
+            return Poll::Ready(recorded);
         }
         if !self.is_stopped() {
-            self.next = Some(Ok(Next::Step(name, step.clone(), self.scope.sheltered)));
+            self.next = Some(Ok(Next::Step(name, step.clone(), self.scope.defers_cancel)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
     }
 
     /// Returns an external step's recorded result, or `Err` with the ID under which to perform the step now.
-    pub fn outside(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
-        if let Some(known) = self.known(&marked(name, RUN)) {
-            return Poll::Ready(Ok(known));
+    pub fn external_step(&mut self, name: &str, waker: &Waker) -> Poll<Result<(u64, Given), CallId>> {
+        if let Some(recorded) = self.take_recorded(&marked(name, RUN)) {
+            return Poll::Ready(Ok(recorded));
         }
         if !self.is_stopped() {
-            if std::mem::take(&mut self.may) {
+            if std::mem::take(&mut self.effect_allowed) {
                 return Poll::Ready(Err(self.id(name)));
             }
-            self.next = Some(Ok(Next::Outside(self.scope.sheltered)));
+            self.next = Some(Ok(Next::Outside(self.scope.defers_cancel)));
         }
         self.waker = Some(waker.clone());
         Poll::Pending
@@ -547,12 +564,12 @@ impl Past {
     }
 
     /// Counts an external step as completed.
-    pub fn did(&mut self, name: &str) {
+    pub fn count_completed(&mut self, name: &str) {
         *self.done.entry(name.into()).or_default() += 1;
     }
 
-    /// Reverts the last [`did`](Past::did), so that the next step of this name gets the same ID.
-    pub fn did_not(&mut self, name: &str) {
+    /// Reverts the last [`count_completed`](Self::count_completed), so that the next step of this name gets the same ID.
+    pub fn uncount_completed(&mut self, name: &str) {
         if let Some(count) = self.done.get_mut(name) {
             *count = count.saturating_sub(1);
         }
@@ -565,7 +582,7 @@ impl Past {
 
     /// Fails an external step. Under a timeout, the retry must come by the deadline, so that the timeout can end the
     /// step.
-    pub fn fail_outside(&mut self, why: String) {
+    pub fn fail_external_step(&mut self, why: String) {
         let why = if self.fails_between_steps { format!("{BETWEEN_STEPS}{why}") } else { why };
         self.next.get_or_insert(match self.scope.limit {
             Some(until) => Ok(Next::Fails(why, until)),
@@ -582,30 +599,33 @@ impl Past {
         std::mem::take(&mut self.cancelled)
     }
 
-    /// The step that releases the locks of a dropped transaction. `left` stays set until that step has completed.
-    pub fn leave(&self) -> Option<Step> {
-        let (owner, places) = self.left.clone()?;
+    /// The step that releases the locks of a dropped transaction. `dropped_tx` stays set until that step has completed.
+    pub fn release_step(&self) -> Option<Step> {
+        let (owner, places) = self.dropped_tx.clone()?;
         Some(Step::Release(owner, places.into_iter().map(|place| (place, Write::Keep)).collect()))
     }
 
     /// Handles the function's end, which may be a cancellation. Returns a step that is still needed, or a replay
     /// mismatch.
     fn end(&mut self, cancelled: bool) -> Option<Result<Next, String>> {
-        self.too_late();
-        if let Some(step) = self.leave()
+        self.discard_late_cancellations();
+        if let Some(step) = self.release_step()
             && let name = step.named(ABORT)
-            && self.known(&name).is_none()
+            && self.take_recorded(&name).is_none()
         {
             return Some(self.next.take().unwrap_or_else(|| Ok(Next::Step(name, step, true))));
         }
-        self.too_late();
+        self.discard_late_cancellations();
         let (at, name, _) = self.steps.front()?;
         let place = if cancelled { ", where it is cancelled" } else { "" };
-        Some(Err(format!("step {at} was `{}`, and the function now ends before it{place}", shown(name))))
+        Some(Err(format!(
+            "step {at} was `{}`, and the function now ends before it{place}",
+            without_mark(name)
+        )))
     }
 
     /// Discards cancellations that came after the function's last step.
-    fn too_late(&mut self) {
+    fn discard_late_cancellations(&mut self) {
         self.cancelled = false;
         while self.steps.front().is_some_and(|(.., given)| *given == Given::Cancelled) {
             self.steps.pop_front();
@@ -662,7 +682,7 @@ mod tests {
     }
 
     /// Is cancelled at the same point, but defers the cancellation.
-    async fn patient(mut ctx: Ctx, _: ()) -> i64 {
+    async fn defers_cancellation(mut ctx: Ctx, _: ()) -> i64 {
         let done = ctx.unless_cancelled(async |ctx| {
             let both = ctx.uninterrupted(async |ctx| {
                 let answer = ctx.signal(ANSWER).await;
@@ -682,8 +702,8 @@ mod tests {
         Turn { run: "run".into(), born: 7, at, now: 7, may, told }
     }
 
-    /// Returns a function's steps, either with the function `kept` between steps or replayed for each.
-    fn steps(definition: Definition, kept: bool) -> Vec<Next> {
+    /// Returns a function's steps, either with the function suspended between steps or replayed for each.
+    fn steps(definition: Definition, suspended: bool) -> Vec<Next> {
         let worker = Arc::new(Worker::new([definition]));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let mut log: Vec<(u64, Text, Given)> = Vec::new();
@@ -699,33 +719,33 @@ mod tests {
             };
             let everything = Told::All(FUNCTION.name().into(), kept::encode(&()), log.clone());
             let mut next = match log.last() {
-                Some((_, name, given)) if kept => advance(Told::Last(name.clone(), given.clone())),
+                Some((_, name, given)) if suspended => advance(Told::Last(name.clone(), given.clone())),
                 _ => advance(everything.clone()),
             };
             if next == Next::Forgotten {
                 next = advance(everything);
             }
             all.push(next.clone());
-            let Next::Step(name, step, sheltered) = next else { return all };
+            let Next::Step(name, step, defers_cancel) = next else { return all };
             // The cancellation arrives during the wait for the signal, and is delivered at the next interruptible step.
-            let waited = shown(&name) == "signal answer"
-                || log.iter().any(|(_, name, _)| shown(name) == "signal answer");
-            let heard = log.iter().any(|(.., given)| *given == Given::Cancelled);
-            let given = match shown(&name) {
-                _ if waited && !heard && !sheltered => Given::Cancelled,
+            let waited = without_mark(&name) == "signal answer"
+                || log.iter().any(|(_, name, _)| without_mark(name) == "signal answer");
+            let is_delivered = log.iter().any(|(.., given)| *given == Given::Cancelled);
+            let given = match without_mark(&name) {
+                _ if waited && !is_delivered && !defers_cancel => Given::Cancelled,
                 "sleep" => Given::Late,
-                _ => step.at_once().unwrap_or_else(|| Given::Value(kept::encode(&5i64))),
+                _ => step.immediate_result().unwrap_or_else(|| Given::Value(kept::encode(&5i64))),
             };
             log.push((at, name, given));
         }
     }
 
     #[track_caller]
-    fn does(definition: impl Fn() -> Definition, expected: &str) -> Option<Next> {
+    fn assert_steps(definition: impl Fn() -> Definition, expected: &str) -> Option<Next> {
         let all = steps(definition(), true);
         assert_eq!(all, steps(definition(), false));
         let name = |next: &Next| match next {
-            Next::Step(name, ..) => shown(name).to_string(),
+            Next::Step(name, ..) => without_mark(name).to_string(),
             other => format!("{other:?}"),
         };
         let names: Vec<String> = all[..all.len() - 1].iter().map(name).collect();
@@ -736,7 +756,7 @@ mod tests {
     #[test]
     fn suspended_and_replayed_functions_take_the_same_steps() {
         let expected = "put table, two, lock table, lock table, commit, sleep, lock table, abort, signal answer, lock table, abort";
-        let last = does(|| FUNCTION.is(function), expected);
+        let last = assert_steps(|| FUNCTION.is(function), expected);
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&5i64)))));
     }
 
@@ -753,14 +773,19 @@ mod tests {
         };
         let mut log = Vec::new();
         while let Ok(Next::Step(name, step, _)) = next(0, 0, &log) {
-            log.push((log.len() as u64, name, step.at_once().unwrap_or(Given::Value(kept::encode(&5i64)))));
+            log.push((
+                log.len() as u64,
+                name,
+                step.immediate_result().unwrap_or(Given::Value(kept::encode(&5i64))),
+            ));
         }
-        let differs = |at, name| format!("step {at} was `{name}`, and the function now does {ANOTHER}");
-        assert_eq!(next(1, 0, &log), Err(differs(2, "lock table")));
-        assert_eq!(next(0, 1, &log), Err(differs(4, "join")));
+        let mismatch =
+            |at, name| format!("step {at} was `{name}`, and the function now does {DIFFERENT_MARK}");
+        assert_eq!(next(1, 0, &log), Err(mismatch(2, "lock table")));
+        assert_eq!(next(0, 1, &log), Err(mismatch(4, "join")));
         // Existing data directories contain such names, so the mark must not change.
         assert_eq!(log[2].1, "lock table\x1f=_GLF");
-        log.iter_mut().for_each(|(_, name, _)| *name = shown(name).into());
+        log.iter_mut().for_each(|(_, name, _)| *name = without_mark(name).into());
         assert_eq!(next(0, 0, &log), Ok(Next::Done(Some(kept::encode(&5i64)))));
     }
 
@@ -770,13 +795,13 @@ mod tests {
             FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.read("x", || ready(Ok::<_, String>(1))).await);
         let runs = FUNCTION.is(async |mut ctx: Ctx, _: ()| ctx.run("x", |_| ready(Ok::<_, String>(1))).await);
         let Next::Step(name, step, _) = steps(reads, true).remove(0) else { panic!("it reads") };
-        let log = vec![(0, name, step.at_once().expect("what it found"))];
+        let log = vec![(0, name, step.immediate_result().expect("what it found"))];
         let next = Worker::new([runs]).model(turn(
             false,
             1,
             Told::All(FUNCTION.name().into(), kept::encode(&()), log),
         ));
-        assert!(next.is_err_and(|why| why.contains(ANOTHER)));
+        assert!(next.is_err_and(|why| why.contains(DIFFERENT_MARK)));
     }
 
     /// A node rolled back during a call, and has since given the function a different result.
@@ -806,13 +831,17 @@ mod tests {
         };
         SLOW.store(false, Relaxed);
         assert!(rolled_back.as_mut().poll(cx).is_ready());
-        let last = call(2, Told::Last(name, step.at_once().expect("what it found"))).as_mut().poll(cx);
+        let last =
+            call(2, Told::Last(name, step.immediate_result().expect("what it found"))).as_mut().poll(cx);
         assert_eq!(last, Poll::Ready(Ok(Next::Done(Some(kept::encode(&2i64))))));
     }
 
     #[test]
     fn cancellation_waits_for_an_uninterrupted_block() {
-        let last = does(|| FUNCTION.is(patient), "signal answer, put table, put table, put table");
+        let last = assert_steps(
+            || FUNCTION.is(defers_cancellation),
+            "signal answer, put table, put table, put table",
+        );
         assert_eq!(last, Some(Next::Done(Some(kept::encode(&0i64)))));
     }
 }

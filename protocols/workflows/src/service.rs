@@ -1,10 +1,10 @@
 //! [`Workflows`], the handle with which a program embeds a node, or connects to nodes, and controls runs.
 
 use crate::ctx::Signal;
-use crate::elsewhere::{Apps, DiscoveryError, repeated};
 use crate::error::TooLarge;
 use crate::failure::final_error;
-use crate::replay::{ANY, Definition, Worker, Workflow, answer_to, args_of, protocol, result_of};
+use crate::remote::{Apps, DiscoveryError, repeated};
+use crate::replay::{ANY_SIGNAL, Definition, Worker, Workflow, args_of, protocol, result_of, signal_of};
 use crate::rules::workflows::{self, Client};
 use crate::signature::Shape;
 use crate::step::{Given, NoResult, Run, State, Text, Told};
@@ -34,12 +34,12 @@ const FILE: &str = "workflows.toml";
 /// What a request needs besides its texts and its value: headers and length prefixes.
 const ENVELOPE: usize = 128;
 /// Arguments leave this much of a frame free.
-const HEAD: usize = 4096;
+const ARGUMENTS_MARGIN: usize = 4096;
 
 /// A handle that starts runs and waits for them. Tasks and threads can share it.
 pub struct Workflows {
     client: Client,
-    /// The embedded node, if any, and the file that [`tell_tools`] has locked.
+    /// The embedded node, if any, and the file that [`write_deployment_file`] has locked.
     node: Option<(SupervisedCluster, File)>,
     deployment: Deployment,
     /// The protocol, with the functions that this process knows.
@@ -56,7 +56,7 @@ struct Shapes {
 }
 
 /// Returns the protocol with these functions, and their types.
-fn with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Protocol, Shapes) {
+fn protocol_with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Protocol, Shapes) {
     let definitions: Vec<Definition> = definitions.into_iter().collect();
     let defined = definitions.iter().flat_map(|definition| definition.shapes.clone()).collect();
     let apps = definitions.iter().filter_map(|definition| definition.apps.clone()).collect();
@@ -75,36 +75,36 @@ pub struct Listed {
     /// [`Workflows::show`] for them.
     pub runs: Vec<(String, String, u64, State)>,
     /// The nodes that did not respond, each with the reason. Their runs are missing from `runs`.
-    pub silent: Vec<String>,
+    pub unresponsive: Vec<String>,
 }
 
 impl Workflows {
-    /// Runs functions in this process, with all state in the data directory `folder`. Unfinished runs there are
+    /// Runs functions in this process, with all state in the data directory `data_dir`. Unfinished runs there are
     /// resumed.
     ///
     /// # Errors
     /// If the directory cannot be used, or another process is using it.
     pub async fn open(
-        folder: impl AsRef<Path>,
+        data_dir: impl AsRef<Path>,
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
-        let (protocol, shapes) = with(definitions);
+        let (protocol, shapes) = protocol_with(definitions);
         // Reuses the previous partitions and addresses: the directory may have been rescaled, and workers know the old
         // addresses.
-        let before =
-            DeploymentFile::read(&folder.as_ref().join(FILE)).and_then(|file| file.resolve(protocol)).ok();
-        let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
-        let anywhere =
-            Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(folder.as_ref());
-        let mut there = anywhere.clone();
+        let previous =
+            DeploymentFile::read(&data_dir.as_ref().join(FILE)).and_then(|file| file.resolve(protocol)).ok();
+        let nodes = previous.as_ref().map_or(1, |previous| previous.roles[0].partitions);
+        let on_any_ports =
+            Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(data_dir.as_ref());
+        let mut on_same_ports = on_any_ports.clone();
         if let Some(addresses) =
-            before.and_then(|before| before.addresses()).filter(|all| all.len() == nodes as usize)
+            previous.and_then(|previous| previous.addresses()).filter(|all| all.len() == nodes as usize)
         {
-            there.set_addresses(&addresses);
+            on_same_ports.set_addresses(&addresses);
         }
-        let node = match LocalCluster::start(Arc::new(protocol), there) {
+        let node = match LocalCluster::start(Arc::new(protocol), on_same_ports) {
             Err(error @ (StartError::PortInUse { .. } | StartError::Bind { .. })) => {
-                let node = LocalCluster::start(Arc::new(protocol), anywhere)?;
+                let node = LocalCluster::start(Arc::new(protocol), on_any_ports)?;
                 tracing::warn!(
                     "it listens elsewhere now, so workers and clients in other processes must be restarted: {error}"
                 );
@@ -112,10 +112,10 @@ impl Workflows {
             }
             node => node?,
         };
-        let told = tell_tools(folder.as_ref(), node.deployment())?;
+        let locked_file = write_deployment_file(data_dir.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
         let found = found.map_err(|error| StartError::Io(std::io::Error::other(error)))?;
-        Ok(Workflows { node: Some((node.supervised()?, told)), protocol, shapes, ..found })
+        Ok(Workflows { node: Some((node.supervised()?, locked_file)), protocol, shapes, ..found })
     }
 
     /// Connects to the nodes of a deployment, which have their own functions.
@@ -137,7 +137,7 @@ impl Workflows {
     /// Registers the types of functions that run in other processes, so that the [HTTP API](crate::http) can convert
     /// their values.
     pub fn with_signatures(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
-        let (protocol, shapes) = with(definitions);
+        let (protocol, shapes) = protocol_with(definitions);
         Workflows { protocol, shapes, ..self }
     }
 
@@ -160,7 +160,7 @@ impl Workflows {
 
     /// Learns the types of a run's recorded results ([`kept::shape`]) by replaying its function, if this program has
     /// it.
-    pub(crate) fn learn(&self, key: &str, run: &Run) {
+    pub(crate) fn learn_types(&self, key: &str, run: &Run) {
         let mut log: Vec<_> =
             run.steps.iter().map(|(at, name, given, _)| (*at, name.clone(), given.clone())).collect();
         // No function has this step, so the replay stops here.
@@ -168,14 +168,14 @@ impl Workflows {
         let mut turn = Vec::new();
         (Text::from(key), run.born, 0_u64, 0_u64, Told::All(run.function.clone(), run.args.clone(), log))
             .encode(&mut turn);
-        let play = || self.protocol.functions()?.model("advance", &turn);
-        let _ = catch_unwind(AssertUnwindSafe(play));
+        let replay = || self.protocol.functions()?.model("advance", &turn);
+        let _ = catch_unwind(AssertUnwindSafe(replay));
     }
 
     /// Looks up the type of a function's arguments, result or signal.
-    pub(crate) fn inside(&self, name: &str) -> Option<Shape> {
+    pub(crate) fn shape_of(&self, name: &str) -> Option<Shape> {
         let listed = || {
-            let prefixes = [args_of(""), result_of(""), answer_to(ANY, "")];
+            let prefixes = [args_of(""), result_of(""), signal_of(ANY_SIGNAL, "")];
             let function = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?;
             let is_defined = self.shapes.defined.contains_key(&args_of(function));
             let found = self.shapes.apps.iter().find_map(|apps| apps.get(function));
@@ -185,8 +185,8 @@ impl Workflows {
     }
 
     /// Asks the apps for a function, unless it is known. Fails if it stays unknown and an app does not respond.
-    pub(crate) async fn look_for(&self, function: &str) -> Result<(), DiscoveryError> {
-        let is_unknown = || self.inside(&args_of(function)).is_none();
+    pub(crate) async fn discover(&self, function: &str) -> Result<(), DiscoveryError> {
+        let is_unknown = || self.shape_of(&args_of(function)).is_none();
         for apps in self.shapes.apps.iter().filter(|_| is_unknown()) {
             apps.refresh().await;
         }
@@ -215,7 +215,7 @@ impl Workflows {
     }
 
     fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), TooLarge> {
-        self.fits_frame("the arguments", args.len(), HEAD)?;
+        self.fits_frame("the arguments", args.len(), ARGUMENTS_MARGIN)?;
         self.fits_request(key.len() + function.len() + args.len())
     }
 
@@ -280,7 +280,7 @@ impl Workflows {
     }
 
     pub(crate) async fn signal_raw(&self, key: &str, signal: &str, value: Bytes) -> bool {
-        again(|| self.client.signal(key.into(), signal.into(), value.clone())).await
+        until_response(|| self.client.signal(key.into(), signal.into(), value.clone())).await
     }
 
     /// Appends a value to a signal that is sent repeatedly. It takes the first name that has no other value, so sending
@@ -290,8 +290,8 @@ impl Workflows {
         while !self.signal_raw(key, &repeated(signal, index), value.clone()).await {
             index += 1;
             // A run that has ended refuses every name.
-            let is_over = |run: Run| matches!(run.state, State::Done(_) | State::Cancelled);
-            if index >= 16 && index.is_power_of_two() && self.show(key).await.is_none_or(is_over) {
+            let is_finished = |run: Run| matches!(run.state, State::Done(_) | State::Cancelled);
+            if index >= 16 && index.is_power_of_two() && self.show(key).await.is_none_or(is_finished) {
                 return false;
             }
         }
@@ -302,65 +302,65 @@ impl Workflows {
     /// ([`Ctx::unless_cancelled`](crate::Ctx::unless_cancelled)). A run is cancelled only once. Returns false if the
     /// run does not exist or has finished.
     pub async fn cancel(&self, key: &str) -> bool {
-        again(|| self.client.cancel(key.into(), false)).await
+        until_response(|| self.client.cancel(key.into(), false)).await
     }
 
     /// Ends a run by force, without compensation. Use it for a function that fails forever. An open transaction
     /// releases its locks and writes nothing. Returns false if the run does not exist or has finished.
     pub async fn end(&self, key: &str) -> bool {
-        again(|| self.client.cancel(key.into(), true)).await
+        until_response(|| self.client.cancel(key.into(), true)).await
     }
 
     /// Retries a failed function now, instead of after its backoff. Returns false if the run is waiting for a step, has
     /// finished or does not exist.
     pub async fn retry(&self, key: &str) -> bool {
-        again(|| self.client.retry(key.into())).await
+        until_response(|| self.client.retry(key.into())).await
     }
 
     /// Returns a run's state and its steps so far.
     pub async fn show(&self, key: &str) -> Option<Run> {
-        again(|| self.client.show(key.into())).await
+        until_response(|| self.client.show(key.into())).await
     }
 
     /// Lists all runs, finished ones last. Nodes send whole tables for this, so it is meant for operators.
     pub async fn list(&self) -> Listed {
-        let (runs, silent) = self
-            .of_nodes(|node| {
+        let (runs, unresponsive) = self
+            .query_nodes(|node| {
                 let mut all = Vec::new();
                 let steps: Vec<(String, u64, Text)> = typed(&node.rows("step")?);
                 let mut steps: BTreeMap<_, _> =
                     steps.into_iter().map(|(key, at, name)| (key, (at, name))).collect();
-                let troubles: Vec<(String, String)> = typed(&node.rows("trouble")?);
-                let mut troubles: BTreeMap<_, _> = troubles.into_iter().collect();
+                let errors: Vec<(String, String)> = typed(&node.rows("last_error")?);
+                let mut errors: BTreeMap<_, _> = errors.into_iter().collect();
                 let stopping: Vec<(String, bool)> = typed(&node.rows("stopping")?);
                 let stopping: BTreeSet<_> = stopping.into_iter().map(|(key, _)| key).collect();
                 let running: Vec<(String, String, Bytes, u64)> = typed(&node.rows_in_brief("running")?);
                 all.extend(running.into_iter().map(|(key, function, _, born)| {
-                    let (step, trouble) = (steps.remove(&key), troubles.remove(&key));
-                    let stops = stopping.contains(&key);
-                    let state = if stops { State::stops(trouble) } else { State::of(step, trouble) };
+                    let (step, error) = (steps.remove(&key), errors.remove(&key));
+                    let is_stopping = stopping.contains(&key);
+                    let state = if is_stopping { State::stopping(error) } else { State::of(step, error) };
                     (key, function, born, state)
                 }));
                 let done: Vec<(String, String, Bytes, u64, Option<Bytes>)> =
                     typed(&node.rows_in_brief("done")?);
                 all.extend(done.into_iter().map(|(key, function, _, born, result)| {
-                    (key, function, born, State::over(result.map(|_| Bytes::new())))
+                    (key, function, born, State::finished(result.map(|_| Bytes::new())))
                 }));
                 Ok(all)
             })
             .await;
         let mut runs: Vec<_> = runs.into_iter().flatten().collect();
         runs.sort_by_key(|(.., state)| matches!(state, State::Done(_) | State::Cancelled));
-        Listed { runs, silent }
+        Listed { runs, unresponsive }
     }
 
     /// The nodes that do not respond, each with the reason.
-    pub(crate) async fn silent(&self) -> Vec<String> {
-        self.of_nodes(|_| Ok(())).await.1
+    pub(crate) async fn unresponsive(&self) -> Vec<String> {
+        self.query_nodes(|_| Ok(())).await.1
     }
 
     /// Queries all nodes. Returns the responses, and the reason for each node that did not respond.
-    async fn of_nodes<T: Send + 'static>(
+    async fn query_nodes<T: Send + 'static>(
         &self,
         ask: fn(&mut Control) -> Result<T, QueryError>,
     ) -> (Vec<T>, Vec<String>) {
@@ -370,20 +370,20 @@ impl Workflows {
             tokio::task::spawn_blocking(move || ask(&mut Control::connect(protocol, &deployment, node)?))
         };
         let all: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(|n| (n, ask(n))).collect();
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (node, answer) in all {
-            match answer.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
-                Ok(answer) => answers.push(answer),
+        let (mut responses, mut unresponsive) = (Vec::new(), Vec::new());
+        for (node, response) in all {
+            match response.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
+                Ok(response) => responses.push(response),
                 Err(error) => {
                     // For an embedded node, this process knows why it stopped.
                     let why = self.node.as_ref().and_then(|(own, _)| own.exit_reason(node));
                     let why = why.unwrap_or_else(|| error.to_string());
                     let name = format!("{}: ", deployment.node_name(node));
-                    silent.push(format!("{name}{}", why.trim_start_matches(&name)));
+                    unresponsive.push(format!("{name}{}", why.trim_start_matches(&name)));
                 }
             }
         }
-        (answers, silent)
+        (responses, unresponsive)
     }
 
     /// Returns the error of a run whose function is failing. The function is retried with backoff.
@@ -402,12 +402,12 @@ impl Workflows {
 
 /// Writes the node's addresses to a deployment file for `anabranch workflows`. The file stays locked while this process
 /// runs. That distinguishes it from the file in a copied directory, which names the original's node.
-fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
+fn write_deployment_file(data_dir: &Path, deployment: &Deployment) -> std::io::Result<File> {
     let addresses = deployment.addresses().unwrap_or_default();
-    let mut file = DeploymentFile::new(&folder.join(FILE), &deployment.protocol);
+    let mut file = DeploymentFile::new(&data_dir.join(FILE), &deployment.protocol);
     file.set_heading(&format!(
         "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\n",
-        folder.display()
+        data_dir.display()
     ));
     file.set(&["name"], deployment.name.as_str());
     file.set(&["data_dir"], ".");
@@ -432,10 +432,10 @@ fn typed<T: Data>(rows: &[Value]) -> Vec<T> {
 }
 
 /// Retries an idempotent request until it gets a response.
-async fn again<T, E, F: Future<Output = Result<T, E>>>(ask: impl Fn() -> F) -> T {
+async fn until_response<T, E, F: Future<Output = Result<T, E>>>(ask: impl Fn() -> F) -> T {
     loop {
         match ask().await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }

@@ -1,7 +1,7 @@
 //! What a program knows about its functions without their Rust types.
 
-use crate::elsewhere::{Apps, Remote};
 use crate::error::ValueError;
+use crate::remote::{Apps, RemoteFunction};
 use anabranch::core::data::Schema;
 use anabranch::json::{JsonError, read, write};
 use anabranch::kept::KeptError;
@@ -57,7 +57,7 @@ pub(crate) struct Signature {
     pub arguments: Shape,
     pub result: Shape,
     /// The function's endpoint, if it is an HTTP function.
-    pub remote: Option<Remote>,
+    pub remote: Option<RemoteFunction>,
 }
 
 /// The type of a stored value.

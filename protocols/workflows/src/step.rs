@@ -201,9 +201,9 @@ pub struct Run {
 
 impl State {
     /// The state of an unfinished run, given its pending step and its function's error.
-    pub fn of(step: Option<(u64, Text)>, trouble: Option<String>) -> State {
-        match (step, trouble) {
-            (Some((_, name)), _) => State::Waits(shown(&name).into()),
+    pub fn of(step: Option<(u64, Text)>, error: Option<String>) -> State {
+        match (step, error) {
+            (Some((_, name)), _) => State::Waits(without_mark(&name).into()),
             (None, Some(why)) if why.starts_with("it was cancelled, ") => {
                 State::Fails(format!("{why}. Its compensation is retried until it succeeds; {BY_FORCE}"))
             }
@@ -213,8 +213,8 @@ impl State {
     }
 
     /// The state of a run whose cancellation has not been delivered yet.
-    pub fn stops(trouble: Option<String>) -> State {
-        match trouble {
+    pub fn stopping(error: Option<String>) -> State {
+        match error {
             Some(why) if why.starts_with(BETWEEN_STEPS) => {
                 State::Fails(format!("it is being cancelled, and {why}"))
             }
@@ -226,7 +226,7 @@ impl State {
     }
 
     /// The state of a finished run.
-    pub fn over(result: Option<Bytes>) -> State {
+    pub fn finished(result: Option<Bytes>) -> State {
         result.map_or(State::Cancelled, State::Done)
     }
 }
@@ -241,19 +241,19 @@ impl Run {
         steps: Option<Vec<(u64, Text, Given, u64)>>,
     ) -> Run {
         let mut steps = steps.unwrap_or_default();
-        steps.iter_mut().for_each(|(_, name, ..)| *name = shown(name).into());
+        steps.iter_mut().for_each(|(_, name, ..)| *name = without_mark(name).into());
         Run { function, args, born, state, steps }
     }
 }
 
 impl Next {
     /// Whether the function has made progress.
-    pub fn gets_on(&self) -> bool {
+    pub fn made_progress(&self) -> bool {
         matches!(self, Next::Step(..) | Next::Done(_))
     }
     /// Whether a pending cancellation replaces this step. The result of an external effect is still recorded, and a
     /// child is still awaited. A run that is ended by `force` takes no further step.
-    pub fn heeds(&self, force: bool) -> bool {
+    pub fn yields_to_cancel(&self, force: bool) -> bool {
         match self {
             Next::Done(_) => false,
             Next::Step(_, Step::Ran(_) | Step::Late, _) => force,
@@ -281,7 +281,7 @@ pub(crate) const BY_FORCE: &str = "`anabranch workflows cancel --force` ends the
 pub const WORKER_GONE: &str = "its worker is gone";
 
 /// The result of a `first` step: the index of the alternative that is ready.
-pub fn which(number: u64) -> Given {
+pub fn index_result(number: u64) -> Given {
     Given::Value(kept::encode(&number))
 }
 
@@ -290,8 +290,8 @@ pub const CANCEL: &str = "cancel a run";
 
 /// Converts mail to a step's result. A cancelled child sends no value, which cancels the parent too, unless this is the
 /// step that cancelled the child.
-pub fn arrived(step: &str, value: Option<Bytes>) -> Given {
-    value.map_or(if shown(step) == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
+pub fn mail_result(step: &str, value: Option<Bytes>) -> Given {
+    value.map_or(if without_mark(step) == CANCEL { Given::Nothing } else { Given::Cancelled }, Given::Value)
 }
 
 impl From<Option<Bytes>> for Given {
@@ -310,15 +310,15 @@ impl From<Option<Bytes>> for Write {
 /// a changed function from receiving the value of a different step with the same name.
 const MARK: char = '\x1f';
 
-/// The mark of a `run` step. The function executes this kind of step itself, as it does [`READ`] and [`NOTED`] steps.
+/// The mark of a `run` step. The function executes this kind of step itself, as it does [`READ`] and [`RECORDED`] steps.
 pub const RUN: [char; 1] = ['o'];
 /// The mark of a `read` step.
 pub const READ: [char; 1] = ['r'];
 /// The mark of a step that records a time-dependent value.
-pub const NOTED: [char; 1] = ['n'];
+pub const RECORDED: [char; 1] = ['n'];
 
 /// Returns a step's name without its mark.
-pub fn shown(name: &str) -> &str {
+pub fn without_mark(name: &str) -> &str {
     name.rsplit_once(MARK).map_or(name, |(name, _)| name)
 }
 
@@ -346,7 +346,7 @@ impl Step {
     }
 
     /// The step's result, if the step completes as soon as the node records it.
-    pub fn at_once(&self) -> Option<Given> {
+    pub fn immediate_result(&self) -> Option<Given> {
         match self {
             Step::Ran(value) => Some(Given::Value(value.clone())),
             Step::Release(..) | Step::Begin(..) => Some(Given::Nothing),
@@ -375,7 +375,7 @@ impl Job {
     /// Whether this job must abort instead of waiting for `holder` (*wait-die*). A transaction that holds locks waits
     /// only for younger ones, which prevents deadlock. It may also wait for an earlier transaction of the same run,
     /// which has ended and is about to release its locks.
-    pub fn dies(&self, holder: &Owner) -> bool {
+    pub fn must_abort(&self, holder: &Owner) -> bool {
         self.op == Op::Lock(false) && *holder < self.owner && holder.run != self.owner.run
     }
 
@@ -415,14 +415,14 @@ pub fn begins_run(name: &str, given: &Given) -> bool {
 
 /// The delay before a run resumes after a restart. Delays are staggered, so that the first runs proceed while others
 /// wait.
-pub fn spread(key: &str) -> Duration {
+pub fn stagger(key: &str) -> Duration {
     let mut hasher = StableHasher::new(0);
     hasher.bytes(key.as_bytes());
     Duration::from_millis(hasher.finish() % 256)
 }
 
 /// The time from `from_ms` to `to_ms`, or zero if `to_ms` is earlier.
-pub fn between(from_ms: u64, to_ms: u64) -> Duration {
+pub fn time_between(from_ms: u64, to_ms: u64) -> Duration {
     Duration::from_millis(to_ms.saturating_sub(from_ms))
 }
 
@@ -448,12 +448,12 @@ pub const COMMIT: &str = "commit";
 pub const ABORT: &str = "abort";
 
 /// Whether clients may use `key` as the key of a run or the name of a signal.
-pub fn is_free(key: &str) -> bool {
+pub fn is_valid_name(key: &str) -> bool {
     !key.is_empty() && !key.contains('/')
 }
 
-/// The error message for a key that [`is_free`] rejects.
-pub fn bad_key(key: &str) -> String {
+/// The error message for a key that [`is_valid_name`] rejects.
+pub fn invalid_key_message(key: &str) -> String {
     match key {
         "" => "a run's key is not empty".into(),
         _ => format!("the key {key:?} contains a `/`, which keys of runs begun by other runs have"),
@@ -461,18 +461,18 @@ pub fn bad_key(key: &str) -> String {
 }
 
 /// The error message if a request names an existing run, but with a different function or different arguments.
-pub fn differs(key: &str, asked: (&Text, &Bytes), begun: (&Text, &Bytes)) -> Option<String> {
-    match asked {
-        _ if asked == begun => None,
-        (function, args) if function == begun.0 => {
+pub fn mismatch_message(key: &str, requested: (&Text, &Bytes), existing: (&Text, &Bytes)) -> Option<String> {
+    match requested {
+        _ if requested == existing => None,
+        (function, args) if function == existing.0 => {
             // Encoded arguments begin with a fingerprint of their type.
-            let what = if args.get(..4) == begun.1.get(..4) {
+            let what = if args.get(..4) == existing.1.get(..4) {
                 "other arguments"
             } else {
                 "arguments of another type"
             };
             Some(format!("there is a run {key:?}, which was begun with {what}"))
         }
-        _ => Some(format!("the run {key:?} is one of `{}`", begun.0)),
+        _ => Some(format!("the run {key:?} is one of `{}`", existing.0)),
     }
 }

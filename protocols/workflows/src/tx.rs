@@ -36,7 +36,7 @@ impl<'c> Tx<'c> {
         match kept::decode(&value) {
             Ok(value) => Some(value),
             // Fails the function with the decoding error.
-            Err(_) => Some(self.ctx.value(self.ctx.number(), &place.table, Given::Value(value)).await),
+            Err(_) => Some(self.ctx.value(self.ctx.step_number(), &place.table, Given::Value(value)).await),
         }
     }
 
@@ -115,8 +115,8 @@ impl<'c> Tx<'c> {
     }
 
     async fn lock(&mut self, place: &Place) -> Option<Bytes> {
-        self.ctx.leave().await;
-        let (at, first) = (self.ctx.number(), self.owner.is_none());
+        self.ctx.release_dropped_tx().await;
+        let (at, first) = (self.ctx.step_number(), self.owner.is_none());
         let owner = match &self.owner {
             Some(owner) => owner.clone(),
             None => self.owner.insert(self.ctx.owner()).clone(),
@@ -124,18 +124,18 @@ impl<'c> Tx<'c> {
         let job = Job { owner: owner.clone(), at, op: Op::Lock(first) };
         match self.ctx.step(&format!("lock {}", place.table), Step::Touch(place.clone(), job.into())).await {
             (_, Given::Value(value)) => Some(value),
-            (_, Given::Died) => self.go_back(owner, place).await,
+            (_, Given::Died) => self.restart(owner, place).await,
             _ => None,
         }
     }
 
     /// Releases all locks, waits until the older transaction has released `place`, and restarts. The steps so far are
     /// rolled back.
-    async fn go_back(&mut self, owner: Owner, place: &Place) -> Option<Bytes> {
+    async fn restart(&mut self, owner: Owner, place: &Place) -> Option<Bytes> {
         let first = owner.first;
         let rows = self.rows.keys().map(|place| (place.clone(), Write::Keep)).collect();
         self.ctx.step(ABORT, Step::Release(owner, rows)).await;
-        let job = Job { owner: self.ctx.owner(), at: self.ctx.number(), op: Op::GoBack(first) };
+        let job = Job { owner: self.ctx.owner(), at: self.ctx.step_number(), op: Op::GoBack(first) };
         self.ctx.step("go back", Step::Touch(place.clone(), job.into())).await;
         pending().await
     }
@@ -144,7 +144,7 @@ impl<'c> Tx<'c> {
 impl Drop for Tx<'_> {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take() {
-            self.ctx.left(owner, std::mem::take(&mut self.rows).into_keys().collect());
+            self.ctx.note_dropped_tx(owner, std::mem::take(&mut self.rows).into_keys().collect());
         }
     }
 }

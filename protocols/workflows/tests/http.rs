@@ -27,10 +27,11 @@ async fn order(mut ctx: Ctx, (_, cents): (String, u64)) -> Option<u64> {
 
 /// Runs a test against a server with a temporary data directory.
 fn served<T: Future<Output = ()>>(name: &str, functions: Vec<Definition>, test: impl FnOnce(Server) -> T) {
-    let folder = fresh_path(&format!("workflows-{name}"));
+    let directory = fresh_path(&format!("workflows-{name}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
-        let workflows = Workflows::open(&folder, functions).await.unwrap_or_else(|error| panic!("{error}"));
+        let workflows =
+            Workflows::open(&directory, functions).await.unwrap_or_else(|error| panic!("{error}"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let server = Server(listener.local_addr().expect("an address"));
         tokio::select! {
@@ -39,7 +40,7 @@ fn served<T: Future<Output = ()>>(name: &str, functions: Vec<Definition>, test: 
         }
     });
     drop(runtime);
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }
 
 struct Server(SocketAddr);
@@ -157,7 +158,7 @@ fn a_signal_is_delivered_or_refused() {
 
 /// A function that gives this response to every request.
 async fn responding(listener: TcpListener, response: Value) {
-    let respond = move |_| ready(anabranch_http::answer(hyper::StatusCode::OK, response.to_string()));
+    let respond = move |_| ready(anabranch_http::build_response(hyper::StatusCode::OK, response.to_string()));
     anabranch_http::serve(listener, 1 << 20, respond).await
 }
 
@@ -199,7 +200,7 @@ impl Drop for Python {
     }
 }
 
-const ELSEWHERE: Workflow<Json, Json> = Workflow::new("order");
+const PYTHON_ORDER: Workflow<Json, Json> = Workflow::new("order");
 
 /// Runs the Python example as its header comment describes.
 #[test]
@@ -217,7 +218,7 @@ fn a_function_in_python() {
     let mut output = BufReader::new(output);
     output.read_line(&mut line).expect("a line");
     let url = line.split(' ').next().expect("a URL");
-    let function = ELSEWHERE.at(url).unwrap_or_else(|why| panic!("{why}"));
+    let function = PYTHON_ORDER.at(url).unwrap_or_else(|why| panic!("{why}"));
     served("http-python", vec![function], async |server: Server| {
         let book = json!(["book", 12]);
         server.json("PUT /call/order/a", book.clone()).await;
@@ -259,13 +260,13 @@ fn a_person_sees_and_answers_runs_on_the_page() {
         }
         server.json("PUT /call/fragile/bad", json!("<b id=bold>")).await;
         let url = format!("http://{}/", server.0);
-        let folder = fresh_path("browser");
-        let own = folder.clone();
+        let directory = fresh_path("browser");
+        let own = directory.clone();
         let seen = tokio::task::spawn_blocking(move || {
             let mut page = Browser::open(&program, &own, &url);
-            let line = |run: &str, says: &str| {
+            let line = |run: &str, expected: &str| {
                 format!(
-                    "[...$('runs').rows].some(row => row.innerText.includes('{run}') && row.innerText.includes('{says}'))"
+                    "[...$('runs').rows].some(row => row.innerText.includes('{run}') && row.innerText.includes('{expected}'))"
                 )
             };
             let choose = |run: &str| {
@@ -304,6 +305,6 @@ fn a_person_sees_and_answers_runs_on_the_page() {
             page.until(&line("bad", "done"));
         });
         seen.await.expect("the page does all of it");
-        let _ = std::fs::remove_dir_all(folder);
+        let _ = std::fs::remove_dir_all(directory);
     });
 }

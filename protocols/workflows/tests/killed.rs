@@ -15,7 +15,7 @@ fn orders() -> u64 {
 }
 
 /// This environment variable marks the child process, and names its directory.
-const FOLDER: &str = "ANABRANCH_KILLED_FOLDER";
+const DIRECTORY: &str = "ANABRANCH_KILLED_FOLDER";
 
 const FILL: Workflow<i64, ()> = Workflow::new("fill");
 const COUNT: Workflow<(), i64> = Workflow::new("count");
@@ -25,12 +25,12 @@ const STOCK: Table<String, i64> = Table::new("stock");
 
 /// Keeps a file for each payment, whose name is the idempotency key.
 mod bank {
-    use super::{FOLDER, PathBuf};
+    use super::{DIRECTORY, PathBuf};
     use anabranch::calls::CallId;
 
     fn write(what: &str, id: CallId, text: String) -> std::io::Result<()> {
-        let folder = PathBuf::from(std::env::var_os(FOLDER).expect("the folder"));
-        std::fs::write(folder.join(what).join(id.to_string()), text)
+        let directory = PathBuf::from(std::env::var_os(DIRECTORY).expect("the folder"));
+        std::fs::write(directory.join(what).join(id.to_string()), text)
     }
     pub async fn charge(id: CallId, cents: u64) -> std::io::Result<String> {
         write("charged", id, cents.to_string())?;
@@ -68,9 +68,9 @@ async fn count(mut ctx: Ctx, _: ()) -> i64 {
 }
 
 /// The child process. It does not know what earlier incarnations have done, and repeats all requests.
-async fn program(folder: &Path) {
+async fn program(directory: &Path) {
     let functions = [ORDER.is(order), FILL.is(fill), COUNT.is(count)];
-    let workflows = Workflows::open(folder.join("data"), functions).await.expect("a folder");
+    let workflows = Workflows::open(directory.join("data"), functions).await.expect("a folder");
     let orders = orders();
     workflows.run(FILL, "fill", orders as i64).await.expect("a result");
     let key = |n: u64| format!("order-{n}");
@@ -88,21 +88,21 @@ async fn program(folder: &Path) {
 
 #[test]
 fn orders_are_paid_once_by_a_program_that_is_killed() {
-    if let Some(folder) = std::env::var_os(FOLDER) {
+    if let Some(directory) = std::env::var_os(DIRECTORY) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-        return runtime.block_on(program(folder.as_ref()));
+        return runtime.block_on(program(directory.as_ref()));
     }
-    let folder = TempDir::new("workflows-killed");
+    let directory = TempDir::new("workflows-killed");
     for name in ["charged", "refunded"] {
-        std::fs::create_dir_all(folder.join(name)).expect("a folder");
+        std::fs::create_dir_all(directory.join(name)).expect("a folder");
     }
-    let files = |name: &str| std::fs::read_dir(folder.join(name)).expect("a folder").count() as u64;
+    let files = |name: &str| std::fs::read_dir(directory.join(name)).expect("a folder").count() as u64;
     let mut killed = 0;
     let status = 'runs: loop {
         let before = files("charged") + files("refunded");
         let mut child = Command::new(std::env::current_exe().expect("this program"))
             .args(["--exact", "killed::orders_are_paid_once_by_a_program_that_is_killed", "--nocapture"])
-            .env(FOLDER, folder.path())
+            .env(DIRECTORY, directory.path())
             .stdout(Stdio::null())
             .spawn()
             .expect("a process");

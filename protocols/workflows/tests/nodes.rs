@@ -76,14 +76,14 @@ fn functions(port: &str) -> Arc<dyn Protocol> {
 
 /// A worker process. Its function pays like the HTTP function, and counts the executions of the steps around the
 /// payment.
-fn worker(folder: PathBuf, addresses: &[String]) {
+fn worker(directory: PathBuf, addresses: &[String]) {
     // The secret is in the directory of the nodes.
-    let mut deployment = nodes(protocol([])).durable_in(&folder.with_file_name("data"));
+    let mut deployment = nodes(protocol([])).durable_in(&directory.with_file_name("data"));
     let charge = move |mut ctx: Ctx, _: u64| {
-        let (folder, key) = (folder.clone(), ctx.key());
+        let (directory, key) = (directory.clone(), ctx.key());
         async move {
             ctx.add(CHARGES, &key, 1).await;
-            ctx.run("pay", |id| ready(std::fs::write(folder.join(id.to_string()), &key))).await;
+            ctx.run("pay", |id| ready(std::fs::write(directory.join(id.to_string()), &key))).await;
             let mut tx = ctx.begin();
             tx.update(CHARGES, &key, |n| *n += 1).await;
             tx.commit().await;
@@ -103,16 +103,16 @@ fn nodes(protocol: &dyn Protocol) -> Deployment {
 }
 
 /// The HTTP function's server. It writes a file for each payment, named by the idempotency key.
-fn elsewhere(port: &str, folder: &Path) -> std::io::Result<()> {
+fn serve_function(port: &str, directory: &Path) -> std::io::Result<()> {
     for stream in TcpListener::bind(format!("127.0.0.1:{port}"))?.incoming() {
-        let (stream, folder) = (stream?, folder.to_path_buf());
+        let (stream, directory) = (stream?, directory.to_path_buf());
         // Ignores errors, because the caller may be killed during the request.
-        std::thread::spawn(move || drop(answer(stream, &folder)));
+        std::thread::spawn(move || drop(answer(stream, &directory)));
     }
     Ok(())
 }
 
-fn answer(stream: TcpStream, folder: &Path) -> std::io::Result<()> {
+fn answer(stream: TcpStream, directory: &Path) -> std::io::Result<()> {
     let (mut reader, mut length) = (BufReader::new(&stream), 0);
     loop {
         let mut line = String::new();
@@ -126,17 +126,21 @@ fn answer(stream: TcpStream, folder: &Path) -> std::io::Result<()> {
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    let asked: serde_json::Value = serde_json::from_slice(&body)?;
-    let text = |name: &str| asked[name].as_str().unwrap_or_default().to_string();
-    let says = match asked["steps"].get(0) {
+    let request: serde_json::Value = serde_json::from_slice(&body)?;
+    let text = |name: &str| request[name].as_str().unwrap_or_default().to_string();
+    let response = match request["steps"].get(0) {
         None => {
-            std::fs::write(folder.join(text("id")), text("key"))?;
-            json!({ "step": "pay", "value": asked["arguments"] })
+            std::fs::write(directory.join(text("id")), text("key"))?;
+            json!({ "step": "pay", "value": request["arguments"] })
         }
         Some(paid) => json!({ "result": paid["value"] }),
     };
-    let says = says.to_string();
-    write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{says}", says.len())
+    let response = response.to_string();
+    write!(
+        &stream,
+        "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{response}",
+        response.len()
+    )
 }
 
 fn main() {
@@ -145,10 +149,10 @@ fn main() {
         [what, port, ..] if what == "node" => {
             std::process::exit(child(|name| (name == "workflows").then(|| functions(port))));
         }
-        [what, port, folder] if what == "elsewhere" => {
-            return elsewhere(port, folder.as_ref()).expect("a port");
+        [what, port, directory] if what == "elsewhere" => {
+            return serve_function(port, directory.as_ref()).expect("a port");
         }
-        [what, folder, addresses @ ..] if what == "worker" => return worker(folder.into(), addresses),
+        [what, directory, addresses @ ..] if what == "worker" => return worker(directory.into(), addresses),
         _ => {}
     }
     soak::run("nodes", &["--rounds", "--seed"], false, test);
@@ -158,9 +162,9 @@ fn test() {
     let args: Vec<String> = std::env::args().collect();
     let option =
         |name: &str| args.iter().position(|arg| arg == name).and_then(|i| args.get(i + 1)?.parse().ok());
-    let folder = TempDir::new("workflows-kill");
-    std::fs::create_dir_all(folder.join("paid")).expect("a folder");
-    run(&folder, option("--rounds").unwrap_or(5), Rng::new(option("--seed").unwrap_or(1)));
+    let directory = TempDir::new("workflows-kill");
+    std::fs::create_dir_all(directory.join("paid")).expect("a folder");
+    run(&directory, option("--rounds").unwrap_or(5), Rng::new(option("--seed").unwrap_or(1)));
     // After a failure, the directory is kept for debugging.
 }
 
@@ -211,13 +215,13 @@ fn begin(port: &str, paid: &Path) -> Child {
     Command::new(program).args(["elsewhere", port]).arg(paid).spawn().expect("a process")
 }
 
-fn run(folder: &Path, rounds: u64, mut random: Rng) {
+fn run(directory: &Path, rounds: u64, mut random: Rng) {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let port = free.expect("a port").port().to_string();
-    let paid: PathBuf = folder.join("paid");
+    let paid: PathBuf = directory.join("paid");
     let mut other = begin(&port, &paid);
     let protocol = functions(&port);
-    let mut deployment = nodes(protocol.as_ref()).durable_in(&folder.join("data"));
+    let mut deployment = nodes(protocol.as_ref()).durable_in(&directory.join("data"));
     for (name, ms) in [("first_pause", 20), ("longest_pause", 200)] {
         deployment = deployment.with_param(name, Value::Int(ms));
     }

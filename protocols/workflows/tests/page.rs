@@ -56,12 +56,13 @@ fn the_page_has_this_program() {
 
 #[test]
 fn a_cancelled_order_returns_its_book() {
-    let folder = std::env::temp_dir().join(format!("anabranch-workflows-page-{}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&folder);
+    let directory = std::env::temp_dir().join(format!("anabranch-workflows-page-{}", std::process::id()));
+    let _ = std::fs::remove_dir_all(&directory);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
         let fill = |mut ctx: Ctx, books| async move { ctx.add(STOCK, "book", books).await };
-        let workflows = Workflows::open(&folder, [ORDER.is(order), FILL.is(fill)]).await.expect("a folder");
+        let workflows =
+            Workflows::open(&directory, [ORDER.is(order), FILL.is(fill)]).await.expect("a folder");
         let book = || ("book".to_string(), 1200);
         assert_eq!(workflows.run(FILL, "fill", 1).await, Ok(1));
         assert_eq!(workflows.start(ORDER, "a", book()).await, Ok(()));
@@ -78,5 +79,5 @@ fn a_cancelled_order_returns_its_book() {
         assert_eq!(workflows.run(ORDER, "c", book()).await, Ok("sold out".into()));
         workflows.close();
     });
-    let _ = std::fs::remove_dir_all(&folder);
+    let _ = std::fs::remove_dir_all(&directory);
 }

@@ -28,11 +28,11 @@ async fn look(mut ctx: Ctx, what: String) -> i64 {
 }
 
 /// A temporary data directory.
-struct Folder(TempDir);
+struct Directory(TempDir);
 
-impl Folder {
-    fn new(name: &str) -> Folder {
-        Folder(TempDir::new(&format!("workflows-{name}")))
+impl Directory {
+    fn new(name: &str) -> Directory {
+        Directory(TempDir::new(&format!("workflows-{name}")))
     }
     async fn open(&self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
         Workflows::open(&self.0, definitions).await.unwrap_or_else(|error| panic!("{error}"))
@@ -67,18 +67,18 @@ async fn waiting(workflows: &Workflows) {
 }
 
 #[test]
-fn a_run_goes_on_after_a_restart() {
-    let folder = Folder::new("restart");
+fn a_run_resumes_after_a_restart() {
+    let directory = Directory::new("restart");
     let charged = Arc::new(AtomicU64::new(0));
     let functions = || [order(charged.clone()), LOOK.is(look)];
     run(async {
-        let workflows = folder.open(functions()).await;
+        let workflows = directory.open(functions()).await;
         assert_eq!(workflows.start(ORDER, "order-1", "book".into()).await, Ok(()));
         waiting(&workflows).await;
         workflows.close();
     });
     run(async {
-        let workflows = folder.open(functions()).await;
+        let workflows = directory.open(functions()).await;
         assert!(workflows.signal("order-1", APPROVED, true).await);
         workflows.signal("order-1", APPROVED, false).await; // the first value wins
         assert_eq!(workflows.run(ORDER, "order-1", "book".into()).await, Ok(2));
@@ -91,17 +91,17 @@ fn a_run_goes_on_after_a_restart() {
 /// A program with different steps neither advances nor loses the runs of the previous program.
 #[test]
 fn a_changed_function_leaves_its_runs_alone() {
-    let folder = Folder::new("changed");
+    let directory = Directory::new("changed");
     let charged = Arc::new(AtomicU64::new(0));
     run(async {
-        let workflows = folder.open([order(charged.clone()), LOOK.is(look)]).await;
+        let workflows = directory.open([order(charged.clone()), LOOK.is(look)]).await;
         assert_eq!(workflows.start(ORDER, "order-1", "book".into()).await, Ok(()));
         waiting(&workflows).await;
         workflows.close();
     });
     let changed = |mut ctx: Ctx, item: String| async move { ctx.add(SEEN, &item, 100).await };
     run(async {
-        let workflows = folder.open([ORDER.is(changed), LOOK.is(look)]).await;
+        let workflows = directory.open([ORDER.is(changed), LOOK.is(look)]).await;
         workflows.signal("order-1", APPROVED, true).await;
         let ended =
             tokio::time::timeout(Duration::from_millis(200), workflows.run(ORDER, "order-1", "book".into()))
@@ -111,7 +111,7 @@ fn a_changed_function_leaves_its_runs_alone() {
         workflows.close();
     });
     run(async {
-        let workflows = folder.open([order(charged.clone()), LOOK.is(look)]).await;
+        let workflows = directory.open([order(charged.clone()), LOOK.is(look)]).await;
         assert_eq!(workflows.run(ORDER, "order-1", "book".into()).await, Ok(2));
         workflows.close();
     });
@@ -119,7 +119,7 @@ fn a_changed_function_leaves_its_runs_alone() {
 }
 
 /// Waits until a run fails, and returns the error.
-async fn trouble(workflows: &Workflows, run: &str) -> String {
+async fn wait_for_error(workflows: &Workflows, run: &str) -> String {
     loop {
         if let Some(why) = workflows.last_error(run).await {
             return why;
@@ -131,13 +131,13 @@ async fn trouble(workflows: &Workflows, run: &str) -> String {
 #[test]
 fn a_sum_that_overflows_fails_and_changes_nothing() {
     const ADD: Workflow<i64, i64> = Workflow::new("add");
-    let folder = Folder::new("overflow");
+    let directory = Directory::new("overflow");
     let add = |mut ctx: Ctx, n| async move { ctx.add(SEEN, "book", n).await };
     run(async {
-        let workflows = folder.open([ADD.is(add)]).await;
+        let workflows = directory.open([ADD.is(add)]).await;
         assert_eq!(workflows.run(ADD, "a", 2).await, Ok(2));
         assert_eq!(workflows.start(ADD, "b", i64::MAX).await, Ok(()));
-        let why = trouble(&workflows, "b").await;
+        let why = wait_for_error(&workflows, "b").await;
         assert!(why.contains("overflows"), "{why}");
         assert_eq!(workflows.run(ADD, "c", 1).await, Ok(3));
         workflows.close();
@@ -150,14 +150,14 @@ fn rows_of_another_type_are_left_alone() {
     const COUNTED: Table<String, u32> = Table::new("seen");
     const COUNT: Workflow<(), Option<u32>> = Workflow::new("count");
     const ADD: Workflow<(), i64> = Workflow::new("add");
-    let folder = Folder::new("types");
+    let directory = Directory::new("types");
     let add = |mut ctx: Ctx, _| async move { ctx.add(SEEN, "book", 1).await };
     let count = |mut ctx: Ctx, _| async move { ctx.get(COUNTED, "book").await };
     run(async {
-        let workflows = folder.open([ADD.is(add), COUNT.is(count)]).await;
+        let workflows = directory.open([ADD.is(add), COUNT.is(count)]).await;
         assert_eq!(workflows.run(ADD, "a", ()).await, Ok(1));
         assert_eq!(workflows.start(COUNT, "b", ()).await, Ok(()));
-        let why = trouble(&workflows, "b").await;
+        let why = wait_for_error(&workflows, "b").await;
         assert!(why.contains("it was not written as `u32`"), "{why}");
         assert_eq!(workflows.run(ADD, "c", ()).await, Ok(2));
         workflows.close();
@@ -168,19 +168,19 @@ fn rows_of_another_type_are_left_alone() {
 fn a_table_with_another_key_type_pauses_the_run() {
     const NUMBERED: Table<u64, i64> = Table::new("seen");
     const ADD: Workflow<(), i64> = Workflow::new("add");
-    let folder = Folder::new("key-types");
+    let directory = Directory::new("key-types");
     let by_name = |mut ctx: Ctx, _| async move { ctx.add(SEEN, "book", 1).await };
     let by_number = |mut ctx: Ctx, _| async move { ctx.add(NUMBERED, 7u64, 1).await };
     run(async {
-        let workflows = folder.open([ADD.is(by_name)]).await;
+        let workflows = directory.open([ADD.is(by_name)]).await;
         assert_eq!(workflows.run(ADD, "a", ()).await, Ok(1));
         workflows.close();
-        let workflows = folder.open([ADD.is(by_number)]).await;
+        let workflows = directory.open([ADD.is(by_number)]).await;
         assert_eq!(workflows.start(ADD, "b", ()).await, Ok(()));
-        let why = trouble(&workflows, "b").await;
+        let why = wait_for_error(&workflows, "b").await;
         assert!(why.contains("have another key type"), "{why}");
         workflows.close();
-        let workflows = folder.open([ADD.is(by_name)]).await;
+        let workflows = directory.open([ADD.is(by_name)]).await;
         assert_eq!(workflows.run(ADD, "b", ()).await, Ok(2));
         workflows.close();
     });
@@ -210,9 +210,9 @@ async fn parent(mut ctx: Ctx, _: ()) -> Vec<i64> {
 
 #[test]
 fn steps_of_all_kinds() {
-    let folder = Folder::new("steps");
+    let directory = Directory::new("steps");
     run(async {
-        let workflows = folder.open([PATIENT.is(patient), PARENT.is(parent), LOOK.is(look)]).await;
+        let workflows = directory.open([PATIENT.is(patient), PARENT.is(parent), LOOK.is(look)]).await;
         assert_eq!(workflows.run(PATIENT, "a", ()).await, Ok(None));
         assert_eq!(workflows.run(PARENT, "b", ()).await, Ok(vec![0, 3]));
         workflows.close();
@@ -221,9 +221,9 @@ fn steps_of_all_kinds() {
 
 #[test]
 fn wrong_keys_are_refused() {
-    let folder = Folder::new("keys");
+    let directory = Directory::new("keys");
     run(async {
-        let workflows = folder.open([PATIENT.is(patient), PARENT.is(parent), LOOK.is(look)]).await;
+        let workflows = directory.open([PATIENT.is(patient), PARENT.is(parent), LOOK.is(look)]).await;
         assert_eq!(workflows.run(PARENT, "a", ()).await, Ok(vec![0, 3]));
         let other: Result<Option<String>, NoResult> = workflows.run(PATIENT, "a", ()).await;
         assert_eq!(other, Err(NoResult::Refused("the run \"a\" is one of `parent`".into())));
@@ -240,7 +240,7 @@ const LONG: Workflow<u64, i64> = Workflow::new("long");
 /// The function is not replayed for each step, so a step's cost does not depend on the number of earlier steps.
 #[test]
 fn a_function_is_kept_between_its_steps() {
-    let folder = Folder::new("kept");
+    let directory = Directory::new("kept");
     let begun = Arc::new(AtomicU64::new(0));
     let counted = begun.clone();
     let long = move |mut ctx: Ctx, steps: u64| {
@@ -254,7 +254,7 @@ fn a_function_is_kept_between_its_steps() {
         }
     };
     run(async {
-        let workflows = folder.open([LONG.is(long)]).await;
+        let workflows = directory.open([LONG.is(long)]).await;
         assert_eq!(workflows.run(LONG, "a", 200).await, Ok(200));
         workflows.close();
     });
@@ -287,10 +287,10 @@ async fn waits(workflows: &Workflows, run: &str, step: &str) {
 }
 
 #[test]
-fn a_cancelled_run_undoes_what_it_did() {
-    let folder = Folder::new("cancelled");
+fn a_cancelled_run_compensates() {
+    let directory = Directory::new("cancelled");
     run(async {
-        let workflows = folder.open([TRIP.is(trip)]).await;
+        let workflows = directory.open([TRIP.is(trip)]).await;
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
         waits(&workflows, "a", "signal approved").await;
         assert!(workflows.cancel("a").await);
@@ -306,9 +306,9 @@ fn a_cancelled_run_undoes_what_it_did() {
 /// ID.
 #[test]
 fn an_attempted_effect_is_retried_despite_cancellation() {
-    let folder = Folder::new("carried");
-    let (charges, told) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
-    let (ids, tried) = (charges.clone(), told.clone());
+    let directory = Directory::new("carried");
+    let (charges, notify) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
+    let (ids, tried) = (charges.clone(), notify.clone());
     let pays = move |mut ctx: Ctx, _: ()| {
         let (ids, tried) = (ids.clone(), tried.clone());
         async move {
@@ -326,9 +326,9 @@ fn an_attempted_effect_is_retried_despite_cancellation() {
         }
     };
     run(async {
-        let workflows = folder.open([TRIP.is(pays)]).await;
+        let workflows = directory.open([TRIP.is(pays)]).await;
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
-        told.notified().await;
+        notify.notified().await;
         assert!(workflows.cancel("a").await);
         assert_eq!(workflows.run(TRIP, "a", ()).await, Ok("false after Some(5)".into()));
         workflows.close();
@@ -344,11 +344,11 @@ const CALM: Workflow<(), bool> = Workflow::new("calm");
 /// Neither the parent nor the child compensates, so both end as cancelled.
 #[test]
 fn cancellation_propagates_to_children() {
-    let folder = Folder::new("children");
+    let directory = Directory::new("children");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
         let boss = |mut ctx: Ctx, _: ()| async move { ctx.call(ASKING, ()).await };
-        let workflows = folder.open([ASKING.is(asking), BOSS.is(boss)]).await;
+        let workflows = directory.open([ASKING.is(asking), BOSS.is(boss)]).await;
         assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
         waits(&workflows, "a", "join").await;
         assert!(workflows.cancel("a").await);
@@ -368,14 +368,14 @@ fn cancellation_propagates_to_children() {
 /// The awaited child is cancelled. The parent then ends, and its other child must not wait forever.
 #[test]
 fn a_cancelled_child_cancels_its_parent_and_siblings() {
-    let folder = Folder::new("siblings");
+    let directory = Directory::new("siblings");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
         let boss = |mut ctx: Ctx, _: ()| async move {
             ctx.spawn(ASKING, ()).await;
             ctx.call(ASKING, ()).await
         };
-        let workflows = folder.open([ASKING.is(asking), BOSS.is(boss)]).await;
+        let workflows = directory.open([ASKING.is(asking), BOSS.is(boss)]).await;
         assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
         waits(&workflows, "a", "join").await;
         let born = workflows.show("a").await.expect("it waits").born;
@@ -393,15 +393,15 @@ fn a_cancelled_child_cancels_its_parent_and_siblings() {
 /// Otherwise the parent would refund the money, and the goods would be shipped afterwards.
 #[test]
 fn a_cancelled_run_waits_for_its_called_child() {
-    let folder = Folder::new("called");
+    let directory = Directory::new("called");
     run(async {
-        let (begun, goes_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let both = (begun.clone(), goes_on.clone());
+        let (begun, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let both = (begun.clone(), resume.clone());
         let ship = move |mut ctx: Ctx, _: ()| {
-            let (begun, goes_on) = both.clone();
+            let (begun, resume) = both.clone();
             let ship = async move |_| {
                 begun.notify_one();
-                goes_on.notified().await;
+                resume.notified().await;
                 Ok::<bool, String>(true)
             };
             async move { ctx.run("ship", ship).await }
@@ -409,11 +409,11 @@ fn a_cancelled_run_waits_for_its_called_child() {
         let boss = |mut ctx: Ctx, _: ()| async move {
             ctx.unless_cancelled(async |ctx| ctx.call(ASKING, ()).await).await.unwrap_or(false)
         };
-        let workflows = folder.open([ASKING.is(ship), BOSS.is(boss)]).await;
+        let workflows = directory.open([ASKING.is(ship), BOSS.is(boss)]).await;
         assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
         begun.notified().await;
         assert!(workflows.cancel("a").await);
-        goes_on.notify_one();
+        resume.notify_one();
         assert_eq!(workflows.run(BOSS, "a", ()).await, Ok(true), "it has heard that the goods are gone");
         workflows.close();
     });
@@ -422,7 +422,7 @@ fn a_cancelled_run_waits_for_its_called_child() {
 /// The bank may have booked the failed charge, and a fixed program may insert another step before it.
 #[test]
 fn a_step_keeps_its_id_when_the_function_changes() {
-    let folder = Folder::new("ids");
+    let directory = Directory::new("ids");
     let ids: Arc<Mutex<Vec<CallId>>> = Arc::default();
     let version = |steps: &'static [&'static str], works: bool| {
         let ids = ids.clone();
@@ -441,13 +441,13 @@ fn a_step_keeps_its_id_when_the_function_changes() {
         })
     };
     run(async {
-        let workflows = folder.open([version(&["charge"], false)]).await;
+        let workflows = directory.open([version(&["charge"], false)]).await;
         assert_eq!(workflows.start(BOSS, "a", ()).await, Ok(()));
         while workflows.last_error("a").await.is_none() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         workflows.close();
-        let workflows = folder.open([version(&["reserve", "charge", "charge"], true)]).await;
+        let workflows = directory.open([version(&["reserve", "charge", "charge"], true)]).await;
         assert_eq!(workflows.run(BOSS, "a", ()).await, Ok(true));
         workflows.close();
     });
@@ -460,7 +460,7 @@ fn a_step_keeps_its_id_when_the_function_changes() {
 /// Compensation is not interrupted, even if a child run performs it.
 #[test]
 fn an_uninterrupted_child_is_not_cancelled_with_its_parent() {
-    let folder = Folder::new("sheltered");
+    let directory = Directory::new("sheltered");
     run(async {
         let asking = |mut ctx: Ctx, _: ()| async move { ctx.signal(APPROVED).await };
         let boss = |mut ctx: Ctx, _: ()| async move {
@@ -476,7 +476,7 @@ fn an_uninterrupted_child_is_not_cancelled_with_its_parent() {
             .await;
             ctx.signal(APPROVED).await
         };
-        let workflows = folder.open([ASKING.is(asking), BOSS.is(boss), CALM.is(calm)]).await;
+        let workflows = directory.open([ASKING.is(asking), BOSS.is(boss), CALM.is(calm)]).await;
         let child = async |of: &str| loop {
             waits(&workflows, of, "join").await;
             let all = workflows.list().await.runs;
@@ -517,11 +517,11 @@ async fn broken(mut ctx: Ctx, _: ()) -> i64 {
 /// Ending the run by force releases its locks, and its transaction writes nothing.
 #[test]
 fn a_run_that_fails_for_ever_can_be_ended() {
-    let folder = Folder::new("broken");
+    let directory = Directory::new("broken");
     run(async {
-        let workflows = folder.open([BROKEN.is(broken), LOOK.is(look)]).await;
+        let workflows = directory.open([BROKEN.is(broken), LOOK.is(look)]).await;
         assert_eq!(workflows.start(BROKEN, "a", ()).await, Ok(()));
-        let why = trouble(&workflows, "a").await;
+        let why = wait_for_error(&workflows, "a").await;
         assert!(why.contains("a mistake in the function"), "{why}");
         assert_eq!(workflows.start(LOOK, "b", "x".into()).await, Ok(()));
         waits(&workflows, "b", "get seen").await;
@@ -535,7 +535,7 @@ fn a_run_that_fails_for_ever_can_be_ended() {
 /// The run holds one lock, and waits for another that is never released.
 #[test]
 fn a_run_that_waits_for_a_row_can_be_ended() {
-    let folder = Folder::new("stuck");
+    let directory = Directory::new("stuck");
     let stuck = |mut ctx: Ctx, _: ()| async move {
         ctx.signal(APPROVED).await;
         let mut tx = ctx.begin();
@@ -547,11 +547,11 @@ fn a_run_that_waits_for_a_row_can_be_ended() {
     const SUM: Workflow<(), i64> = Workflow::new("sum");
     let sum = |mut ctx: Ctx, _: ()| async move { ctx.add(SEEN, "x", 5).await };
     run(async {
-        let workflows = folder.open([TRIP.is(stuck), BROKEN.is(broken), SUM.is(sum), LOOK.is(look)]).await;
+        let workflows = directory.open([TRIP.is(stuck), BROKEN.is(broken), SUM.is(sum), LOOK.is(look)]).await;
         // This run is the older one, so it waits while it holds its lock.
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
         assert_eq!(workflows.start(BROKEN, "b", ()).await, Ok(()));
-        trouble(&workflows, "b").await;
+        wait_for_error(&workflows, "b").await;
         assert!(workflows.signal("a", APPROVED, true).await);
         while workflows.show("a").await.is_some_and(|run| run.steps.len() < 2) {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -574,13 +574,13 @@ fn a_run_that_waits_for_a_row_can_be_ended() {
 #[test]
 fn a_run_with_large_values_is_listed() {
     const ECHO: Workflow<String, String> = Workflow::new("echo");
-    let folder = Folder::new("long");
+    let directory = Directory::new("long");
     run(async {
-        let workflows = folder.open([ECHO.is(|_: Ctx, text: String| async move { text })]).await;
+        let workflows = directory.open([ECHO.is(|_: Ctx, text: String| async move { text })]).await;
         let text = "x".repeat(9 << 20);
         assert_eq!(workflows.run(ECHO, "a", text.clone()).await, Ok(text));
         let listed = workflows.list().await;
-        assert_eq!((listed.runs.len(), listed.silent), (1, Vec::new()));
+        assert_eq!((listed.runs.len(), listed.unresponsive), (1, Vec::new()));
         workflows.close();
     });
 }
@@ -588,7 +588,7 @@ fn a_run_with_large_values_is_listed() {
 /// The run is ended while its function is computing, so the next step must not happen.
 #[test]
 fn a_run_ended_by_force_writes_nothing_more() {
-    let folder = Folder::new("forced");
+    let directory = Directory::new("forced");
     let (began, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (begins, goes) = (began.clone(), go.clone());
     let computes = move |mut ctx: Ctx, _: ()| {
@@ -603,7 +603,7 @@ fn a_run_ended_by_force_writes_nothing_more() {
         }
     };
     run(async {
-        let workflows = folder.open([TRIP.is(computes), LOOK.is(look)]).await;
+        let workflows = directory.open([TRIP.is(computes), LOOK.is(look)]).await;
         assert_eq!(workflows.start(TRIP, "a", ()).await, Ok(()));
         began.notified().await;
         assert!(workflows.end("a").await);
@@ -649,7 +649,7 @@ async fn limited(mut ctx: Ctx, kind: String) -> String {
 
 #[test]
 fn time_limits() {
-    let folder = Folder::new("limits");
+    let directory = Directory::new("limits");
     let all = [
         ("sleep", "Err(false) None"),
         ("signal", "Err(false) None"),
@@ -664,13 +664,13 @@ fn time_limits() {
         ("uninterrupted", "Ok(1) Some(1)"),
     ];
     run(async {
-        let workflows = folder.open([LIMITED.is(limited)]).await;
+        let workflows = directory.open([LIMITED.is(limited)]).await;
         for (kind, _) in all {
             assert_eq!(workflows.start(LIMITED, kind, kind.into()).await, Ok(()));
-            comes_to(&workflows, kind, "signal go on").await;
+            wait_for_step(&workflows, kind, "signal go on").await;
         }
         workflows.close();
-        let workflows = folder.open([LIMITED.is(limited)]).await;
+        let workflows = directory.open([LIMITED.is(limited)]).await;
         for (kind, expected) in all {
             assert!(workflows.signal(kind, Signal::new("go on"), ()).await);
             assert_eq!(workflows.run(LIMITED, kind, kind.into()).await.as_deref(), Ok(expected), "{kind}");
@@ -679,7 +679,7 @@ fn time_limits() {
 }
 
 /// Waits until a run waits for this step.
-async fn comes_to(workflows: &Workflows, run: &str, step: &str) {
+async fn wait_for_step(workflows: &Workflows, run: &str, step: &str) {
     while workflows.show(run).await.map(|run| run.state) != Some(State::Waits(step.into())) {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -696,9 +696,9 @@ fn a_run_cancels_its_children() {
         assert_eq!(ctx.first(&[&waits, &ends, &ends]).await, 1);
         (ctx.cancel(waits).await, ctx.cancel(ends).await)
     };
-    let folder = Folder::new("cancels");
+    let directory = Directory::new("cancels");
     run(async {
-        let workflows = folder.open([BOTH.is(both), order(Arc::default()), LOOK.is(look)]).await;
+        let workflows = directory.open([BOTH.is(both), order(Arc::default()), LOOK.is(look)]).await;
         assert_eq!(workflows.run(BOTH, "both", ()).await, Ok((None, Some(0))));
         let steps = workflows.show("both").await.expect("it is known").steps;
         assert_eq!(steps.last().map(|(_, name, ..)| &**name), Some("cancel a run"));
@@ -708,13 +708,13 @@ fn a_run_cancels_its_children() {
 /// The node's program has no functions. A run waits for the first worker, and a second worker continues it.
 #[test]
 fn workers_come_and_go() {
-    let folder = Folder::new("workers");
+    let directory = Directory::new("workers");
     let charged = Arc::new(AtomicU64::new(0));
     run(async {
-        let workflows = folder.open([]).await;
+        let workflows = directory.open([]).await;
         assert_eq!(workflows.start(ORDER, "order-1", "book".into()).await, Ok(()));
-        assert!(trouble(&workflows, "order-1").await.contains("nor a worker has a workflow `order`"));
-        let waits = comes_to(&workflows, "order-1", "signal approved");
+        assert!(wait_for_error(&workflows, "order-1").await.contains("nor a worker has a workflow `order`"));
+        let waits = wait_for_step(&workflows, "order-1", "signal approved");
         workflows.work([order(charged.clone())], waits).await.expect("the node is there");
         assert!(workflows.signal("order-1", APPROVED, true).await);
         let ends = async { assert_eq!(workflows.run(ORDER, "order-1", "book".into()).await, Ok(2)) };
@@ -725,22 +725,22 @@ fn workers_come_and_go() {
 
 #[test]
 fn a_worker_finds_a_program_that_was_restarted() {
-    let folder = Folder::new("again");
-    let address = || std::fs::read_to_string(folder.0.join("workflows.toml")).expect("it is written");
+    let directory = Directory::new("again");
+    let address = || std::fs::read_to_string(directory.0.join("workflows.toml")).expect("it is written");
     run(async {
-        let workflows = folder.open([]).await;
-        let (first, file) = (address(), folder.0.join("workflows.toml"));
+        let workflows = directory.open([]).await;
+        let (first, file) = (address(), directory.0.join("workflows.toml"));
         let deployment = Deployment::load(&file, anabranch_workflows::protocol([])).expect("a file");
         let worker = Workflows::connect(&deployment).await.expect("it runs");
         let restarts = async {
             assert_eq!(workflows.run(LOOK, "before", "book".into()).await, Ok(0));
             workflows.close();
             // Occasionally another test has taken the port.
-            let mut workflows = folder.open([]).await;
+            let mut workflows = directory.open([]).await;
             while address() != first {
                 workflows.close();
                 std::fs::write(&file, &first).expect("written");
-                workflows = folder.open([]).await;
+                workflows = directory.open([]).await;
             }
             assert_eq!(workflows.run(LOOK, "after", "book".into()).await, Ok(0));
         };
@@ -750,9 +750,9 @@ fn a_worker_finds_a_program_that_was_restarted() {
 
 /// A dead worker's step is retried on another worker, with the same ID.
 #[test]
-fn a_worker_that_is_gone_is_not_waited_for() {
+fn a_dead_worker_is_not_waited_for() {
     const PAY: Workflow<(), ()> = Workflow::new("pay");
-    let folder = Folder::new("gone");
+    let directory = Directory::new("gone");
     let (ids, asked) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Notify::new()));
     let pay = |hangs: bool| {
         let (ids, asked) = (ids.clone(), asked.clone());
@@ -767,7 +767,7 @@ fn a_worker_that_is_gone_is_not_waited_for() {
         })
     };
     run(async {
-        let workflows = folder.open([]).await;
+        let workflows = directory.open([]).await;
         assert_eq!(workflows.start(PAY, "pay", ()).await, Ok(()));
         tokio::select! {
             ended = workflows.work([pay(true)], pending()) => panic!("{ended:?}"),
@@ -781,36 +781,36 @@ fn a_worker_that_is_gone_is_not_waited_for() {
 }
 
 #[test]
-fn a_folder_that_was_rescaled_is_opened() {
-    let folder = Folder::new("more");
+fn a_rescaled_data_directory_is_opened() {
+    let directory = Directory::new("more");
     run(async {
-        folder.open([LOOK.is(look)]).await.close();
-        let (file, protocol) = (folder.0.join("workflows.toml"), anabranch_workflows::protocol([]));
+        directory.open([LOOK.is(look)]).await.close();
+        let (file, protocol) = (directory.0.join("workflows.toml"), anabranch_workflows::protocol([]));
         rescale(protocol, &Deployment::load(&file, protocol).expect("a file"), "shard", 2).expect("at rest");
         std::fs::write(&file, "protocol = 'workflows'\n[roles.shard]\ninstances = 1\npartitions = 2")
             .expect("written");
         for key in ["once", "again"] {
-            assert_eq!(folder.open([LOOK.is(look)]).await.run(LOOK, key, key.into()).await, Ok(0));
+            assert_eq!(directory.open([LOOK.is(look)]).await.run(LOOK, key, key.into()).await, Ok(0));
         }
     });
 }
 
 #[test]
 fn the_no_worker_error_clears_when_a_step_begins() {
-    let (folder, ends) = (Folder::new("missed"), Arc::new(Notify::new()));
-    let told = ends.clone();
+    let (directory, ends) = (Directory::new("missed"), Arc::new(Notify::new()));
+    let notify = ends.clone();
     let slow = move |mut ctx: Ctx, _: String| {
-        let told = told.clone();
+        let notify = notify.clone();
         async move {
             let waits = async |_| {
-                told.notified().await;
+                notify.notified().await;
                 Ok::<i64, String>(0)
             };
             ctx.run("slow", waits).await
         }
     };
     run(async {
-        let workflows = folder.open([]).await;
+        let workflows = directory.open([]).await;
         workflows.start(ORDER, "order-1", "book".into()).await.expect("it begins");
         while workflows.last_error("order-1").await.is_none() {}
         let stop = async {
@@ -826,17 +826,18 @@ fn the_no_worker_error_clears_when_a_step_begins() {
 #[test]
 fn a_lost_data_directory_leaves_no_row_locked() {
     const HOLD: Workflow<String, ()> = Workflow::new("hold");
-    let folder = Folder::new("lost");
-    let nodes = |lets_go: bool| {
+    let directory = Directory::new("lost");
+    let nodes = |releases: bool| {
         let hold = move |mut ctx: Ctx, row: String| async move {
             let mut tx = ctx.begin();
             tx.get(SEEN, row).await;
-            if !lets_go {
+            if !releases {
                 pending::<()>().await;
             }
         };
         let protocol = anabranch_workflows::protocol([HOLD.is(hold), LOOK.is(look)]);
-        let mut nodes = Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&folder.0);
+        let mut nodes =
+            Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&directory.0);
         nodes.params.insert("patience".into(), Value::Int(50));
         (protocol, nodes)
     };
@@ -850,7 +851,7 @@ fn a_lost_data_directory_leaves_no_row_locked() {
             workflows.start(HOLD, &holds, row.clone()).await.expect("it begins");
             while workflows.show(&holds).await.is_none_or(|run| run.steps.is_empty()) {}
             workflows.start(LOOK, &waits, row).await.expect("it begins");
-            comes_to(&workflows, &waits, "get seen").await;
+            wait_for_step(&workflows, &waits, "get seen").await;
         }
     });
     cluster.stop();
@@ -877,9 +878,9 @@ fn a_run_that_timed_out_on_a_row_is_remembered() {
         ctx.signal(APPROVED).await;
         ctx.begin().get(SEEN, row).await;
     };
-    let (folder, protocol) =
-        (Folder::new("gave-up"), anabranch_workflows::protocol([LOCK.is(lock), LOOK.is(look)]));
-    let mut nodes = Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&folder.0);
+    let (directory, protocol) =
+        (Directory::new("gave-up"), anabranch_workflows::protocol([LOCK.is(lock), LOOK.is(look)]));
+    let mut nodes = Deployment::local(protocol, &[1]).with_partitions("shard", 2).durable_in(&directory.0);
     nodes.params.extend(["patience", "keep"].map(|name| (name.into(), Value::Int(20))));
     let mut cluster = LocalCluster::start(Arc::new(protocol), nodes).expect("they start");
     let is_here = |key: &String| partition_of(key.route().into(), 2) == 0;
@@ -894,7 +895,7 @@ fn a_run_that_timed_out_on_a_row_is_remembered() {
         workflows.start(LOCK, &key, row.clone()).await.expect("it begins");
         cluster.crash(NodeIndex(1));
         assert!(workflows.signal(&key, APPROVED, true).await);
-        comes_to(&workflows, &key, "lock seen").await;
+        wait_for_step(&workflows, &key, "lock seen").await;
         while workflows.end(&key).await {}
         // A run that ends later is forgotten first.
         let later = keys.next().expect("another key");
@@ -911,9 +912,9 @@ fn a_run_that_timed_out_on_a_row_is_remembered() {
 /// Rescales from two nodes to three, with rows, waiting runs and a finished run.
 #[test]
 fn the_number_of_nodes_changes() {
-    let folder = Folder::new("rescaled");
+    let directory = Directory::new("rescaled");
     let protocol = anabranch_workflows::protocol([order(Arc::default()), LOOK.is(look)]);
-    let nodes = |n| Deployment::local(protocol, &[1]).with_partitions("shard", n).durable_in(&folder.0);
+    let nodes = |n| Deployment::local(protocol, &[1]).with_partitions("shard", n).durable_in(&directory.0);
     let with = |n, asks: &dyn Fn(Workflows) -> Pin<Box<dyn Future<Output = ()>>>| {
         let cluster = LocalCluster::start(Arc::new(protocol), nodes(n)).expect("they start");
         run(async { asks(Workflows::connect(cluster.deployment()).await.expect("they run")).await });
@@ -924,7 +925,7 @@ fn the_number_of_nodes_changes() {
         Box::pin(async move {
             for (key, item) in orders() {
                 assert_eq!(workflows.start(ORDER, &key, item).await, Ok(()));
-                comes_to(&workflows, &key, "signal approved").await;
+                wait_for_step(&workflows, &key, "signal approved").await;
             }
             assert_eq!(workflows.run(LOOK, "before", "item-0".into()).await, Ok(1));
         })

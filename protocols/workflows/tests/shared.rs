@@ -18,9 +18,9 @@ async fn number(store: &Client, key: &str) -> Result<i64, String> {
 /// The step writes both accounts, and is then interrupted. Its retry finds the commit, and must not add again.
 #[test]
 fn rows_that_others_read_are_written_once() {
-    let folder = TempDir::new("workflows-shared");
-    std::fs::create_dir_all(&folder).expect("a folder");
-    let storage = connect(&format!("file:{}", folder.join("rows.redb").display())).expect("storage");
+    let directory = TempDir::new("workflows-shared");
+    std::fs::create_dir_all(&directory).expect("a folder");
+    let storage = connect(&format!("file:{}", directory.join("rows.redb").display())).expect("storage");
     let service = Service::start(storage, 1, CACHE).expect("shims");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     runtime.block_on(async {
@@ -49,7 +49,7 @@ fn rows_that_others_read_are_written_once() {
                 .await
             }
         };
-        let workflows = Workflows::open(folder.join("runs"), [MOVE.is(moves)]).await.expect("a folder");
+        let workflows = Workflows::open(directory.join("runs"), [MOVE.is(moves)]).await.expect("a folder");
         assert_eq!(workflows.run(MOVE, "a", 10).await, Ok(10));
         assert_eq!(number(&store, "alice").await, Ok(-10));
         workflows.close();

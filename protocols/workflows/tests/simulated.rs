@@ -122,11 +122,11 @@ fn ask_limits(_: &mut Rng, number: u32) -> (String, Vec<Value>) {
 }
 
 /// Every third request cancels the run of the previous request, or ends it by force.
-fn ask_and_cancel(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
+fn ask_and_cancel(rng: &mut Rng, number: u32) -> (String, Vec<Value>) {
     if number % 3 != 2 {
-        return ask(dice, number);
+        return ask(rng, number);
     }
-    let (_, args) = ask(dice, number - 1);
+    let (_, args) = ask(rng, number - 1);
     ("cancel".into(), vec![args[0].clone(), Value::Bool(number.is_multiple_of(2))])
 }
 

@@ -2,7 +2,7 @@
 
 use crate::tls::Acceptor;
 use crate::token::Token;
-use crate::{Answer, Refusal, TlsError};
+use crate::{HttpResponse, Refusal, TlsError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
@@ -16,7 +16,7 @@ pub struct Access {
     pub(crate) token: Option<Token>,
     pub(crate) tls: Option<Acceptor>,
     is_insecure: bool,
-    pub(crate) errors: Option<fn(StatusCode, &str) -> Answer>,
+    pub(crate) errors: Option<fn(StatusCode, &str) -> HttpResponse>,
 }
 
 /// A server may not listen at this address without a token.
@@ -51,7 +51,7 @@ impl Access {
     }
 
     /// Sets how the server words its own refusals. By default they are text.
-    pub fn with_errors(self, errors: fn(StatusCode, &str) -> Answer) -> Access {
+    pub fn with_errors(self, errors: fn(StatusCode, &str) -> HttpResponse) -> Access {
         Access { errors: Some(errors), ..self }
     }
 
@@ -100,8 +100,9 @@ mod tests {
 
     #[test]
     fn serving_other_machines_needs_a_token() {
-        let [here, everywhere] = ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
-        assert!(Access::default().check(here).is_ok() && Access::default().check(everywhere).is_err());
+        let [loopback, everywhere] =
+            ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
+        assert!(Access::default().check(loopback).is_ok() && Access::default().check(everywhere).is_err());
         let token = Token::new("secret").expect("a token");
         for access in [Access::default().with_token(token), Access::default().insecure()] {
             assert_eq!(access.check(everywhere), Ok(()));

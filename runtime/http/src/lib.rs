@@ -47,7 +47,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// An HTTP response.
-pub type Answer = Response<Full<Bytes>>;
+pub type HttpResponse = Response<Full<Bytes>>;
 
 /// The most connections, unless that is more than half of the process's file descriptors.
 const CONNECTIONS: usize = 4096;
@@ -56,7 +56,7 @@ const CONNECTIONS: usize = 4096;
 const BUFFER: usize = 32 << 10;
 
 /// A connection that is younger may be about to send its first request, and is not closed as idle.
-const YOUNG: Duration = Duration::from_secs(1);
+const MIN_IDLE_AGE: Duration = Duration::from_secs(1);
 
 /// How long a client may stall while it sends a request or reads a response.
 const STALLED: Duration = Duration::from_secs(30);
@@ -72,40 +72,40 @@ const HEALTH: &str = "/healthz";
 pub const HOSTS: &str = "ANABRANCH_HOSTS";
 
 /// Builds a response from a status and a body.
-pub fn answer(status: StatusCode, body: impl Into<Bytes>) -> Answer {
+pub fn build_response(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response
 }
 
 /// The response to a method that a path does not support. `allowed` lists those that it does, as in `GET, HEAD`.
-pub fn not_allowed(allowed: &'static str, body: impl Into<Bytes>) -> Answer {
-    let mut response = answer(StatusCode::METHOD_NOT_ALLOWED, body);
+pub fn not_allowed(allowed: &'static str, body: impl Into<Bytes>) -> HttpResponse {
+    let mut response = build_response(StatusCode::METHOD_NOT_ALLOWED, body);
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }
 
-/// Serves requests for as long as the future is polled. Rejects bodies of more than `most` bytes.
+/// Serves requests for as long as the future is polled. Rejects bodies of more than `max_bytes` bytes.
 pub async fn serve<R>(
     listener: TcpListener,
-    most: usize,
+    max_bytes: usize,
     respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
 ) where
-    R: Future<Output = Answer> + Send + 'static,
+    R: Future<Output = HttpResponse> + Send + 'static,
 {
-    serve_with(listener, Access::default(), most, respond).await
+    serve_with(listener, Access::default(), max_bytes, respond).await
 }
 
 /// Like [`serve`], with a token or TLS. If [`Access::check`] fails, it logs that and returns at once.
 pub async fn serve_with<R>(
     listener: TcpListener,
     access: Access,
-    most: usize,
+    max_bytes: usize,
     respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
 ) where
-    R: Future<Output = Answer> + Send + 'static,
+    R: Future<Output = HttpResponse> + Send + 'static,
 {
-    serve_until(listener, access, most, respond, std::future::pending()).await
+    serve_until(listener, access, max_bytes, respond, std::future::pending()).await
 }
 
 /// Like [`serve_with`]. Once `stop` completes, it accepts no more connections, and returns when the open requests have
@@ -113,11 +113,11 @@ pub async fn serve_with<R>(
 pub async fn serve_until<R>(
     listener: TcpListener,
     access: Access,
-    most: usize,
+    max_bytes: usize,
     respond: impl Fn(Request<Bytes>) -> R + Clone + Send + 'static,
     stop: impl Future<Output = ()>,
 ) where
-    R: Future<Output = Answer> + Send + 'static,
+    R: Future<Output = HttpResponse> + Send + 'static,
 {
     let not_served = |error: &dyn std::error::Error| tracing::error!("the HTTP API is not served: {error}");
     let address = match listener.local_addr() {
@@ -127,15 +127,15 @@ pub async fn serve_until<R>(
     if let Err(error) = access.check(address) {
         return not_served(&error);
     }
-    let here = address.ip().is_loopback();
-    if !here && access.token.is_some() && access.tls.is_none() {
+    let is_loopback = address.ip().is_loopback();
+    if !is_loopback && access.token.is_some() && access.tls.is_none() {
         tracing::warn!("the HTTP API receives its token unencrypted: serve TLS, unless a proxy does");
     }
     let hosts = std::env::var(HOSTS).unwrap_or_default().to_ascii_lowercase();
     let hosts: Vec<String> =
         hosts.split(',').map(|host| host.trim().to_string()).filter(|host| !host.is_empty()).collect();
-    let checks_host = here || access.token.is_none();
-    let gate = Arc::new(Gate { access, most, checks_host, hosts, memory: Memory::new() });
+    let checks_host = is_loopback || access.token.is_none();
+    let gate = Arc::new(Gate { access, max_bytes, checks_host, hosts, memory: Memory::new() });
     // Each connection has a receiver. After a message, it closes as soon as it is idle.
     let connections = watch::Sender::new(());
     let accept = async {
@@ -143,7 +143,7 @@ pub async fn serve_until<R>(
             let socket = next_connection(&listener, &connections).await;
             let (gate, respond, mut closing) = (gate.clone(), respond.clone(), connections.subscribe());
             tokio::spawn(async move {
-                let old_from = Instant::now() + YOUNG;
+                let old_from = Instant::now() + MIN_IDLE_AGE;
                 let mut close = pin!(async {
                     // Without the sender, the server's future was dropped, and its connections go on.
                     if closing.changed().await.is_err() {
@@ -178,9 +178,9 @@ pub async fn serve_until<R>(
 async fn next_connection(listener: &TcpListener, connections: &watch::Sender<()>) -> TcpStream {
     // The other descriptors are left for files, and for the connections to nodes and functions.
     let files = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
-    let (most, mut has_warned) = (CONNECTIONS.min(files.unwrap_or(usize::MAX) / 2), false);
+    let (max_connections, mut has_warned) = (CONNECTIONS.min(files.unwrap_or(usize::MAX) / 2), false);
     loop {
-        let why = match connections.receiver_count() < most {
+        let why = match connections.receiver_count() < max_connections {
             true => match listener.accept().await {
                 Ok((socket, _)) => {
                     // A client that stops reading would keep its response in memory.
@@ -191,7 +191,7 @@ async fn next_connection(listener: &TcpListener, connections: &watch::Sender<()>
                 }
                 Err(error) => error.to_string(),
             },
-            false => format!("{most} are open"),
+            false => format!("{max_connections} are open"),
         };
         if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!("HTTP clients have to wait, since no more connections can be taken: {why}");
@@ -206,7 +206,7 @@ async fn serve_connection<S, F, R>(stream: S, gate: Arc<Gate>, respond: F, close
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Fn(Request<Bytes>) -> R + Clone + Send + 'static,
-    R: Future<Output = Answer> + Send + 'static,
+    R: Future<Output = HttpResponse> + Send + 'static,
 {
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         let (gate, respond) = (gate.clone(), respond.clone());
@@ -216,7 +216,7 @@ where
                 *request.method_mut() = Method::GET;
             }
             if request.method() == Method::GET && request.uri().path() == HEALTH {
-                return Ok(for_browsers(answer(StatusCode::OK, "ok\n")));
+                return Ok(for_browsers(build_response(StatusCode::OK, "ok\n")));
             }
             let admitted = gate.admit(request).await;
             let response = match (admitted, gate.access.errors) {
@@ -225,7 +225,7 @@ where
                     pending.await
                 }
                 (Err((status, why)), Some(error)) => error(status, &why),
-                (Err((status, why)), None) => answer(status, why + "\n"),
+                (Err((status, why)), None) => build_response(status, why + "\n"),
             };
             let held = gate.memory.hold(response).await;
             held.map(for_browsers).ok_or("responses that are not being read take the memory for this one")
@@ -258,7 +258,7 @@ type Refusal = (StatusCode, String);
 struct Gate {
     access: Access,
     /// The maximum body length, in bytes.
-    most: usize,
+    max_bytes: usize,
     /// The server listens on loopback, or has no token.
     checks_host: bool,
     hosts: Vec<String>,
@@ -270,7 +270,7 @@ impl Gate {
         let (parts, body) = request.into_parts();
         let authenticated = self.access.authenticate(&parts.headers);
         // An unauthenticated request's body is read, but not stored.
-        let body = self.memory.read(body, if authenticated.is_ok() { self.most } else { 0 }).await;
+        let body = self.memory.read(body, if authenticated.is_ok() { self.max_bytes } else { 0 }).await;
         authenticated?;
         let body = body?;
         if let Some(site) = untrusted_site(&parts.headers, self.checks_host, &self.hosts) {
@@ -286,7 +286,7 @@ impl Gate {
 }
 
 /// Tells browsers not to frame a response and not to guess its type, and how to log in.
-fn for_browsers(mut response: Answer) -> Answer {
+fn for_browsers(mut response: HttpResponse) -> HttpResponse {
     let unauthorized = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
     headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain; charset=utf-8"));
@@ -333,17 +333,20 @@ mod tests {
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("an address");
-            tokio::spawn(serve(listener, 1000, async |request| answer(StatusCode::OK, request.into_body())));
+            tokio::spawn(serve(listener, 1000, async |request| {
+                build_response(StatusCode::OK, request.into_body())
+            }));
             let mut socket = TcpStream::connect(address).await.expect("it listens");
-            for (length, says) in [(40 << 20, "HTTP/1.1 413"), (1000, "HTTP/1.1 200"), (1001, "HTTP/1.1 413")]
+            for (length, expected) in
+                [(40 << 20, "HTTP/1.1 413"), (1000, "HTTP/1.1 200"), (1001, "HTTP/1.1 413")]
             {
                 let head = format!("PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
                 socket.write_all(head.as_bytes()).await.expect("it reads");
                 socket.write_all(&vec![b'x'; length]).await.expect("it reads all");
-                let mut answered = vec![0; 1 << 16];
-                let read = socket.read(&mut answered).await.expect("it answers");
-                let answered = String::from_utf8_lossy(&answered[..read]).into_owned();
-                assert!(answered.starts_with(says), "{length}: {answered}");
+                let mut received = vec![0; 1 << 16];
+                let read = socket.read(&mut received).await.expect("it answers");
+                let received = String::from_utf8_lossy(&received[..read]).into_owned();
+                assert!(received.starts_with(expected), "{length}: {received}");
             }
         });
     }
@@ -354,7 +357,7 @@ mod tests {
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("an address");
-            tokio::spawn(serve(listener, 64 << 20, async |_| answer(StatusCode::OK, "")));
+            tokio::spawn(serve(listener, 64 << 20, async |_| build_response(StatusCode::OK, "")));
             let send = async |length: usize, sent: usize| {
                 let mut socket = TcpStream::connect(address).await.expect("it listens");
                 let head = format!("PUT / HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
@@ -382,7 +385,7 @@ mod tests {
             let address = listener.local_addr().expect("an address");
             let access = Access::default().with_token(Token::new("secret").expect("a token"));
             let respond = async |request: Request<Bytes>| match request.method() {
-                &Method::GET => answer(StatusCode::OK, "page"),
+                &Method::GET => build_response(StatusCode::OK, "page"),
                 _ => not_allowed("GET, HEAD", ""),
             };
             tokio::spawn(serve_with(listener, access, 1000, respond));
@@ -417,7 +420,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("an address");
             let access = Access::default().with_token(token.clone());
-            tokio::spawn(serve_with(listener, access, 1000, async |_| answer(StatusCode::OK, "")));
+            tokio::spawn(serve_with(listener, access, 1000, async |_| build_response(StatusCode::OK, "")));
             let client =
                 |user: &str| Endpoint::new(&format!("http://{user}{address}/"), None).expect("a URL");
             let status = async |client: Endpoint| client.get(1000).await.expect("a response").status();
@@ -436,12 +439,12 @@ mod tests {
 
     #[test]
     fn cross_site_requests_are_rejected() {
-        let asks = |host: &'static str, origin: Option<&'static str>, here, hosts: &[&str]| {
+        let asks = |host: &'static str, origin: Option<&'static str>, is_loopback, hosts: &[&str]| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static(host));
             origin.map(|origin| headers.insert(ORIGIN, HeaderValue::from_static(origin)));
             let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
-            untrusted_site(&headers, here, &hosts).is_none()
+            untrusted_site(&headers, is_loopback, &hosts).is_none()
         };
         for host in ["localhost:7490", "LocalHost", "127.0.0.1:7490", "[::1]:7490", "[::1]"] {
             assert!(asks(host, None, true, &[]), "{host}");

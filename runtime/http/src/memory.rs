@@ -1,6 +1,6 @@
 //! Reads request bodies, and bounds the memory of all bodies that a server holds at once.
 
-use crate::{Answer, Refusal, STALLED};
+use crate::{HttpResponse, Refusal, STALLED};
 use http_body_util::{BodyExt, Full};
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Incoming};
@@ -17,9 +17,9 @@ const REQUESTS: usize = 64 << 20;
 /// The bytes of all larger responses, likewise. A response cannot be refused, so there is more room.
 const RESPONSES: usize = 256 << 20;
 /// How long a body waits for room.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ROOM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes of a refused body that are read and discarded before the connection is closed.
-const DROPPED: usize = 1 << 30;
+const MAX_DISCARDED: usize = 1 << 30;
 
 pub(crate) struct Memory {
     /// Both count kilobytes.
@@ -50,51 +50,56 @@ impl Memory {
         Memory { requests, responses }
     }
 
-    /// Reads a complete body of at most `most` bytes.
-    pub async fn read(&self, mut body: Incoming, most: usize) -> Result<Bytes, Refusal> {
+    /// Reads a complete body of at most `max_bytes` bytes.
+    pub async fn read(&self, mut body: Incoming, max_bytes: usize) -> Result<Bytes, Refusal> {
         let broken = |why: String| (StatusCode::BAD_REQUEST, format!("the body did not arrive: {why}"));
-        let too_long = || (StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {most} bytes"));
+        let too_long = || (StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {max_bytes} bytes"));
         let length = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
-        let mut refusal = length.filter(|length| *length > most).map(|_| too_long());
-        let (mut taken, mut room, mut read) = (Vec::new(), None, 0);
+        let mut refusal = length.filter(|length| *length > max_bytes).map(|_| too_long());
+        let (mut buffer, mut room, mut read) = (Vec::new(), None, 0);
         let stalled = |_| broken(format!("nothing came for {STALLED:?}"));
-        while read <= DROPPED.max(most)
+        while read <= MAX_DISCARDED.max(max_bytes)
             && let Some(frame) = timeout(STALLED, body.frame()).await.map_err(stalled)?
         {
             let Ok(data) = frame.map_err(|error| broken(error.to_string()))?.into_data() else { continue };
             read += data.len();
-            if refusal.is_none() && read > most {
-                (refusal, taken, room) = (Some(too_long()), Vec::new(), None);
+            if refusal.is_none() && read > max_bytes {
+                (refusal, buffer, room) = (Some(too_long()), Vec::new(), None);
             }
             if refusal.is_none() && read > SMALL && room.is_none() {
-                let wanted =
-                    self.requests.clone().acquire_many_owned(kilobytes(length.unwrap_or(most), REQUESTS));
-                room = timeout(PATIENCE, wanted).await.ok().and_then(Result::ok);
+                let permits = self
+                    .requests
+                    .clone()
+                    .acquire_many_owned(kilobytes(length.unwrap_or(max_bytes), REQUESTS));
+                room = timeout(ROOM_TIMEOUT, permits).await.ok().and_then(Result::ok);
                 let why = "other large requests take the memory for bodies: try again later";
                 match room {
-                    Some(_) => taken.reserve_exact(length.unwrap_or(read) - taken.len()),
+                    Some(_) => buffer.reserve_exact(length.unwrap_or(read) - buffer.len()),
                     None => refusal = Some((StatusCode::SERVICE_UNAVAILABLE, why.into())),
                 }
             }
             if refusal.is_none() {
-                taken.extend_from_slice(&data);
+                buffer.extend_from_slice(&data);
             }
         }
         match (refusal, room) {
             (Some(refusal), _) => Err(refusal),
-            (None, None) => Ok(taken.into()),
-            (None, room) => Ok(Bytes::from_owner(Counted { bytes: taken, _room: room })),
+            (None, None) => Ok(buffer.into()),
+            (None, room) => Ok(Bytes::from_owner(Counted { bytes: buffer, _room: room })),
         }
     }
 
     /// Counts a response until it is written. Returns `None` if clients that do not read have taken the room.
-    pub async fn hold(&self, response: Answer) -> Option<Answer> {
+    pub async fn hold(&self, response: HttpResponse) -> Option<HttpResponse> {
         if response.body().size_hint().lower() <= SMALL as u64 {
             return Some(response);
         }
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.ok()?.to_bytes();
         let room = self.responses.clone().try_acquire_many_owned(kilobytes(bytes.len(), RESPONSES)).ok()?;
-        Some(Answer::from_parts(head, Full::new(Bytes::from_owner(Counted { bytes, _room: Some(room) }))))
+        Some(HttpResponse::from_parts(
+            head,
+            Full::new(Bytes::from_owner(Counted { bytes, _room: Some(room) })),
+        ))
     }
 }

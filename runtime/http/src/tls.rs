@@ -19,26 +19,26 @@ struct Loaded {
     /// The certificate's and the key's.
     files: [PathBuf; 2],
     /// When they had been written at the last attempt to load them.
-    written: [Option<SystemTime>; 2],
+    modified: [Option<SystemTime>; 2],
     acceptor: TlsAcceptor,
 }
 
-fn written(files: &[PathBuf; 2]) -> [Option<SystemTime>; 2] {
+fn modified(files: &[PathBuf; 2]) -> [Option<SystemTime>; 2] {
     files.each_ref().map(|file| file.metadata().and_then(|it| it.modified()).ok())
 }
 
 impl Acceptor {
     pub fn new(certificate: &Path, key: &Path) -> Result<Acceptor, TlsError> {
         let files = [certificate.into(), key.into()];
-        let loaded = Loaded { written: written(&files), acceptor: Acceptor::load(&files)?, files };
+        let loaded = Loaded { modified: modified(&files), acceptor: Acceptor::load(&files)?, files };
         Ok(Acceptor(Arc::new(Mutex::new(loaded))))
     }
 
     /// Follows a renewal. While only one of the two files is replaced, the earlier pair stays in use.
     fn current(&self) -> TlsAcceptor {
         let mut loaded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = written(&loaded.files);
-        if std::mem::replace(&mut loaded.written, now) != now {
+        let now = modified(&loaded.files);
+        if std::mem::replace(&mut loaded.modified, now) != now {
             match Acceptor::load(&loaded.files) {
                 Ok(acceptor) => loaded.acceptor = acceptor,
                 Err(why) => tracing::warn!("the earlier certificate stays in use: {why}"),

@@ -12,8 +12,8 @@
 //!     ctx.add(VISITS, &page, 1).await
 //! }
 //!
-//! fn check(told: &History<'_>) -> Result<(), String> {
-//!     let mut numbers: Vec<i64> = told.runs(VISIT).into_iter().filter_map(|run| run.result).collect();
+//! fn check(history: &History<'_>) -> Result<(), String> {
+//!     let mut numbers: Vec<i64> = history.runs(VISIT).into_iter().filter_map(|run| run.result).collect();
 //!     numbers.sort_unstable();
 //!     if numbers.is_sorted_by(|a, b| a < b) { Ok(()) } else { Err(format!("two visits have one number: {numbers:?}")) }
 //! }
@@ -78,9 +78,9 @@ pub struct Run<A, R> {
     /// The run's arguments.
     pub args: A,
     /// When a client first requested the run.
-    pub asked_us: u64,
+    pub requested_us: u64,
     /// When a client first received the run's result.
-    pub told_us: Option<u64>,
+    pub responded_us: Option<u64>,
     /// The result, or `None` if no client received it or the run was cancelled. Such a run may have had effects, or
     /// have them later.
     pub result: Option<R>,
@@ -102,13 +102,13 @@ impl History<'_> {
             let run = runs.entry(key.to_string()).or_insert_with(|| Run {
                 key: key.to_string(),
                 args: kept::decode(args).expect("the arguments of this function"),
-                asked_us: call.invoked_us,
-                told_us: None,
+                requested_us: call.invoked_us,
+                responded_us: None,
                 result: None,
             });
-            run.asked_us = run.asked_us.min(call.invoked_us);
+            run.requested_us = run.requested_us.min(call.invoked_us);
             if let Some([Value::Bytes(result)]) = self.0.reply(call).as_deref() {
-                run.told_us = Some(run.told_us.map_or(call.ended_us, |at| at.min(call.ended_us)));
+                run.responded_us = Some(run.responded_us.map_or(call.ended_us, |at| at.min(call.ended_us)));
                 run.result = Some(kept::decode(result).expect("a result of this function"));
             }
         }
@@ -117,7 +117,7 @@ impl History<'_> {
 }
 
 /// Disables all random variation, so that every simulation is the same.
-const NOTHING: Vary = Vary {
+const NO_VARIATION: Vary = Vary {
     delays: false,
     batches: false,
     timers: false,
@@ -134,7 +134,7 @@ const NOTHING: Vary = Vary {
 };
 
 /// The results of external operations take longer than this to arrive.
-const SOON_US: u64 = 20;
+const AFTER_EFFECT_US: u64 = 20;
 
 /// The name of the property that is reported when the user's check fails.
 const CHECK: &str = "told";
@@ -158,8 +158,8 @@ impl Simulations {
         check: Check,
     ) -> Simulations {
         let protocol = protocol(functions);
-        let generator = move |dice: &mut Rng, number: u32| {
-            let Ask { request, args } = ask(dice, number);
+        let generator = move |rng: &mut Rng, number: u32| {
+            let Ask { request, args } = ask(rng, number);
             (request.to_string(), args)
         };
         let workload = Workload::of(protocol, Arc::new(layout()), Arc::new(generator));
@@ -171,13 +171,14 @@ impl Simulations {
         Simulations { requests, ..self }
     }
 
-    /// Runs `worlds` simulations.
+    /// Runs this many simulations.
     ///
     /// # Panics
     /// If a simulation fails. The message lists its requests and responses.
-    pub fn pass(self, worlds: u64) {
-        let report = campaign(&|| self.tester(), &self.workload, &self.options(worlds), &print_violation)
-            .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
+    pub fn pass(self, simulations: u64) {
+        let report =
+            campaign(&|| self.tester(), &self.workload, &self.options(simulations), &print_violation)
+                .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         if let Some(failure) = &report.failure {
             let help = match &*failure.violation.property {
                 "all_done" => {
@@ -185,7 +186,7 @@ impl Simulations {
                 }
                 _ => "",
             };
-            panic!("{failure}\n{help}{}", self.story(failure.smallest().0));
+            panic!("{failure}\n{help}{}", self.format_history(failure.smallest().0));
         }
         // The campaign's other coverage goals concern the library's rules, which have their own tests.
         let [answered, ..] = report.requests;
@@ -193,11 +194,11 @@ impl Simulations {
     }
 
     /// Formats a simulation's requests and responses, one request per line.
-    fn story(&self, plan: &Plan) -> String {
-        let Ok(tester) = self.bare() else { return String::new() };
+    fn format_history(&self, plan: &Plan) -> String {
+        let Ok(tester) = self.tester_without_check() else { return String::new() };
         let end = RunEnd { plan, calls: &tester.run(plan).calls, shapes: &tester.shapes };
-        let told: String = end.calls.iter().map(|call| line(self.protocol, &end, call)).collect();
-        format!("Clients asked and were told:\n{told}")
+        let lines: String = end.calls.iter().map(|call| line(self.protocol, &end, call)).collect();
+        format!("Clients asked and were told:\n{lines}")
     }
 
     /// Runs one simulation without faults, and then repeats it with a crash of each node at each moment at which a
@@ -213,55 +214,55 @@ impl Simulations {
         let tester = self.tester().unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         let shape =
             Shape { clients: 1, requests: self.requests, faults: Faults::none(), ..self.options(1).shape };
-        let calm = Plan { vary: NOTHING, ..tester.plan(&shape, &self.workload, 1) };
-        let (outcome, trace) = tester.replay(&calm);
-        let right = |outcome: Outcome, plan: &Plan| {
+        let fault_free = Plan { vary: NO_VARIATION, ..tester.plan(&shape, &self.workload, 1) };
+        let (outcome, trace) = tester.replay(&fault_free);
+        let assert_passes = |outcome: Outcome, plan: &Plan| {
             if let Some(violation) = outcome.violation {
-                panic!("{violation}\nwith {:?}\n{}", plan.faults, self.story(plan));
+                panic!("{violation}\nwith {:?}\n{}", plan.faults, self.format_history(plan));
             }
         };
-        right(outcome, &calm);
+        assert_passes(outcome, &fault_free);
         // State that is neither sent nor written is lost whenever the node crashes, so idle periods need no crash
         // points.
-        let counts = |what: &What| {
+        let is_crash_point = |what: &What| {
             matches!(
                 what,
                 What::Send { .. } | What::Deliver { .. } | What::Append { .. } | What::Stable { .. }
             )
         };
-        let steps = trace.steps.iter().filter(|step| counts(&step.what));
+        let steps = trace.steps.iter().filter(|step| is_crash_point(&step.what));
         let moments: BTreeSet<u64> = steps.map(|step| step.time_us).collect();
         let turns = [Point::Unwritten, Point::Flushed, Point::Released].into_iter().cycle();
         let mut moments: Vec<(u64, Point)> = moments.into_iter().zip(turns).collect();
         // Also crashes after each external effect, before its result has arrived.
         let done = |what: &What| matches!(what, What::Send { from, to, fact, .. } if from == to && fact.relation.starts_with("outside"));
         let done = trace.steps.iter().filter(|step| done(&step.what));
-        moments.extend(done.map(|step| (step.time_us + SOON_US, Point::Now)));
-        let (mut worlds, all) = (0, moments.len() * layout().nodes() as usize);
+        moments.extend(done.map(|step| (step.time_us + AFTER_EFFECT_US, Point::Now)));
+        let (mut simulations, all) = (0, moments.len() * layout().nodes() as usize);
         for (at_us, point) in moments {
             for node in 0..layout().nodes() {
                 let what = FaultKind::Crash { node, point, power: true, down_us: 1000 };
                 let plan =
-                    Plan { faults: vec![Fault { at_us, what }], calm_us: at_us + 1000, ..calm.clone() };
-                right(tester.run(&plan), &plan);
-                worlds += 1;
-                if worlds % 200 == 1 {
+                    Plan { faults: vec![Fault { at_us, what }], calm_us: at_us + 1000, ..fault_free.clone() };
+                assert_passes(tester.run(&plan), &plan);
+                simulations += 1;
+                if simulations % 200 == 1 {
                     eprintln!(
-                        "{worlds} of {all} simulation runs; fewer `requests` make fewer and shorter ones"
+                        "{simulations} of {all} simulation runs; fewer `requests` make fewer and shorter ones"
                     );
                 }
             }
         }
-        assert!(worlds > 0, "nothing happened");
-        worlds
+        assert!(simulations > 0, "nothing happened");
+        simulations
     }
 
-    /// Runs up to `worlds` simulations, and asserts that the check finds an injected bug.
+    /// Runs up to this many simulations, and asserts that the check finds an injected bug.
     ///
     /// # Panics
     /// If the check never fails, or if a different property fails first.
-    pub fn fail(self, worlds: u64) {
-        let options = Options { shrink: 0, ..self.options(worlds) };
+    pub fn fail(self, simulations: u64) {
+        let options = Options { shrink: 0, ..self.options(simulations) };
         let report = campaign(&|| self.tester(), &self.workload, &options, &|_| {})
             .unwrap_or_else(|problems| panic!("{}", problems.join("\n")));
         match &report.failure {
@@ -278,7 +279,7 @@ impl Simulations {
         Options { seeds, shape, compare: 0, shrink: 100_000, ..Options::default() }
     }
 
-    fn bare(&self) -> Result<Tester, Vec<String>> {
+    fn tester_without_check(&self) -> Result<Tester, Vec<String>> {
         let pauses = [("first_pause", 20), ("longest_pause", 500)];
         let pauses = pauses.map(|(name, ms)| (name.to_string(), Value::Int(ms)));
         let mut tester = Tester::new(self.protocol, layout(), pauses.into())?;
@@ -290,7 +291,9 @@ impl Simulations {
     fn tester(&self) -> Result<Tester, Vec<String>> {
         let check = self.check;
         let end = move |end: &RunEnd<'_>| check(&History(end));
-        Ok(self.bare()?.with_check(Arc::new(move || Box::new(AtEnd { name: CHECK, rest_us: 0, check: end }))))
+        Ok(self
+            .tester_without_check()?
+            .with_check(Arc::new(move || Box::new(AtEnd { name: CHECK, rest_us: 0, check: end }))))
     }
 }
 
@@ -298,14 +301,14 @@ impl Simulations {
 fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
     let known = |what: String, bytes: &[u8]| {
         let schema = protocol.functions().and_then(|functions| functions.inside(&what));
-        let shown =
+        let text =
             schema.and_then(|schema| Some(schema.print(&kept::decode_value(&schema, bytes).ok()?, &[])));
-        shown.unwrap_or_else(|| format!("{} bytes", bytes.len()))
+        text.unwrap_or_else(|| format!("{} bytes", bytes.len()))
     };
     let request = end.shapes.request(call.tag).name;
-    let (mut asked, mut function) = (request.to_string(), String::new());
+    let (mut description, mut function) = (request.to_string(), String::new());
     for (i, column) in end.args(call).iter().enumerate() {
-        asked += &match column {
+        description += &match column {
             Value::Str(text) if i == 1 => {
                 function = text.to_string();
                 format!(" {text}")
@@ -318,7 +321,7 @@ fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
             other => format!(" {other:?}"),
         };
     }
-    let told = match (&call.end, end.reply(call).as_deref()) {
+    let response = match (&call.end, end.reply(call).as_deref()) {
         (_, Some([Value::Bytes(result)])) => known(format!("result of {function}"), result),
         (_, Some(columns)) => {
             columns.iter().map(|column| format!("{column:?}")).collect::<Vec<_>>().join(" ")
@@ -328,7 +331,7 @@ fn line(protocol: &dyn Protocol, end: &RunEnd<'_>, call: &Call) -> String {
     };
     let ms = |us: u64| us as f64 / 1000.0;
     format!(
-        "  {:.1} ms client.{}: {asked} -> {:.1} ms: {told}\n",
+        "  {:.1} ms client.{}: {description} -> {:.1} ms: {response}\n",
         ms(call.invoked_us),
         call.client,
         ms(call.ended_us)

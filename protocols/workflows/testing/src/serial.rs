@@ -19,16 +19,16 @@ pub enum Operation {
 /// A transaction's operations, and the real-time interval of its run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
-    asked_us: u64,
-    told_us: Option<u64>,
+    requested_us: u64,
+    responded_us: Option<u64>,
     steps: Vec<Operation>,
 }
 
 impl<A, R> Run<A, R> {
     /// Describes a transaction of this run. It took effect between the run's first request and its first result. If no
     /// client received a result, it took effect at any later time, or never.
-    pub fn did(&self, steps: Vec<Operation>) -> Transaction {
-        Transaction { asked_us: self.asked_us, told_us: self.told_us, steps }
+    pub fn transaction(&self, steps: Vec<Operation>) -> Transaction {
+        Transaction { requested_us: self.requested_us, responded_us: self.responded_us, steps }
     }
 }
 
@@ -47,8 +47,8 @@ pub fn strictly_serializable(transactions: impl IntoIterator<Item = Transaction>
 fn history(transactions: Vec<Transaction>) -> History {
     let mut moments: Vec<(u64, Kind, usize)> = Vec::new();
     for (i, transaction) in transactions.iter().enumerate() {
-        moments.push((transaction.asked_us, Kind::Invoke, i));
-        moments.extend(transaction.told_us.map(|at| (at, Kind::Ok, i)));
+        moments.push((transaction.requested_us, Kind::Invoke, i));
+        moments.extend(transaction.responded_us.map(|at| (at, Kind::Ok, i)));
     }
     // At equal times, invocations sort first, so that the two transactions count as concurrent.
     moments.sort_unstable();
@@ -64,8 +64,8 @@ fn history(transactions: Vec<Transaction>) -> History {
     History { events: moments.into_iter().enumerate().map(event).collect() }
 }
 
-fn step(did: &Operation) -> Value {
-    match did {
+fn step(operation: &Operation) -> Value {
+    match operation {
         Operation::Append(row, value) => {
             Value::tuple([Value::str("append"), Value::str(row), Value::str(value)])
         }
@@ -80,8 +80,8 @@ fn step(did: &Operation) -> Value {
 mod tests {
     use super::*;
 
-    fn txn(asked_us: u64, told_us: u64, steps: Vec<Operation>) -> Transaction {
-        Transaction { asked_us, told_us: Some(told_us), steps }
+    fn txn(requested_us: u64, responded_us: u64, steps: Vec<Operation>) -> Transaction {
+        Transaction { requested_us, responded_us: Some(responded_us), steps }
     }
     fn append(row: &str, value: &str) -> Operation {
         Operation::Append(row.into(), value.into())
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn an_unacknowledged_transaction_may_or_may_not_commit() {
-        let unknown = Transaction { asked_us: 0, told_us: None, steps: both("a") };
+        let unknown = Transaction { requested_us: 0, responded_us: None, steps: both("a") };
         for seen in [&["a"][..], &[]] {
             let look = vec![read("hotel", seen), read("flight", seen)];
             assert_eq!(strictly_serializable([unknown.clone(), txn(6, 9, look)]), Ok(()));

@@ -11,8 +11,8 @@ const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chro
 
 pub struct Browser {
     child: Child,
-    asks: ChildStdin,
-    told: BufReader<ChildStdout>,
+    commands: ChildStdin,
+    responses: BufReader<ChildStdout>,
     /// The debugging session of the only page.
     session: Option<String>,
     last: u64,
@@ -22,7 +22,7 @@ pub struct Browser {
 pub fn installed() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let found = std::env::split_paths(&path)
-        .flat_map(|folder| NAMES.map(|name| folder.join(name)))
+        .flat_map(|directory| NAMES.map(|name| directory.join(name)))
         .find(|file| file.exists());
     if found.is_none() {
         assert!(std::env::var_os("ANABRANCH_SERVERS").is_none(), "none of {NAMES:?} is installed");
@@ -32,20 +32,22 @@ pub fn installed() -> Option<PathBuf> {
 }
 
 impl Browser {
-    /// Opens a page. `folder` is the browser's profile directory.
-    pub fn open(program: &Path, folder: &Path, url: &str) -> Browser {
+    /// Opens a page. `directory` is the browser's profile directory.
+    pub fn open(program: &Path, directory: &Path, url: &str) -> Browser {
         // The browser reads from descriptor 3, and writes to 4.
         let script = "exec \"$0\" --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
                       --user-data-dir=\"$1\" --remote-debugging-pipe about:blank 3<&0 4>&1 </dev/null >/dev/null 2>&1";
         let mut child = Command::new("sh")
             .args(["-c", script])
-            .args([program, folder])
+            .args([program, directory])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("a browser");
-        let (asks, told) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-        let mut browser = Browser { child, asks, told: BufReader::new(told), session: None, last: 0 };
+        let (commands, responses) =
+            (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
+        let mut browser =
+            Browser { child, commands, responses: BufReader::new(responses), session: None, last: 0 };
         let page = browser.ask("Target.createTarget", json!({ "url": url }));
         let target = json!({ "targetId": page["targetId"], "flatten": true });
         let session = browser.ask("Target.attachToTarget", target)["sessionId"].as_str().map(str::to_string);
@@ -59,10 +61,10 @@ impl Browser {
         if let Some(session) = &self.session {
             message["sessionId"] = json!(session);
         }
-        self.asks.write_all(format!("{message}\0").as_bytes()).expect("the browser hears");
+        self.commands.write_all(format!("{message}\0").as_bytes()).expect("the browser hears");
         loop {
             let mut answer = Vec::new();
-            self.told.read_until(0, &mut answer).expect("the browser answers");
+            self.responses.read_until(0, &mut answer).expect("the browser answers");
             assert_eq!(answer.pop(), Some(0), "the browser has ended");
             let answer: Value = serde_json::from_slice(&answer).expect("JSON");
             // The browser also sends events, which are skipped.

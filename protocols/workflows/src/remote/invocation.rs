@@ -4,14 +4,14 @@
 
 use super::command::{Command, Policy, Position, Reply};
 use super::error::{ExchangeError, InvocationError, ResponseError, violation};
+use super::function::NoResponse;
 use super::history::History;
-use super::remote::Unanswered;
-use super::{ASK, Remote, Said, VERSION_2, millis, row, version1};
-use crate::ctx::{Ctx, Way};
+use super::{ASK, RemoteFunction, Said, VERSION_2, millis, row, version1};
+use crate::ctx::{Ctx, Yielder};
 use crate::failure::Failure;
 use crate::replay::{Scope, locked};
 use crate::signature::{Signature, Signatures};
-use crate::step::{Op, Place, is_free};
+use crate::step::{Op, Place, is_valid_name};
 use anabranch::Bytes;
 use anabranch::calls::CallId;
 use anabranch::json::{Json, parse};
@@ -31,7 +31,7 @@ const TIMEOUT: &str = "anabranch-timeout";
 /// The header with which a function says that it has failed outside any external step.
 const NO_EFFECT: &str = "anabranch-no-effect";
 /// The status with which a function asks for the request again, adapted to its headers.
-const AGAIN: u16 = 409;
+const RESEND: u16 = 409;
 /// How often a request is adapted. Each may reach another process of the function.
 const ADAPTATIONS: usize = 3;
 
@@ -115,8 +115,8 @@ pub(super) fn outcome(function: &Signature, result: &[u8]) -> Result<Value, Fail
 
 impl Invocation {
     pub fn new(ctx: &Ctx, function: Arc<Signature>, arguments: Value) -> Invocation {
-        let past = ctx.past();
-        let functions = locked(&past).functions.clone();
+        let state = ctx.state();
+        let functions = locked(&state).functions.clone();
         Invocation {
             function,
             children: BTreeMap::new(),
@@ -167,11 +167,12 @@ impl Invocation {
             // This request stands for the code between two steps of a Rust function, which does not wait for the disk.
             // Only its failure can be interrupted.
             let outer = ctx.enter(Scope::UNINTERRUPTED);
-            let (this, way) = (&*self, ctx.way(ASK));
-            let said: Said =
-                ctx.read(ASK, move || this.ask(Permit::Nothing, position, !outer.sheltered, way)).await;
+            let (this, yielder) = (&*self, ctx.yielder(ASK));
+            let recorded: Said = ctx
+                .read(ASK, move || this.ask(Permit::Nothing, position, !outer.defers_cancel, yielder))
+                .await;
             ctx.enter(outer);
-            self.accept(said.reply().unwrap_or_default());
+            self.accept(recorded.reply().unwrap_or_default());
         }
     }
 
@@ -181,15 +182,15 @@ impl Invocation {
         permit: Permit,
         position: Position,
         may_cancel: bool,
-        way: Way,
+        yielder: Yielder,
     ) -> Result<Said, InvocationError> {
         // Tools replay functions without a runtime, and must not send requests.
         if Handle::try_current().is_err() {
             return pending().await;
         }
         let remote = self.function.remote.as_ref().ok_or(InvocationError::NotRemote)?;
-        let response = self.exchange(remote, &permit, &way).await;
-        if let (Err(Unanswered { error, has_run: true }), Permit::Step(step, _, Some(policy))) =
+        let response = self.exchange(remote, &permit, &yielder).await;
+        if let (Err(NoResponse { error, has_run: true }), Permit::Step(step, _, Some(policy))) =
             (&response, &permit)
         {
             tracing::warn!(run = ?self.run, "an attempt of `{step}` counts as failed: {error}");
@@ -198,15 +199,15 @@ impl Invocation {
             let reply = json!({ "version": 2, "performed": performed });
             return Ok(Said::Did(VERSION_2.to_string(), Json(reply.to_string())));
         }
-        let response = response.map_err(|unanswered| unanswered.error);
+        let response = response.map_err(|no_response| no_response.error);
         let status = response.as_ref().ok().map(Received::status);
         // In a block the next command may be `end`, which only functions that send this header can tell from a cancellation.
         let has_no_effect = response.as_ref().is_ok_and(|received| received.header(NO_EFFECT).is_some())
             || matches!(permit, Permit::Nothing) && position != Position::Block;
-        let said = async { self.receive(&remote.endpoint, response?, &permit, position).await };
-        said.await.map_err(|source| {
+        let recorded = async { self.receive(&remote.endpoint, response?, &permit, position).await };
+        recorded.await.map_err(|source| {
             if may_cancel && has_no_effect {
-                way.fails_without_effect();
+                yielder.fails_without_effect();
             }
             let (function, endpoint) = (self.function.name, remote.endpoint.to_string());
             let error = InvocationError::Failed { function, endpoint, source };
@@ -216,18 +217,23 @@ impl Invocation {
     }
 
     /// Sends a request, and again if the function needs another timeout or more of the history.
-    async fn exchange(&self, remote: &Remote, permit: &Permit, way: &Way) -> Result<Received, Unanswered> {
+    async fn exchange(
+        &self,
+        remote: &RemoteFunction,
+        permit: &Permit,
+        yielder: &Yielder,
+    ) -> Result<Received, NoResponse> {
         let mut adaptations = 0;
         loop {
-            let received = remote.post(|timeout| self.request(permit, timeout), way).await?;
+            let received = remote.post(|timeout| self.request(permit, timeout), yielder).await?;
             let cached = received.header(CACHED).and_then(|count| count.parse().ok());
             let seconds = received.header(TIMEOUT).and_then(|seconds| seconds.parse().ok());
             seconds.into_iter().for_each(|seconds| remote.set_timeout(seconds));
-            let is_again = received.status() == AGAIN && adaptations < ADAPTATIONS;
+            let is_resend = received.status() == RESEND && adaptations < ADAPTATIONS;
             // After a second miss, send everything.
             let is_changed =
-                self.history.set_cached(cached.filter(|_| !is_again || adaptations == 0).unwrap_or(0));
-            if !is_again || !is_changed && seconds.is_none() {
+                self.history.set_cached(cached.filter(|_| !is_resend || adaptations == 0).unwrap_or(0));
+            if !is_resend || !is_changed && seconds.is_none() {
                 return Ok(received);
             }
             remote.endpoint.reuse_connections(true);
@@ -281,12 +287,12 @@ impl Invocation {
         };
         let quote = |text: &str| endpoint.quote(&received, text);
         let body = || quote(&String::from_utf8_lossy(received.body()));
-        let said = response.and_then(|response| self.understand(&response, permit, position));
-        let said =
-            said.map_err(|error| ExchangeError::Invalid { reason: quote(&error.to_string()), body: body() })?;
+        let recorded = response.and_then(|response| self.validate(&response, permit, position));
+        let recorded = recorded
+            .map_err(|error| ExchangeError::Invalid { reason: quote(&error.to_string()), body: body() })?;
         // A server of version 1 may handle one connection at a time, and an idle one would block it.
-        endpoint.reuse_connections(matches!(&said, Said::Did(name, _) if name == VERSION_2));
-        Ok(said)
+        endpoint.reuse_connections(matches!(&recorded, Said::Did(name, _) if name == VERSION_2));
+        Ok(recorded)
     }
 
     /// Cuts the commands off at the first call of a function that cannot be found, so that replay does not depend on
@@ -312,15 +318,10 @@ impl Invocation {
     }
 
     /// Validates a response before it is recorded, so that a corrected function can continue the run.
-    fn understand(
-        &self,
-        response: &Value,
-        permit: &Permit,
-        position: Position,
-    ) -> Result<Said, ResponseError> {
+    fn validate(&self, response: &Value, permit: &Permit, position: Position) -> Result<Said, ResponseError> {
         if response.get("version").is_none() {
             return match permit {
-                Permit::AnyStep(_) => version1::understand(response, &self.function.result),
+                Permit::AnyStep(_) => version1::validate(response, &self.function.result),
                 _ if position.in_transaction() => Err(violation("a transaction needs protocol version 2")),
                 _ => Err(violation("this run has protocol version 2, and cannot return to version 1")),
             };
@@ -376,7 +377,7 @@ impl Invocation {
                 Action::Row(place(&table, &key), Op::Replace(row::encode(&expected), row::encode(&value)))
             }
             Command::Sleep { seconds } => Action::Sleep(time(seconds)),
-            Command::Signal { name, .. } if !is_free(&name) => {
+            Command::Signal { name, .. } if !is_valid_name(&name) => {
                 return Err(violation("a signal's name must not be empty or contain a `/`"));
             }
             Command::Signal { name, within, repeat } => {
@@ -400,7 +401,8 @@ impl Invocation {
             Command::Cancel { run } => Action::Cancel(run.clone(), self.child(&run)?),
             Command::Mark { .. } => Action::Mark,
             Command::First { of, repeat } => {
-                if of.is_empty() || of.iter().any(|name| !is_free(name) && !self.children.contains_key(name))
+                if of.is_empty()
+                    || of.iter().any(|name| !is_valid_name(name) && !self.children.contains_key(name))
                 {
                     return Err(violation("`first` needs at least one signal name or key of a spawned run"));
                 }

@@ -7,9 +7,9 @@
 mod apps;
 mod command;
 mod error;
+mod function;
 mod history;
 mod invocation;
-mod remote;
 mod row;
 mod transaction;
 mod version1;
@@ -17,7 +17,7 @@ mod version2;
 
 pub use apps::Apps;
 pub(crate) use error::DiscoveryError;
-pub(crate) use remote::Remote;
+pub(crate) use function::RemoteFunction;
 
 use crate::ctx::Ctx;
 use crate::error::ValueError;
@@ -76,10 +76,10 @@ impl<A: Data, R: Data> Workflow<A, R> {
 
     /// Like [`at`](Workflow::at), for a URL with a token or a private certificate authority.
     pub fn at_endpoint(self, endpoint: Arc<Endpoint>) -> Definition {
-        let signature = self.signature(Some(Remote::new(endpoint)));
+        let signature = self.signature(Some(RemoteFunction::new(endpoint)));
         let function = signature.clone();
         let begin = move |ctx: Ctx, arguments: &Bytes| begin(ctx, function.clone(), arguments);
-        Definition::new(signature, Box::new(begin)).hears_anything()
+        Definition::new(signature, Box::new(begin)).accepts_any_signal()
     }
 }
 
@@ -110,7 +110,7 @@ fn millis(seconds: f64) -> u64 {
 }
 
 /// Formats a recorded step of an HTTP function for display, as a name and a value. Returns `None` for any other step.
-pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
+pub fn describe_step(step: &str, value: &[u8]) -> Option<(String, String)> {
     if let Ok(Json(text)) = kept::decode::<Json>(value) {
         return Some((step.into(), text));
     }
@@ -123,12 +123,12 @@ pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
     {
         return Some((step.into(), number.to_string()));
     }
-    let said = kept::decode::<Said>(value).ok()?;
-    if let Some(reply) = said.reply() {
+    let recorded = kept::decode::<Said>(value).ok()?;
+    if let Some(reply) = recorded.reply() {
         return Some(reply.summary());
     }
     let next = |text: String| (ASK.to_string(), text);
-    Some(match said {
+    Some(match recorded {
         Said::Did(name, Json(value)) => (name, value),
         Said::Done(Json(result)) => next(format!("the result {result}")),
         Said::Sleep(ms) => next(format!("to sleep {:?}", Duration::from_millis(ms))),

@@ -1,6 +1,6 @@
 //! Finds HTTP functions by asking apps for their names.
 
-use super::Remote;
+use super::RemoteFunction;
 use super::error::{DiscoveryError, ExchangeError};
 use crate::replay::{Definition, Workflow};
 use crate::signature::{Shape, Signature};
@@ -83,16 +83,16 @@ impl Apps {
             let endpoint = endpoint.clone();
             async move { (app, list(&endpoint).await) }
         };
-        let mut asked = JoinSet::from_iter(self.endpoints.iter().enumerate().map(ask));
+        let mut requests = JoinSet::from_iter(self.endpoints.iter().enumerate().map(ask));
         // Until all apps have been asked once, a name may have a second owner.
         if round.is_none() {
-            std::mem::take(&mut asked)
+            std::mem::take(&mut requests)
                 .join_all()
                 .await
                 .into_iter()
                 .for_each(|(app, list)| self.learn(app, list));
         }
-        while let Some(Ok((app, list))) = asked.join_next().await {
+        while let Some(Ok((app, list))) = requests.join_next().await {
             self.learn(app, list);
         }
         *round = Some(began);
@@ -128,7 +128,7 @@ impl Apps {
                 None => name.leak(),
             };
             tracing::info!("found the function `{name}` at {endpoint}");
-            let (json, remote) = (Shape::of::<Json>(), Some(Remote::new(endpoint.clone())));
+            let (json, remote) = (Shape::of::<Json>(), Some(RemoteFunction::new(endpoint.clone())));
             let signature = Signature { name, arguments: json.clone(), result: json, remote };
             known.functions.insert(name, (app, Arc::new(signature)));
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Returns the function's result or final error.
 pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Bytes {
-    let past = ctx.past();
+    let state = ctx.state();
     // For each open block, the scope around it. The function ends its blocks itself, even after an interruption.
     let mut blocks: Vec<Scope> = Vec::new();
     loop {
@@ -27,10 +27,10 @@ pub(super) async fn run(ctx: &mut Ctx, invocation: &mut Invocation) -> Bytes {
             }
             None
         };
-        let record = match interruptible(&past, step).await {
+        let record = match interruptible(&state, step).await {
             Ok(None) => continue,
             Ok(Some(Action::Return(result))) => return result,
-            Ok(Some(_)) => return ctx.give_up().await,
+            Ok(Some(_)) => return ctx.end_as_cancelled().await,
             Err(Interrupt::Cancelled) => json!({ "cancelled": true }),
             Err(Interrupt::TimedOut(timed_out)) => {
                 let block = blocks.iter().rposition(|outer| outer.limit != scope.limit);
@@ -129,26 +129,26 @@ async fn perform(
     policy: Option<Policy>,
     position: Position,
 ) {
-    let (past, scope) = (ctx.past(), ctx.scope());
+    let (state, scope) = (ctx.state(), ctx.scope());
     for attempt in 1.. {
-        let (asked, way, id) = (&*invocation, ctx.way(ASK), locked(&past).id(name));
-        let ask = move |id| asked.ask(Permit::Step(name.to_string(), id, policy), position, false, way);
-        let said: Said = ctx.run(name, ask).await;
-        let reply = said.reply().unwrap_or_default();
+        let (this, yielder, id) = (&*invocation, ctx.yielder(ASK), locked(&state).id(name));
+        let ask = move |id| this.ask(Permit::Step(name.to_string(), id, policy), position, false, yielder);
+        let recorded: Said = ctx.run(name, ask).await;
+        let reply = recorded.reply().unwrap_or_default();
         let Some(seconds) = reply.performed.as_ref().and_then(|performed| performed.retry) else {
             if reply.performed.is_none() {
                 // The function was changed, and does something else first. The step must keep its idempotency key.
-                locked(&past).did_not(name);
+                locked(&state).uncount_completed(name);
             }
             invocation.accept(reply);
             break;
         };
         // A failed attempt may have had its effect, so cancellation waits for the last one. Time limits do not.
         invocation.retried = Some((id, attempt));
-        ctx.enter(Scope { sheltered: true, ..scope });
+        ctx.enter(Scope { defers_cancel: true, ..scope });
         let pause = Duration::from_millis(millis(seconds));
         ctx.wait(&format!("retry of {name}"), Text::default(), pause).await;
-        locked(&past).did_not(name);
+        locked(&state).uncount_completed(name);
     }
     ctx.enter(scope);
 }
