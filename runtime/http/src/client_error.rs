@@ -1,7 +1,7 @@
 //! The client's errors. None quotes the URL, which may hold secrets.
 
 use crate::{TlsError, TokenError};
-use hyper::http::uri::InvalidUri;
+use http::uri::InvalidUri;
 use hyper_util::client::legacy::Error as PoolError;
 use std::error::Error;
 use std::io;
