@@ -1,5 +1,6 @@
 //! Detects that a table's key type has changed. Its rows would not be found, and the table would look empty.
 
+use crate::error::KeyTypeChanged;
 use crate::step::{Next, Place, Step, Text};
 use anabranch::Data;
 use anabranch::core::node::Node;
@@ -20,10 +21,11 @@ fn mark(place: &Place) -> &[u8] {
 
 impl KeyTypes {
     pub fn learn(&self, node: &dyn Node) {
-        const AT_ONCE: usize = 1 << 16;
+        const PAGE_ROWS: usize = 1 << 16;
         let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let pages = (0..)
-            .map_while(|page| node.some_rows("row", page * AT_ONCE, AT_ONCE).filter(|rows| !rows.is_empty()));
+        let pages = (0..).map_while(|page| {
+            node.some_rows("row", page * PAGE_ROWS, PAGE_ROWS).filter(|rows| !rows.is_empty())
+        });
         for row in pages.flatten() {
             if let Value::Tuple(columns) = row
                 && let Some(place) = columns.first().and_then(Place::from_value)
@@ -34,14 +36,10 @@ impl KeyTypes {
     }
 
     /// Fails if the step uses a table whose rows have another key type.
-    pub fn check(&self, next: Next) -> Result<Next, String> {
+    pub fn check(&self, next: Next) -> Result<Next, KeyTypeChanged> {
         let Next::Step(_, Step::Touch(place, _), _) = &next else { return Ok(next) };
         match self.0.read().unwrap_or_else(PoisonError::into_inner).get(&place.table) {
-            Some(marks) if !marks.contains(mark(place)) => Err(format!(
-                "the rows of the table `{}` have another key type, and would not be found: go back to that type, or \
-                 declare a table with a new name, and copy the rows with a function",
-                place.table
-            )),
+            Some(marks) if !marks.contains(mark(place)) => Err(KeyTypeChanged(place.table.clone())),
             _ => Ok(next),
         }
     }

@@ -1,9 +1,10 @@
 //! [`Workflows`], the handle with which a program embeds a node, or connects to nodes, and controls runs.
 
 use crate::ctx::Signal;
-use crate::elsewhere::{Apps, repeated};
+use crate::error::TooLarge;
 use crate::failure::final_error;
-use crate::replay::{ANY, Definition, Worker, Workflow, answer_to, args_of, protocol, result_of};
+use crate::remote::{Apps, DiscoveryError, repeated};
+use crate::replay::{ANY_SIGNAL, Definition, Worker, Workflow, args_of, protocol, result_of, signal_of};
 use crate::rules::workflows::{self, Client};
 use crate::signature::Shape;
 use crate::step::{Given, NoResult, Run, State, Text, Told};
@@ -11,14 +12,12 @@ use anabranch::client::{CallError, ConnectError};
 use anabranch::control::{Control, QueryError};
 use anabranch::core::node::{NodeIndex, Protocol};
 use anabranch::core::value::Value;
-use anabranch::deploy::Deployment;
+use anabranch::deploy::{Deployment, DeploymentFile};
 use anabranch::embed::{LocalCluster, SupervisedCluster};
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, StartError, kept};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::fs::File;
-use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -35,12 +34,12 @@ const FILE: &str = "workflows.toml";
 /// What a request needs besides its texts and its value: headers and length prefixes.
 const ENVELOPE: usize = 128;
 /// Arguments leave this much of a frame free.
-const HEAD: usize = 4096;
+const ARGUMENTS_MARGIN: usize = 4096;
 
 /// A handle that starts runs and waits for them. Tasks and threads can share it.
 pub struct Workflows {
     client: Client,
-    /// The embedded node, if any, and the file that [`tell_tools`] has locked.
+    /// The embedded node, if any, and the file that [`write_deployment_file`] has locked.
     node: Option<(SupervisedCluster, File)>,
     deployment: Deployment,
     /// The protocol, with the functions that this process knows.
@@ -57,33 +56,17 @@ struct Shapes {
 }
 
 /// Returns the protocol with these functions, and their types.
-fn with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Protocol, Shapes) {
+fn protocol_with(definitions: impl IntoIterator<Item = Definition>) -> (&'static dyn Protocol, Shapes) {
     let definitions: Vec<Definition> = definitions.into_iter().collect();
     let defined = definitions.iter().flat_map(|definition| definition.shapes.clone()).collect();
     let apps = definitions.iter().filter_map(|definition| definition.apps.clone()).collect();
     (protocol(definitions), Shapes { defined, apps })
 }
 
-impl fmt::Display for NoResult {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NoResult::Refused(why) => f.write_str(why),
-            NoResult::Cancelled => f.write_str("the run was cancelled"),
-        }
-    }
-}
-impl std::error::Error for NoResult {}
-
 /// The reason why a request is invalid.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Refused(pub String);
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-impl std::error::Error for Refused {}
 
 /// The result of [`Workflows::list`].
 #[derive(Clone, Debug, Default)]
@@ -92,35 +75,36 @@ pub struct Listed {
     /// [`Workflows::show`] for them.
     pub runs: Vec<(String, String, u64, State)>,
     /// The nodes that did not respond, each with the reason. Their runs are missing from `runs`.
-    pub silent: Vec<String>,
+    pub unresponsive: Vec<String>,
 }
 
 impl Workflows {
-    /// Runs functions in this process, with all state in the data directory `folder`. Unfinished runs there are
+    /// Runs functions in this process, with all state in the data directory `data_dir`. Unfinished runs there are
     /// resumed.
     ///
     /// # Errors
     /// If the directory cannot be used, or another process is using it.
     pub async fn open(
-        folder: impl AsRef<Path>,
+        data_dir: impl AsRef<Path>,
         definitions: impl IntoIterator<Item = Definition>,
     ) -> Result<Workflows, StartError> {
-        let (protocol, shapes) = with(definitions);
+        let (protocol, shapes) = protocol_with(definitions);
         // Reuses the previous partitions and addresses: the directory may have been rescaled, and workers know the old
         // addresses.
-        let before = Deployment::load(&folder.as_ref().join(FILE), protocol).ok();
-        let nodes = before.as_ref().map_or(1, |before| before.roles[0].partitions);
-        let anywhere =
-            Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(folder.as_ref());
-        let mut there = anywhere.clone();
+        let previous =
+            DeploymentFile::read(&data_dir.as_ref().join(FILE)).and_then(|file| file.resolve(protocol)).ok();
+        let nodes = previous.as_ref().map_or(1, |previous| previous.roles[0].partitions);
+        let on_any_ports =
+            Deployment::local(protocol, &[1]).with_partitions("shard", nodes).durable_in(data_dir.as_ref());
+        let mut on_same_ports = on_any_ports.clone();
         if let Some(addresses) =
-            before.and_then(|before| before.addresses()).filter(|all| all.len() == nodes as usize)
+            previous.and_then(|previous| previous.addresses()).filter(|all| all.len() == nodes as usize)
         {
-            there.set_addresses(&addresses);
+            on_same_ports.set_addresses(&addresses);
         }
-        let node = match LocalCluster::start(Arc::new(protocol), there) {
+        let node = match LocalCluster::start(Arc::new(protocol), on_same_ports) {
             Err(error @ (StartError::PortInUse { .. } | StartError::Bind { .. })) => {
-                let node = LocalCluster::start(Arc::new(protocol), anywhere)?;
+                let node = LocalCluster::start(Arc::new(protocol), on_any_ports)?;
                 tracing::warn!(
                     "it listens elsewhere now, so workers and clients in other processes must be restarted: {error}"
                 );
@@ -128,10 +112,10 @@ impl Workflows {
             }
             node => node?,
         };
-        let told = tell_tools(folder.as_ref(), node.deployment())?;
+        let locked_file = write_deployment_file(data_dir.as_ref(), node.deployment())?;
         let found = Workflows::connect(node.deployment()).await;
-        let found = found.map_err(|error| StartError::Io(std::io::Error::other(error.to_string())))?;
-        Ok(Workflows { node: Some((node.supervised()?, told)), protocol, shapes, ..found })
+        let found = found.map_err(|error| StartError::Io(std::io::Error::other(error)))?;
+        Ok(Workflows { node: Some((node.supervised()?, locked_file)), protocol, shapes, ..found })
     }
 
     /// Connects to the nodes of a deployment, which have their own functions.
@@ -153,7 +137,7 @@ impl Workflows {
     /// Registers the types of functions that run in other processes, so that the [HTTP API](crate::http) can convert
     /// their values.
     pub fn with_signatures(self, definitions: impl IntoIterator<Item = Definition>) -> Workflows {
-        let (protocol, shapes) = with(definitions);
+        let (protocol, shapes) = protocol_with(definitions);
         Workflows { protocol, shapes, ..self }
     }
 
@@ -176,7 +160,7 @@ impl Workflows {
 
     /// Learns the types of a run's recorded results ([`kept::shape`]) by replaying its function, if this program has
     /// it.
-    pub(crate) fn learn(&self, key: &str, run: &Run) {
+    pub(crate) fn learn_types(&self, key: &str, run: &Run) {
         let mut log: Vec<_> =
             run.steps.iter().map(|(at, name, given, _)| (*at, name.clone(), given.clone())).collect();
         // No function has this step, so the replay stops here.
@@ -184,14 +168,14 @@ impl Workflows {
         let mut turn = Vec::new();
         (Text::from(key), run.born, 0_u64, 0_u64, Told::All(run.function.clone(), run.args.clone(), log))
             .encode(&mut turn);
-        let play = || self.protocol.functions()?.model("advance", &turn);
-        let _ = catch_unwind(AssertUnwindSafe(play));
+        let replay = || self.protocol.functions()?.model("advance", &turn);
+        let _ = catch_unwind(AssertUnwindSafe(replay));
     }
 
     /// Looks up the type of a function's arguments, result or signal.
-    pub(crate) fn inside(&self, name: &str) -> Option<Shape> {
+    pub(crate) fn shape_of(&self, name: &str) -> Option<Shape> {
         let listed = || {
-            let prefixes = [args_of(""), result_of(""), answer_to(ANY, "")];
+            let prefixes = [args_of(""), result_of(""), signal_of(ANY_SIGNAL, "")];
             let function = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?;
             let is_defined = self.shapes.defined.contains_key(&args_of(function));
             let found = self.shapes.apps.iter().find_map(|apps| apps.get(function));
@@ -201,8 +185,8 @@ impl Workflows {
     }
 
     /// Asks the apps for a function, unless it is known. Fails if it stays unknown and an app does not respond.
-    pub(crate) async fn look_for(&self, function: &str) -> Result<(), String> {
-        let is_unknown = || self.inside(&args_of(function)).is_none();
+    pub(crate) async fn discover(&self, function: &str) -> Result<(), DiscoveryError> {
+        let is_unknown = || self.shape_of(&args_of(function)).is_none();
         for apps in self.shapes.apps.iter().filter(|_| is_unknown()) {
             apps.refresh().await;
         }
@@ -226,29 +210,22 @@ impl Workflows {
 
     /// No node would read a request that is too long, so it would be retried for ever. `bytes` counts the run's key,
     /// a function's or signal's name, and the value.
-    pub(crate) fn fits_request(&self, bytes: usize) -> Result<(), String> {
-        let most = self.deployment.limits.frame_bytes.saturating_sub(ENVELOPE);
-        if bytes <= most {
-            return Ok(());
-        }
-        Err(format!(
-            "key, name and value have {bytes} bytes, and there is room for {most} (`frame_bytes` of a deployment)"
-        ))
+    pub(crate) fn fits_request(&self, bytes: usize) -> Result<(), TooLarge> {
+        self.fits_frame("key, name and value", bytes, ENVELOPE)
     }
 
-    fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), String> {
-        let most = self.deployment.limits.frame_bytes.saturating_sub(HEAD);
-        if args.len() <= most {
-            return self.fits_request(key.len() + function.len() + args.len());
-        }
-        Err(format!(
-            "the arguments have {} bytes, and there is room for {most} (`frame_bytes` of a deployment)",
-            args.len()
-        ))
+    fn fits(&self, key: &str, function: &str, args: &Bytes) -> Result<(), TooLarge> {
+        self.fits_frame("the arguments", args.len(), ARGUMENTS_MARGIN)?;
+        self.fits_request(key.len() + function.len() + args.len())
+    }
+
+    fn fits_frame(&self, what: &'static str, bytes: usize, reserved: usize) -> Result<(), TooLarge> {
+        let max_bytes = self.deployment.limits.frame_bytes.saturating_sub(reserved);
+        if bytes <= max_bytes { Ok(()) } else { Err(TooLarge { what, bytes, max_bytes }) }
     }
 
     pub(crate) async fn start_raw(&self, key: &str, function: &str, args: Bytes) -> Result<(), Refused> {
-        self.fits(key, function, &args).map_err(Refused)?;
+        self.fits(key, function, &args).map_err(|error| Refused(error.to_string()))?;
         loop {
             match self.client.launch(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(Refused(why)),
@@ -277,7 +254,7 @@ impl Workflows {
     }
 
     pub(crate) async fn run_raw(&self, key: &str, function: &str, args: Bytes) -> Result<Bytes, NoResult> {
-        self.fits(key, function, &args).map_err(NoResult::Refused)?;
+        self.fits(key, function, &args).map_err(|error| NoResult::Refused(error.to_string()))?;
         loop {
             match self.client.run(key.into(), function.into(), args.clone()).await {
                 Err(CallError::Refused(why)) => return Err(why),
@@ -303,7 +280,7 @@ impl Workflows {
     }
 
     pub(crate) async fn signal_raw(&self, key: &str, signal: &str, value: Bytes) -> bool {
-        again(|| self.client.signal(key.into(), signal.into(), value.clone())).await
+        until_response(|| self.client.signal(key.into(), signal.into(), value.clone())).await
     }
 
     /// Appends a value to a signal that is sent repeatedly. It takes the first name that has no other value, so sending
@@ -313,8 +290,8 @@ impl Workflows {
         while !self.signal_raw(key, &repeated(signal, index), value.clone()).await {
             index += 1;
             // A run that has ended refuses every name.
-            let is_over = |run: Run| matches!(run.state, State::Done(_) | State::Cancelled);
-            if index >= 16 && index.is_power_of_two() && self.show(key).await.is_none_or(is_over) {
+            let is_finished = |run: Run| matches!(run.state, State::Done(_) | State::Cancelled);
+            if index >= 16 && index.is_power_of_two() && self.show(key).await.is_none_or(is_finished) {
                 return false;
             }
         }
@@ -325,65 +302,65 @@ impl Workflows {
     /// ([`Ctx::unless_cancelled`](crate::Ctx::unless_cancelled)). A run is cancelled only once. Returns false if the
     /// run does not exist or has finished.
     pub async fn cancel(&self, key: &str) -> bool {
-        again(|| self.client.cancel(key.into(), false)).await
+        until_response(|| self.client.cancel(key.into(), false)).await
     }
 
     /// Ends a run by force, without compensation. Use it for a function that fails forever. An open transaction
     /// releases its locks and writes nothing. Returns false if the run does not exist or has finished.
     pub async fn end(&self, key: &str) -> bool {
-        again(|| self.client.cancel(key.into(), true)).await
+        until_response(|| self.client.cancel(key.into(), true)).await
     }
 
     /// Retries a failed function now, instead of after its backoff. Returns false if the run is waiting for a step, has
     /// finished or does not exist.
     pub async fn retry(&self, key: &str) -> bool {
-        again(|| self.client.retry(key.into())).await
+        until_response(|| self.client.retry(key.into())).await
     }
 
     /// Returns a run's state and its steps so far.
     pub async fn show(&self, key: &str) -> Option<Run> {
-        again(|| self.client.show(key.into())).await
+        until_response(|| self.client.show(key.into())).await
     }
 
     /// Lists all runs, finished ones last. Nodes send whole tables for this, so it is meant for operators.
     pub async fn list(&self) -> Listed {
-        let (runs, silent) = self
-            .of_nodes(|node| {
+        let (runs, unresponsive) = self
+            .query_nodes(|node| {
                 let mut all = Vec::new();
                 let steps: Vec<(String, u64, Text)> = typed(&node.rows("step")?);
                 let mut steps: BTreeMap<_, _> =
                     steps.into_iter().map(|(key, at, name)| (key, (at, name))).collect();
-                let troubles: Vec<(String, String)> = typed(&node.rows("trouble")?);
-                let mut troubles: BTreeMap<_, _> = troubles.into_iter().collect();
+                let errors: Vec<(String, String)> = typed(&node.rows("last_error")?);
+                let mut errors: BTreeMap<_, _> = errors.into_iter().collect();
                 let stopping: Vec<(String, bool)> = typed(&node.rows("stopping")?);
                 let stopping: BTreeSet<_> = stopping.into_iter().map(|(key, _)| key).collect();
                 let running: Vec<(String, String, Bytes, u64)> = typed(&node.rows_in_brief("running")?);
                 all.extend(running.into_iter().map(|(key, function, _, born)| {
-                    let (step, trouble) = (steps.remove(&key), troubles.remove(&key));
-                    let stops = stopping.contains(&key);
-                    let state = if stops { State::stops(trouble) } else { State::of(step, trouble) };
+                    let (step, error) = (steps.remove(&key), errors.remove(&key));
+                    let is_stopping = stopping.contains(&key);
+                    let state = if is_stopping { State::stopping(error) } else { State::of(step, error) };
                     (key, function, born, state)
                 }));
                 let done: Vec<(String, String, Bytes, u64, Option<Bytes>)> =
                     typed(&node.rows_in_brief("done")?);
                 all.extend(done.into_iter().map(|(key, function, _, born, result)| {
-                    (key, function, born, State::over(result.map(|_| Bytes::new())))
+                    (key, function, born, State::finished(result.map(|_| Bytes::new())))
                 }));
                 Ok(all)
             })
             .await;
         let mut runs: Vec<_> = runs.into_iter().flatten().collect();
         runs.sort_by_key(|(.., state)| matches!(state, State::Done(_) | State::Cancelled));
-        Listed { runs, silent }
+        Listed { runs, unresponsive }
     }
 
     /// The nodes that do not respond, each with the reason.
-    pub(crate) async fn silent(&self) -> Vec<String> {
-        self.of_nodes(|_| Ok(())).await.1
+    pub(crate) async fn unresponsive(&self) -> Vec<String> {
+        self.query_nodes(|_| Ok(())).await.1
     }
 
     /// Queries all nodes. Returns the responses, and the reason for each node that did not respond.
-    async fn of_nodes<T: Send + 'static>(
+    async fn query_nodes<T: Send + 'static>(
         &self,
         ask: fn(&mut Control) -> Result<T, QueryError>,
     ) -> (Vec<T>, Vec<String>) {
@@ -393,20 +370,20 @@ impl Workflows {
             tokio::task::spawn_blocking(move || ask(&mut Control::connect(protocol, &deployment, node)?))
         };
         let all: Vec<_> = (0..deployment.layout().nodes()).map(NodeIndex).map(|n| (n, ask(n))).collect();
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (node, answer) in all {
-            match answer.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
-                Ok(answer) => answers.push(answer),
+        let (mut responses, mut unresponsive) = (Vec::new(), Vec::new());
+        for (node, response) in all {
+            match response.await.unwrap_or_else(|error| Err(QueryError::Malformed(error.to_string()))) {
+                Ok(response) => responses.push(response),
                 Err(error) => {
                     // For an embedded node, this process knows why it stopped.
                     let why = self.node.as_ref().and_then(|(own, _)| own.exit_reason(node));
                     let why = why.unwrap_or_else(|| error.to_string());
                     let name = format!("{}: ", deployment.node_name(node));
-                    silent.push(format!("{name}{}", why.trim_start_matches(&name)));
+                    unresponsive.push(format!("{name}{}", why.trim_start_matches(&name)));
                 }
             }
         }
-        (answers, silent)
+        (responses, unresponsive)
     }
 
     /// Returns the error of a run whose function is failing. The function is retried with backoff.
@@ -425,23 +402,22 @@ impl Workflows {
 
 /// Writes the node's addresses to a deployment file for `anabranch workflows`. The file stays locked while this process
 /// runs. That distinguishes it from the file in a copied directory, which names the original's node.
-fn tell_tools(folder: &Path, deployment: &Deployment) -> std::io::Result<File> {
+fn write_deployment_file(data_dir: &Path, deployment: &Deployment) -> std::io::Result<File> {
     let addresses = deployment.addresses().unwrap_or_default();
-    let text = format!(
-        "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\nprotocol = \"{}\"\nname = \"{}\"\ndata_dir = \".\"\n\n\
-         [roles.shard]\ninstances = 1\npartitions = {}\naddresses = {:?}\n",
-        folder.display(),
-        deployment.protocol,
-        deployment.name,
-        addresses.len(),
-        addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    );
-    let (file, new) = (folder.join(FILE), folder.join(format!("{FILE}.new")));
-    let mut told = File::create(&new)?;
-    told.write_all(text.as_bytes())?;
-    told.lock()?;
-    std::fs::rename(new, file)?;
-    Ok(told)
+    let mut file = DeploymentFile::new(&data_dir.join(FILE), &deployment.protocol);
+    file.set_heading(&format!(
+        "# Written by the program that uses this folder. Try `anabranch workflows list {}`.\n",
+        data_dir.display()
+    ));
+    file.set(&["name"], deployment.name.as_str());
+    file.set(&["data_dir"], ".");
+    file.set(&["roles", "shard", "instances"], 1_i64);
+    file.set(&["roles", "shard", "partitions"], addresses.len() as i64);
+    file.set_addresses("shard", addresses);
+    file.write()?;
+    let locked = File::options().write(true).open(file.path())?;
+    locked.lock()?;
+    Ok(locked)
 }
 
 /// Decodes a table's rows as tuples of type `T`.
@@ -456,10 +432,10 @@ fn typed<T: Data>(rows: &[Value]) -> Vec<T> {
 }
 
 /// Retries an idempotent request until it gets a response.
-async fn again<T, E, F: Future<Output = Result<T, E>>>(ask: impl Fn() -> F) -> T {
+async fn until_response<T, E, F: Future<Output = Result<T, E>>>(ask: impl Fn() -> F) -> T {
     loop {
         match ask().await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }

@@ -122,11 +122,11 @@ fn ask_limits(_: &mut Rng, number: u32) -> (String, Vec<Value>) {
 }
 
 /// Every third request cancels the run of the previous request, or ends it by force.
-fn ask_and_cancel(dice: &mut Rng, number: u32) -> (String, Vec<Value>) {
+fn ask_and_cancel(rng: &mut Rng, number: u32) -> (String, Vec<Value>) {
     if number % 3 != 2 {
-        return ask(dice, number);
+        return ask(rng, number);
     }
-    let (_, args) = ask(dice, number - 1);
+    let (_, args) = ask(rng, number - 1);
     ("cancel".into(), vec![args[0].clone(), Value::Bool(number.is_multiple_of(2))])
 }
 
@@ -136,14 +136,16 @@ fn check(end: &RunEnd<'_>) -> Result<(), String> {
         let [_, Value::Str(_), _] = &args[..] else { continue }; // a `cancel` request
         let Value::Bytes(result) = &reply[0] else { return Err(format!("{reply:?} is no result")) };
         if args[1] == Value::str(COUNT.name()) {
-            let n = kept::decode::<i64>(result)?;
+            let n = kept::decode::<i64>(result).map_err(|error| error.to_string())?;
             if n != 5 {
                 return Err(format!("{:?} counted to {n} instead of 5", args[0]));
             }
-        } else if args[1] == Value::str(LIMITS.name()) && !kept::decode::<bool>(result)? {
+        } else if args[1] == Value::str(LIMITS.name())
+            && !kept::decode::<bool>(result).map_err(|error| error.to_string())?
+        {
             return Err(format!("{:?} had no limits", args[0]));
         } else if args[1] == Value::str(AUDIT.name()) {
-            let all = kept::decode::<Vec<i64>>(result)?;
+            let all = kept::decode::<Vec<i64>>(result).map_err(|error| error.to_string())?;
             if all.iter().sum::<i64>() != ACCOUNTS as i64 * START || all.iter().any(|n| *n < 0) {
                 return Err(format!("{:?} found {all:?}", args[0]));
             }

@@ -2,7 +2,7 @@
 
 use crate::tls::Acceptor;
 use crate::token::Token;
-use crate::{Answer, Refusal};
+use crate::{HttpResponse, Refusal, TlsError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HeaderMap};
@@ -16,8 +16,13 @@ pub struct Access {
     pub(crate) token: Option<Token>,
     pub(crate) tls: Option<Acceptor>,
     is_insecure: bool,
-    pub(crate) errors: Option<fn(StatusCode, &str) -> Answer>,
+    pub(crate) errors: Option<fn(StatusCode, &str) -> HttpResponse>,
 }
+
+/// A server may not listen at this address without a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("other machines can reach {0}, and it requires no token")]
+pub struct UnprotectedAddress(SocketAddr);
 
 impl Access {
     /// Requires this token in every request: as a bearer token, or as the password of basic authentication, which
@@ -31,7 +36,7 @@ impl Access {
     ///
     /// # Errors
     /// If the files cannot be used, or the feature `tls` is off.
-    pub fn with_tls(self, certificate: &Path, key: &Path) -> Result<Access, String> {
+    pub fn with_tls(self, certificate: &Path, key: &Path) -> Result<Access, TlsError> {
         Ok(Access { tls: Some(Acceptor::new(certificate, key)?), ..self })
     }
 
@@ -46,7 +51,7 @@ impl Access {
     }
 
     /// Sets how the server words its own refusals. By default they are text.
-    pub fn with_errors(self, errors: fn(StatusCode, &str) -> Answer) -> Access {
+    pub fn with_errors(self, errors: fn(StatusCode, &str) -> HttpResponse) -> Access {
         Access { errors: Some(errors), ..self }
     }
 
@@ -54,10 +59,10 @@ impl Access {
     ///
     /// # Errors
     /// If other machines could connect without a token, and that is not allowed.
-    pub fn check(&self, address: SocketAddr) -> Result<(), String> {
+    pub fn check(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         match address.ip().is_loopback() || self.token.is_some() || self.is_insecure {
             true => Ok(()),
-            false => Err(format!("other machines can reach {address}, and it requires no token")),
+            false => Err(UnprotectedAddress(address)),
         }
     }
 
@@ -95,8 +100,9 @@ mod tests {
 
     #[test]
     fn serving_other_machines_needs_a_token() {
-        let [here, everywhere] = ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
-        assert!(Access::default().check(here).is_ok() && Access::default().check(everywhere).is_err());
+        let [loopback, everywhere] =
+            ["127.0.0.1:80", "0.0.0.0:80"].map(|text| text.parse().expect("an address"));
+        assert!(Access::default().check(loopback).is_ok() && Access::default().check(everywhere).is_err());
         let token = Token::new("secret").expect("a token");
         for access in [Access::default().with_token(token), Access::default().insecure()] {
             assert_eq!(access.check(everywhere), Ok(()));

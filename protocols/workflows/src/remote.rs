@@ -6,24 +6,27 @@
 
 mod apps;
 mod command;
+mod error;
+mod function;
 mod history;
 mod invocation;
-mod remote;
 mod row;
 mod transaction;
 mod version1;
 mod version2;
 
 pub use apps::Apps;
-pub(crate) use remote::Remote;
+pub(crate) use error::DiscoveryError;
+pub(crate) use function::RemoteFunction;
 
 use crate::ctx::Ctx;
+use crate::error::ValueError;
 use crate::failure::final_error;
 use crate::replay::{Definition, Running, Workflow};
 use crate::signature::Signature;
 use anabranch::json::Json;
 use anabranch::{Bytes, Data, kept};
-use anabranch_http::Endpoint;
+use anabranch_http::{Endpoint, EndpointError};
 use command::Reply;
 use invocation::Invocation;
 use serde_json::Value;
@@ -67,22 +70,22 @@ impl<A: Data, R: Data> Workflow<A, R> {
     ///
     /// # Errors
     /// If the URL does not begin with `http://` or `https://` and a host. HTTPS needs the feature `tls`.
-    pub fn at(self, url: &str) -> Result<Definition, String> {
+    pub fn at(self, url: &str) -> Result<Definition, EndpointError> {
         Ok(self.at_endpoint(Arc::new(Endpoint::new(url, None)?)))
     }
 
     /// Like [`at`](Workflow::at), for a URL with a token or a private certificate authority.
     pub fn at_endpoint(self, endpoint: Arc<Endpoint>) -> Definition {
-        let signature = self.signature(Some(Remote::new(endpoint)));
+        let signature = self.signature(Some(RemoteFunction::new(endpoint)));
         let function = signature.clone();
         let begin = move |ctx: Ctx, arguments: &Bytes| begin(ctx, function.clone(), arguments);
-        Definition::new(signature, Box::new(begin)).hears_anything()
+        Definition::new(signature, Box::new(begin)).accepts_any_signal()
     }
 }
 
 /// Begins an execution of an HTTP function.
-pub(crate) fn begin(ctx: Ctx, function: Arc<Signature>, arguments: &Bytes) -> Result<Running, String> {
-    let arguments = function.arguments.decode(arguments).map_err(|why| format!("its arguments: {why}"))?;
+pub(crate) fn begin(ctx: Ctx, function: Arc<Signature>, arguments: &Bytes) -> Result<Running, ValueError> {
+    let arguments = function.arguments.decode(arguments)?;
     Ok(Box::pin(run(ctx, function, arguments)))
 }
 
@@ -107,7 +110,7 @@ fn millis(seconds: f64) -> u64 {
 }
 
 /// Formats a recorded step of an HTTP function for display, as a name and a value. Returns `None` for any other step.
-pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
+pub fn describe_step(step: &str, value: &[u8]) -> Option<(String, String)> {
     if let Ok(Json(text)) = kept::decode::<Json>(value) {
         return Some((step.into(), text));
     }
@@ -120,12 +123,12 @@ pub fn said(step: &str, value: &[u8]) -> Option<(String, String)> {
     {
         return Some((step.into(), number.to_string()));
     }
-    let said = kept::decode::<Said>(value).ok()?;
-    if let Some(reply) = said.reply() {
+    let recorded = kept::decode::<Said>(value).ok()?;
+    if let Some(reply) = recorded.reply() {
         return Some(reply.summary());
     }
     let next = |text: String| (ASK.to_string(), text);
-    Some(match said {
+    Some(match recorded {
         Said::Did(name, Json(value)) => (name, value),
         Said::Done(Json(result)) => next(format!("the result {result}")),
         Said::Sleep(ms) => next(format!("to sleep {:?}", Duration::from_millis(ms))),
