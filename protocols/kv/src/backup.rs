@@ -27,6 +27,17 @@ const DAY: &[u8] = b"86400";
 const RETRY_FOR: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// A failure in one step of a backup or restore.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("group {0}: {1}")]
+    Snapshot(u64, #[source] Error),
+    #[error(
+        "{0}\n  help: the file is intact, and some of its keys may already be restored: restore it again, with `--merge`"
+    )]
+    Restore(#[source] Error),
+}
+
 /// A connection to a store.
 pub struct Store {
     socket: BufReader<TcpStream>,
@@ -68,15 +79,20 @@ impl Store {
     /// Writes all keys to `file`, and returns its length. The file gets its name only once it is complete and fsynced.
     pub fn backup(&mut self, file: &Path) -> io::Result<u64> {
         // The name is unique, because a concurrent backup may have the same target.
-        let part = file.with_added_extension(format!("{}.part", unique()));
-        let out = anabranch::private::open(&part, File::options().read(true).write(true).create_new(true))?;
-        let length = self.write(out).and_then(|length| fs::rename(&part, file).map(|()| length));
-        let length = length.inspect_err(|_| drop(fs::remove_file(&part)))?;
-        File::open(file.with_file_name("."))?.sync_all()?;
+        let prefix = format!("{}.", file.file_name().unwrap_or_default().display());
+        let directory = file.with_file_name(".");
+        let create = |path: &Path| {
+            anabranch::private::open(path, File::options().read(true).write(true).create_new(true))
+        };
+        let mut part =
+            tempfile::Builder::new().prefix(&prefix).suffix(".part").make_in(&directory, create)?;
+        let length = self.write(part.as_file_mut())?;
+        part.persist(file)?;
+        File::open(directory)?.sync_all()?;
         Ok(length)
     }
 
-    fn write(&mut self, mut out: File) -> io::Result<u64> {
+    fn write(&mut self, out: &mut File) -> io::Result<u64> {
         out.write_all(MARK)?;
         let mut sum = crc32fast::Hasher::new();
         let groups = number(&self.ask(&[b"SHARD"])?, ':')?;
@@ -85,9 +101,9 @@ impl Store {
             // Reserves room for the shard's length, which is known only at the end.
             let at = out.metadata()?.len();
             out.write_all(&[0; 8])?;
-            let of_group = self.write_group(&mut out).map_err(|error| match groups {
+            let of_group = self.write_group(out).map_err(|error| match groups {
                 1 => error,
-                _ => Error::new(error.kind(), format!("group {group}: {error}")),
+                _ => Error::new(error.kind(), StepError::Snapshot(group, error)),
             })?;
             let length = (out.metadata()?.len() - at - 8).to_le_bytes();
             out.write_all_at(&length, at)?;
@@ -192,11 +208,7 @@ impl Store {
             };
             commands(&row, b"aside", now, |_, op, args| op.check_size(args).map_err(refused))?;
         }
-        self.put_back(all(), now).map_err(|error| {
-            Error::other(format!(
-                "{error}\n  help: the file is intact, and some of its keys may already be restored: restore it again, with `--merge`"
-            ))
-        })
+        self.put_back(all(), now).map_err(|error| Error::other(StepError::Restore(error)))
     }
 
     fn put_back(&mut self, mut rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {

@@ -8,6 +8,7 @@ use crate::edge::{Lanes, Remote};
 use crate::kv::{Command, Unit};
 use crate::slot::{SLOTS, shard};
 use anabranch::client::CallError;
+use anabranch::core::wire::WireError;
 use anabranch::{Bytes, Data};
 use std::hash::{BuildHasher, RandomState};
 
@@ -18,6 +19,31 @@ pub(crate) struct Placement {
     position: u64,
     count: u64,
     is_confirmed: bool,
+}
+
+/// A deployment does not belong at its position in the list of shards.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the deployment that is given as shard {position} of {count}, counted from 0, {why}\n  \
+     help: pass `--deployment` once for each shard, always in the same order. If this list is right, and an \
+     earlier one was wrong or a shard is lost, pass `--reassign` once. To change the number of shards, \
+     restore a backup into a new store"
+)]
+pub struct PlacementError {
+    position: u64,
+    count: u64,
+    why: String,
+}
+
+/// Why a shard gave no [`Report`].
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error(transparent)]
+    Call(#[from] CallError<Bytes>),
+    #[error(transparent)]
+    Malformed(#[from] WireError),
+    #[error("no response in time")]
+    Timeout,
 }
 
 /// What a shard reports: its encoded placement, and the hash slots of some of its keys, sorted.
@@ -34,7 +60,7 @@ impl Placement {
     }
 
     /// Fails unless a shard has this place, or has none and its keys fit it.
-    fn check(self, Report(stored, slots): &Report) -> Result<(), String> {
+    fn check(self, Report(stored, slots): &Report) -> Result<(), PlacementError> {
         let Placement { position, count, .. } = self;
         let is_own = |slot: &u64| shard(*slot as usize, count as usize) == position as usize;
         let is_narrow =
@@ -52,27 +78,22 @@ impl Placement {
             }
             None => return Ok(()),
         };
-        Err(format!(
-            "the deployment that is given as shard {position} of {count}, counted from 0, {why}\n  \
-             help: pass `--deployment` once for each shard, always in the same order. If this list is right, and an \
-             earlier one was wrong or a shard is lost, pass `--reassign` once. To change the number of shards, \
-             restore a backup into a new store"
-        ))
+        Err(PlacementError { position, count, why })
     }
 
     /// Fails unless the lane leads to the shard with this place.
     pub(crate) async fn verify(self, lane: &mut Remote) -> Result<(), CallError<Bytes>> {
-        let report = ask(lane, Op::Placement, &[]).await.map_err(CallError::NotSent)?;
-        self.check(&report).map_err(|why| CallError::NotSent(why.replace("\n ", ";")))
+        let report =
+            ask(lane, Op::Placement, &[]).await.map_err(|error| CallError::NotSent(error.to_string()))?;
+        self.check(&report).map_err(|error| CallError::NotSent(error.to_string().replace("\n ", ";")))
     }
 }
 
-async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, String> {
+async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, QueryError> {
     let mut unit = Unit::default();
     unit.push(op, args);
-    let outcome =
-        lane.send(Command::encoded(0, [&unit].into_iter())).await.map_err(|error| error.to_string())?;
-    let (stored, slots) = Data::decode_all(&outcome.replies).map_err(|error| error.to_string())?;
+    let outcome = lane.send(Command::encoded(0, [&unit].into_iter())).await?;
+    let (stored, slots) = Data::decode_all(&outcome.replies)?;
     Ok(Report(stored, slots))
 }
 
@@ -81,7 +102,7 @@ async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, String
 ///
 /// Each of several shards is checked again before its first command, and after a restart of one of its nodes. So one
 /// that does not respond does not hold up the others, provided that they are confirmed.
-pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), String> {
+pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), PlacementError> {
     let (count, mut fresh) = (shards.len() as u64, RandomState::new().hash_one(0));
     let place = |store, position: usize, is_confirmed| Placement {
         store,
@@ -96,7 +117,7 @@ pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), 
                 std::time::Duration::from_secs(3),
                 ask(&mut lanes.log[0], Op::Placement, &[]),
             );
-            reports.push(asked.await.unwrap_or_else(|_| Err("no response in time".into())));
+            reports.push(asked.await.unwrap_or(Err(QueryError::Timeout)));
         }
         let stored =
             Vec::from_iter(reports.iter().map(|it| Placement::decode_all(&it.as_ref().ok()?.0).ok()));

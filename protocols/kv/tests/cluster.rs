@@ -148,7 +148,7 @@ fn a_proxy_needs_the_shards_of_one_store_in_order() {
     };
     assert_eq!(settle(&[0, 1], false), Ok(()));
     for (order, words) in [(&[1, 0][..], "is shard 1 of 2"), (&[0], "is shard 0 of 2"), (&[0, 2], "is new")] {
-        assert!(settle(order, false).is_err_and(|error| error.contains(words)), "{order:?}");
+        assert!(settle(order, false).is_err_and(|error| error.to_string().contains(words)), "{order:?}");
     }
     for (order, reassign) in [([0, 1], false), ([0, 2], true), ([0, 2], false)] {
         assert_eq!(settle(&order, reassign), Ok(()));

@@ -30,42 +30,29 @@ const BRIEF: Duration = Duration::from_secs(1);
 pub const VALUE: usize = 15 << 20;
 
 /// Why an operation failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No remaining version is compatible with the transaction's earlier reads. Nothing was written; restart the
     /// transaction.
+    #[error("no version of this key goes with what was read before: begin the transaction again")]
     Again,
     /// The transaction is not open: it has ended or timed out, or its shim has crashed. Unless it had already
     /// committed, nothing was written; restart it.
+    #[error("there is no such open transaction: it has ended, is being committed, or its node has gone")]
     Ended,
     /// The storage failed with this message. The transaction stays open.
+    #[error("storage has failed: {0}")]
     Storage(String),
     /// The key or value is invalid, for this reason. The transaction stays open.
+    #[error("{0}")]
     Unfit(String),
     /// No shim accepts requests. The operation had no effect.
+    #[error("no node accepts requests: {0}")]
     Unavailable(String),
     /// The outcome is unknown: no response arrived, and the operation may still take effect. Retrying is safe.
+    #[error("it may have been done or not: {0}")]
     Unclear(String),
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Again => f.write_str(
-                "no version of this key goes with what was read before: begin the transaction again",
-            ),
-            Error::Ended => f.write_str(
-                "there is no such open transaction: it has ended, is being committed, or its node has gone",
-            ),
-            Error::Storage(why) => write!(f, "storage has failed: {why}"),
-            Error::Unfit(why) => f.write_str(why),
-            Error::Unavailable(why) => write!(f, "no node accepts requests: {why}"),
-            Error::Unclear(why) => write!(f, "it may have been done or not: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 impl From<CallError<Refusal>> for Error {
     fn from(error: CallError<Refusal>) -> Error {
@@ -102,12 +89,17 @@ impl fmt::Display for Id {
     }
 }
 
+/// Text that is not a transaction ID.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no transaction: they have 32 hexadecimal digits")]
+pub struct ParseIdError(String);
+
 impl FromStr for Id {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Id, String> {
-        let digits = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        let id = u128::from_str_radix(text, 16).ok().filter(|_| digits);
-        id.map(Id).ok_or_else(|| format!("{text:?} is no transaction: they have 32 hexadecimal digits"))
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Id, ParseIdError> {
+        let mut bytes = [0; 16];
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| ParseIdError(text.to_string()))?;
+        Ok(Id(u128::from_be_bytes(bytes)))
     }
 }
 

@@ -2,7 +2,7 @@
 //! `docs/read-atomic.md` lists the requests and what each status means.
 
 use crate::State;
-use crate::client::{Client, Error, Figures, Id, VALUE};
+use crate::client::{Client, Error, Figures, Id, ParseIdError, VALUE};
 use crate::versions::{Counts, Versions};
 use anabranch_http::{Access, Answer, answer as respond, not_allowed};
 use hyper::body::Bytes;
@@ -140,16 +140,24 @@ fn told(figures: &Figures, versions: Option<&Versions>) -> String {
     text
 }
 
+/// Why a request's path is invalid.
+#[derive(Debug, thiserror::Error)]
+enum PathError {
+    #[error(transparent)]
+    Id(#[from] ParseIdError),
+    #[error("{0:?} is no key: it is not written in UTF-8")]
+    Key(String),
+}
+
 /// Parses a path of the form `/`, `/ID` or `/ID/KEY`.
-fn target(path: &str) -> Result<(Option<Id>, Option<String>), String> {
+fn target(path: &str) -> Result<(Option<Id>, Option<String>), PathError> {
     let path = path.strip_prefix('/').unwrap_or(path);
     if path.is_empty() {
         return Ok((None, None));
     }
     let (id, key) = path.split_once('/').map_or((path, None), |(id, key)| (id, Some(key)));
-    let key =
-        key.map(|key| decoded(key).ok_or_else(|| format!("{key:?} is no key: it is not written in UTF-8")));
-    Ok((Some(id.parse()?), key.transpose()?))
+    let key = key.map(|key| decoded(key).ok_or_else(|| PathError::Key(key.to_string())));
+    Ok((Some(id.parse::<Id>()?), key.transpose()?))
 }
 
 /// Decodes percent-encoding, such as `%2F` for `/`. Returns `None` if the result is not UTF-8.

@@ -27,6 +27,7 @@ pub mod check;
 pub mod client;
 #[doc(hidden)]
 pub mod curves;
+mod error;
 pub mod http;
 #[doc(hidden)]
 pub mod overhead;

@@ -87,8 +87,16 @@ pub const OWN: &str = "anabranch/";
 /// The environment variable that allows storage which can lose acknowledged commits.
 pub const ALLOW_LOSSY: &str = "ANABRANCH_ALLOW_LOSSY_STORAGE";
 
-/// How an engine's warning begins if a setting is unknown, and not known to be lossy.
-const UNREADABLE: &str = "cannot ";
+/// A finding of an engine's durability check, with its message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Warning {
+    /// A setting can lose acknowledged commits.
+    #[error("{0}")]
+    Lossy(String),
+    /// A setting cannot be read.
+    #[error("{0}")]
+    Unreadable(String),
+}
 
 /// Opens the engine that `url` names. Fails if its settings can lose commits, unless [`ALLOW_LOSSY`] is `1`. Logs a
 /// warning for each setting that cannot be read.
@@ -138,9 +146,8 @@ pub(crate) async fn open_with(url: &str, allows_loss: bool) -> io::Result<Arc<dy
             return Err(wrong(format!("this program knows no storage `{other}:`\n  help: {help}")));
         }
     };
-    let lossy = Vec::from_iter(
-        warnings.iter().map(String::as_str).filter(|warning| !warning.starts_with(UNREADABLE)),
-    );
+    let lossy = warnings.iter().filter(|warning| matches!(warning, Warning::Lossy(_)));
+    let lossy = Vec::from_iter(lossy.map(Warning::to_string));
     if !lossy.is_empty() && !allows_loss && !std::env::var(ALLOW_LOSSY).is_ok_and(|value| value == "1") {
         return Err(wrong(format!(
             "{}\n  help: to accept that, pass `--allow-lossy-storage` to `read-atomic`, or set {ALLOW_LOSSY}=1",

@@ -13,11 +13,11 @@
 //! `VERSION` is the commit time and the transaction ID in hexadecimal, so names sort by time. Versions and commit
 //! records are written once and never changed, which is why any engine works.
 
+use crate::error::with_source;
 use crate::storage::{OWN, Storage};
 use crate::{ASTRAY, Version, micros};
 use anabranch::calls::{Function, equip};
 use anabranch::core::node::Protocol;
-use anabranch::core::wire::WireError;
 use anabranch::{Bytes, Data};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -94,12 +94,8 @@ fn data() -> String {
 /// slower.
 fn versioned(folder: &str, (at, txn): Version, rest: [&str; 2]) -> String {
     let mut text = [b'-'; 49];
-    let (time, number) = text.split_at_mut(16);
-    for (digits, value) in [(time, u128::from(at)), (&mut number[1..], txn)] {
-        for (place, digit) in digits.iter_mut().rev().enumerate() {
-            *digit = b"0123456789abcdef"[(value >> (4 * place)) as usize % 16];
-        }
-    }
+    hex::encode_to_slice(at.to_be_bytes(), &mut text[..16]).expect("8 bytes have 16 digits");
+    hex::encode_to_slice(txn.to_be_bytes(), &mut text[17..]).expect("16 bytes have 32 digits");
     [OWN, folder, str::from_utf8(&text).expect("they are digits"), rest[0], rest[1]].concat()
 }
 
@@ -318,9 +314,10 @@ impl Versions {
         let Some(value) = self.storage.read(vec![void()]).await?.pop().flatten() else {
             return Ok(Vec::new());
         };
-        let wrong =
-            |error: WireError| format!("{} holds nothing that an export has written: {error}", void());
-        Vec::decode_all(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, wrong(error)))
+        Vec::decode_all(&value).map_err(|error| {
+            let message = format!("{} holds nothing that an export has written: {error}", void());
+            with_source(io::ErrorKind::InvalidData, message, error)
+        })
     }
 
     /// Reads a version of a key. Version 0 is not cached, because other programs may change the plain key.
@@ -694,11 +691,11 @@ impl Versions {
 
 /// Parses a commit record from its name and value.
 pub fn read_record(name: &str, value: &[u8]) -> io::Result<(Version, Vec<String>)> {
-    let wrong = |why: String| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{name} is no commit record: {why}"))
-    };
-    let version = name.strip_prefix(&commits()).and_then(version).ok_or_else(|| wrong("its name".into()))?;
-    let keys = Vec::<String>::decode_all(value).map_err(|e: WireError| wrong(e.to_string()))?;
+    let (kind, message) = (io::ErrorKind::InvalidData, || format!("{name} is no commit record"));
+    let version = name.strip_prefix(&commits()).and_then(version);
+    let version = version.ok_or_else(|| io::Error::new(kind, format!("{}: its name", message())))?;
+    let keys = Vec::<String>::decode_all(value)
+        .map_err(|error| with_source(kind, format!("{}: {error}", message()), error))?;
     Ok((version, keys))
 }
 

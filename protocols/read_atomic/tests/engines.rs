@@ -12,7 +12,7 @@ use anabranch::{Bytes, Data};
 use anabranch_read_atomic::client::{Client, Error, Transaction};
 use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
-use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Retrying, Storage};
+use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Retrying, Storage, Warning};
 use anabranch_read_atomic::versions::Versions;
 use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
 use anabranch_test_support::TempDir;
@@ -46,8 +46,9 @@ fn bytes(text: &str) -> Option<Bytes> {
 
 /// Asserts that there is one warning for each of these phrases, in their order.
 #[track_caller]
-fn assert_warnings(warnings: &[String], phrases: &[&str]) {
-    let all_match = warnings.iter().zip(phrases).all(|(warning, phrase)| warning.contains(phrase));
+fn assert_warnings(warnings: &[Warning], phrases: &[&str]) {
+    let all_match =
+        warnings.iter().zip(phrases).all(|(warning, phrase)| warning.to_string().contains(phrase));
     assert!(warnings.len() == phrases.len() && all_match, "expected {phrases:?}, got {warnings:?}");
 }
 

@@ -4,7 +4,8 @@
 //! an I/O error, such as a full disk, `redb` rejects further writes until the file is reopened.
 
 use super::queue::Queue;
-use super::{Answer, Change, Storage};
+use super::{Answer, Change, Storage, Warning};
+use crate::error::with_source;
 use anabranch::Bytes;
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 use std::io;
@@ -83,7 +84,7 @@ fn database_at(path: &Path) -> Result<Database, DatabaseError> {
 fn failed(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,
-        other => io::Error::other(other.to_string()),
+        other => io::Error::other(other),
     }
 }
 
@@ -91,12 +92,12 @@ impl Embedded {
     /// Opens the file at `path`, and creates it if needed.
     pub fn open(path: &Path) -> io::Result<Embedded> {
         let said =
-            |e: io::Error| io::Error::new(e.kind(), format!("{} cannot be opened: {e}", path.display()));
+            |e: io::Error| with_source(e.kind(), format!("{} cannot be opened: {e}", path.display()), e);
         let database = database_at(path).map_err(|error| {
             let used = matches!(error, DatabaseError::DatabaseAlreadyOpen);
             let help = if used { "\n  help: end the process that uses it: a service, say" } else { "" };
             let error = said(failed(error));
-            io::Error::new(error.kind(), format!("{error}{help}"))
+            with_source(error.kind(), format!("{error}{help}"), error)
         })?;
         // Creates the table, because reads fail without it.
         apply(&database, &[]).map_err(said)?;
@@ -121,14 +122,18 @@ impl Embedded {
     }
 
     /// Why commits would not survive a power failure, as far as that can be detected.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<Warning> {
         let path = self.file.path.display();
         match is_in_memory(&self.file.path) {
             Ok(false) => Vec::new(),
             Ok(true) => {
-                vec![format!("{path} is on a tmpfs, so a reboot loses all commits: put the file on a disk")]
+                vec![Warning::Lossy(format!(
+                    "{path} is on a tmpfs, so a reboot loses all commits: put the file on a disk"
+                ))]
             }
-            Err(error) => vec![format!("cannot tell whether {path} is on a disk: {error}")],
+            Err(error) => {
+                vec![Warning::Unreadable(format!("cannot tell whether {path} is on a disk: {error}"))]
+            }
         }
     }
 }

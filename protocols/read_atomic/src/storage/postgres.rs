@@ -8,7 +8,8 @@
 
 mod url;
 
-use super::{Answer, Change, IDLE_TIMEOUT, Progress, Storage};
+use super::{Answer, Change, IDLE_TIMEOUT, Progress, Storage, Warning};
+use crate::error::with_source;
 use anabranch::Bytes;
 use std::collections::HashMap;
 use std::io::{self, Error, ErrorKind};
@@ -67,6 +68,14 @@ fn why(error: &tokio_postgres::Error) -> String {
     std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
 }
 
+fn with_help(kind: ErrorKind, error: tokio_postgres::Error, help: &str) -> Error {
+    let message = why(&error) + help;
+    match error.into_source() {
+        Some(source) => with_source(kind, message, source),
+        None => Error::new(kind, message),
+    }
+}
+
 fn failed(error: tokio_postgres::Error) -> Error {
     let help = match error.code() {
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -75,7 +84,7 @@ fn failed(error: tokio_postgres::Error) -> Error {
         }
         _ => "",
     };
-    Error::other(why(&error) + help)
+    with_help(ErrorKind::Other, error, help)
 }
 
 /// Whether the handshake failed, or `pg_hba.conf` has no entry for the connection. Another TLS mode may then succeed.
@@ -85,9 +94,9 @@ fn depends_on_tls(error: &tokio_postgres::Error) -> bool {
 
 /// Converts a failure to connect into an error with help.
 fn refused(error: tokio_postgres::Error) -> Error {
-    let why = why(&error);
     let password = [&SqlState::INVALID_PASSWORD, &SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
-    let denied = error.code().is_some_and(|code| password.contains(&code)) || why.contains("password");
+    let denied =
+        error.code().is_some_and(|code| password.contains(&code)) || why(&error).contains("password");
     let help = if depends_on_tls(&error) {
         "\n  help: check the user and the TLS parameters: postgres://USER:PASSWORD@HOST/DATABASE?sslmode=verify-full&sslrootcert=FILE"
     } else if denied {
@@ -95,7 +104,7 @@ fn refused(error: tokio_postgres::Error) -> Error {
     } else {
         ""
     };
-    Error::new(if denied { ErrorKind::InvalidInput } else { ErrorKind::Other }, why + help)
+    with_help(if denied { ErrorKind::InvalidInput } else { ErrorKind::Other }, error, help)
 }
 
 /// The smallest string that is greater than all strings that begin with `prefix`.
@@ -146,13 +155,13 @@ impl Postgres {
     }
 
     /// The settings of the server and the table that can lose acknowledged commits, or why they cannot be read.
-    pub async fn warnings(&self) -> Vec<String> {
+    pub async fn warnings(&self) -> Vec<Warning> {
         let rows = match self.ask(DURABILITY, &[]).await {
             Ok(rows) => rows,
             Err(error) => {
-                return vec![format!(
+                return vec![Warning::Unreadable(format!(
                     "cannot read the durability settings; check that `fsync` and `synchronous_commit` are on: {error}"
-                )];
+                ))];
             }
         };
         let mut warnings = Vec::new();
@@ -172,7 +181,10 @@ impl Postgres {
                 );
             }
         }
-        warnings.into_iter().map(|warning| self.named(Error::other(warning)).to_string()).collect()
+        warnings
+            .into_iter()
+            .map(|warning| Warning::Lossy(self.named(Error::other(warning)).to_string()))
+            .collect()
     }
 
     fn named(&self, error: Error) -> Error {
@@ -184,7 +196,7 @@ impl Postgres {
         let hosts = hosts.collect::<Vec<_>>().join(", ");
         let ports: Vec<String> =
             self.target.config.get_ports().iter().map(|port| format!(":{port}")).collect();
-        Error::new(error.kind(), format!("PostgreSQL at {hosts}{}: {error}", ports.join("")))
+        with_source(error.kind(), format!("PostgreSQL at {hosts}{}: {error}", ports.join("")), error)
     }
 
     /// Ends the last connection, and cancels what its backend is doing. No timeout covers a `commit` that waits for a

@@ -50,12 +50,12 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
                     waiting.push((asked.items.len(), asked.done));
                     items.extend(asked.items);
                 }
-                let mut results = run(items).await.map(Vec::into_iter);
+                let mut results = run(items).await.map(Vec::into_iter).map_err(Arc::new);
                 for (count, done) in waiting {
                     // The caller may have stopped waiting.
                     let _ = done.send(match &mut results {
                         Ok(results) => Ok(results.take(count).collect()),
-                        Err(error) => Err(Error::new(error.kind(), error.to_string())),
+                        Err(error) => Err(Error::new(error.kind(), Arc::clone(error))),
                     });
                 }
             }
@@ -88,7 +88,7 @@ impl Queue<Change, ()> {
 }
 
 /// A value, or the reason why its name cannot be read.
-type Read = Result<Option<Bytes>, String>;
+type Read = io::Result<Option<Bytes>>;
 
 /// Reads all names in one batch. If a name is permanently unreadable, reads them one by one, so that the others
 /// succeed.
@@ -102,7 +102,7 @@ async fn read(engine: Arc<impl Storage>, names: Vec<String>) -> io::Result<Vec<R
     for name in names {
         values.push(match engine.read(vec![name]).await {
             Ok(mut values) => Ok(values.pop().flatten()),
-            Err(error) if error.kind() == ErrorKind::Unsupported => Err(error.to_string()),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Err(error),
             Err(error) => return Err(error),
         });
     }
@@ -155,10 +155,7 @@ impl Queued {
 impl Storage for Queued {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         let read = self.reads.ask(names, 0);
-        Box::pin(async {
-            let values: Result<_, String> = read.await?.into_iter().collect();
-            values.map_err(|why| Error::new(ErrorKind::Unsupported, why))
-        })
+        Box::pin(async { read.await?.into_iter().collect::<io::Result<Vec<_>>>() })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         if only_removes(&changes) { &self.removals } else { &self.changes }.change(changes)

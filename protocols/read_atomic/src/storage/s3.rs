@@ -7,7 +7,8 @@ mod credentials;
 mod names;
 mod profile;
 
-use super::{Answer, Change, OWN, Storage, tls};
+use super::{Answer, Change, OWN, Storage, Warning, tls};
+use crate::error::with_source;
 use anabranch::Bytes;
 use credentials::Account;
 use jiff::Timestamp;
@@ -59,8 +60,9 @@ struct Reply {
     body: Vec<u8>,
 }
 
-fn failed(error: impl std::fmt::Display) -> Error {
-    Error::other(format!("S3: {error}"))
+fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    let error = error.into();
+    with_source(ErrorKind::Other, format!("S3: {error}"), error)
 }
 
 /// The content of the first XML element with this name.
@@ -149,11 +151,13 @@ impl S3 {
     /// Like [`open`](Self::open), but reads variables such as `AWS_REGION` through `get` instead of from the
     /// environment.
     pub fn with(place: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
-        let wrong = |text: String| Error::new(ErrorKind::InvalidInput, text);
         let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
         if name.is_empty() || names::is_relative(place) {
             let help = "write s3://BUCKET or s3://BUCKET/PREFIX, without segments `.` and `..`";
-            return Err(wrong(format!("invalid S3 location {place:?}\n  help: {help}")));
+            return Err(Error::new(
+                ErrorKind::InvalidInput,
+                format!("invalid S3 location {place:?}\n  help: {help}"),
+            ));
         }
         let authorities = authorities(get("AWS_CA_BUNDLE").filter(|path| !path.is_empty()))?;
         let account = Account::open(get, &authorities)?;
@@ -165,9 +169,11 @@ impl S3 {
             None if name.contains('.') => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::Path),
             None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
         };
-        let url = endpoint.parse().map_err(|e| wrong(format!("AWS_ENDPOINT_URL {endpoint:?}: {e}")))?;
-        let bucket =
-            Bucket::new(url, style, name.to_string(), region).map_err(|e| wrong(format!("{name:?}: {e}")))?;
+        let url = endpoint.parse().map_err(|e| {
+            with_source(ErrorKind::InvalidInput, format!("AWS_ENDPOINT_URL {endpoint:?}: {e}"), e)
+        })?;
+        let bucket = Bucket::new(url, style, name.to_string(), region)
+            .map_err(|e| with_source(ErrorKind::InvalidInput, format!("{name:?}: {e}"), e))?;
         let prefix =
             if prefix.is_empty() || prefix.ends_with('/') { prefix.into() } else { format!("{prefix}/") };
         Ok(S3(Arc::new(Place {
@@ -181,22 +187,22 @@ impl S3 {
     }
 
     /// The bucket's lifecycle rules that delete committed data, or why they cannot be read.
-    pub async fn warnings(&self) -> Vec<String> {
+    pub async fn warnings(&self) -> Vec<Warning> {
         let (bucket, own) = (self.0.bucket.name(), self.0.name(OWN));
         let rules = match self.clone().each(vec![()], |place, ()| place.lifecycle()).await {
             Ok(rules) => rules.concat(),
             Err(error) => {
-                return vec![format!(
+                return vec![Warning::Unreadable(format!(
                     "cannot read the lifecycle rules of bucket {bucket}: allow s3:GetLifecycleConfiguration, or check that no \
                      rule expires {own}: {error}"
-                )];
+                ))];
             }
         };
         let warning = |rule: &str| {
             let id = element(rule, "ID").unwrap_or_default();
-            format!(
+            Warning::Lossy(format!(
                 "the lifecycle rule {id:?} of bucket {bucket} deletes committed data: exclude {own} from the rule"
-            )
+            ))
         };
         rules.split("<Rule>").filter(|rule| expires(rule, &own)).map(warning).collect()
     }

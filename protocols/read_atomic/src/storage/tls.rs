@@ -1,5 +1,6 @@
 //! TLS client settings for Redis, PostgreSQL and S3.
 
+use crate::error::with_source;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
@@ -10,7 +11,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::fmt::Display;
 use std::io::{self, Error, ErrorKind};
 use std::sync::Arc;
 
@@ -42,8 +42,9 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn unusable(path: &str, what: &str, why: impl Display) -> Error {
-    Error::new(ErrorKind::InvalidInput, format!("cannot read {what} from {path}: {why}"))
+fn unusable(path: &str, what: &str, cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    let cause = cause.into();
+    with_source(ErrorKind::InvalidInput, format!("cannot read {what} from {path}: {cause}"), cause)
 }
 
 pub(super) fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {

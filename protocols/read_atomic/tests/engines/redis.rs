@@ -7,7 +7,7 @@ use anabranch_read_atomic::service::{connect, connect_lossy};
 use anabranch_read_atomic::storage;
 use std::time::{Duration, Instant};
 
-fn warnings(url: &str) -> Vec<String> {
+fn warnings(url: &str) -> Vec<storage::Warning> {
     runtime().block_on(async { storage::Redis::connect(url).await.expect("connected").warnings().await })
 }
 

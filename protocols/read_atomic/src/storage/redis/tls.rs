@@ -1,5 +1,6 @@
 //! TLS to Redis. The parameters of the URL have the names that redis-py gives them.
 
+use crate::error::with_source;
 use crate::http::decoded;
 use crate::storage::tls::{Options, Verify};
 use rustls::pki_types::ServerName;
@@ -54,7 +55,7 @@ impl Tls {
         self.connector.connect(self.host.clone(), stream).await.map_err(|error| {
             let help =
                 format!("check that the port is Redis's `tls-port`, and the URL's parameters: {PARAMETERS}");
-            Error::new(error.kind(), format!("the TLS handshake failed: {error}\n  help: {help}"))
+            with_source(error.kind(), format!("the TLS handshake failed: {error}\n  help: {help}"), error)
         })
     }
 }

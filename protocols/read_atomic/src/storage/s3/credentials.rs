@@ -2,6 +2,7 @@
 
 use super::profile::SharedFiles;
 use super::{TIMEOUT, agent};
+use crate::error::with_source;
 use hyper::body::Bytes;
 use reqsign_aws_core::{Credential, DefaultCredentialProvider, SharedConfig};
 use reqsign_core::crypto::CryptoProvider;
@@ -122,8 +123,9 @@ impl Account {
         if !has_keys {
             context = context.with_file_read(System);
         }
-        let profile = block_on(SharedConfig::new().load(&context))
-            .map_err(|error| Error::new(ErrorKind::InvalidInput, format!("S3: the AWS profile: {error}")))?;
+        let profile = block_on(SharedConfig::new().load(&context)).map_err(|error| {
+            with_source(ErrorKind::InvalidInput, format!("S3: the AWS profile: {error}"), error)
+        })?;
         // Nor may a role take the place of a profile whose own source fails.
         let sources =
             ["aws_access_key_id", "aws_secret_access_key", "credential_process", "web_identity_token_file"];

@@ -38,7 +38,5 @@ pub(super) fn is_long(prefix: &str, name: &str) -> bool {
 pub(super) fn alias(name: &str) -> String {
     let start = name.match_indices('/').nth(2).filter(|_| name.starts_with(OWN)).map_or(0, |(at, _)| at + 1);
     let (directory, key) = name.split_at(start);
-    let hash: Vec<String> =
-        digest(&SHA256, key.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{directory}anabranch-{}", hash.concat())
+    format!("{directory}anabranch-{}", hex::encode(digest(&SHA256, key.as_bytes())))
 }
