@@ -15,11 +15,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The header of a backup file. The file ends with the CRC-32 of everything after the header.
-const MARK: &[u8] = b"anabranch kv 2\n";
+const HEADER: &[u8] = b"anabranch kv 2\n";
 /// The header of format 1, which has no checksum.
-const FIRST_MARK: &[u8] = b"anabranch kv 1\n";
+const HEADER_V1: &[u8] = b"anabranch kv 1\n";
 /// Once this many bytes of requests are buffered, they are sent and their replies awaited.
-const AT_ONCE: usize = 4 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 /// TTL, in seconds, of the temporary keys that an interrupted restore leaves behind.
 const DAY: &[u8] = b"86400";
 
@@ -72,7 +72,7 @@ impl Store {
         }
         // Fails early if the server needs a password, or is a real Redis, which has the same default port.
         store.next.push(&[b"SHARD"]);
-        store.settle()?;
+        store.flush()?;
         Ok(store)
     }
 
@@ -93,11 +93,11 @@ impl Store {
     }
 
     fn write(&mut self, out: &mut File) -> io::Result<u64> {
-        out.write_all(MARK)?;
+        out.write_all(HEADER)?;
         let mut sum = crc32fast::Hasher::new();
-        let groups = number(&self.ask(&[b"SHARD"])?, ':')?;
+        let groups = number(&self.request(&[b"SHARD"])?, ':')?;
         for group in 0..groups {
-            self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
+            self.request(&[b"SHARD", group.to_string().as_bytes()])?;
             // Reserves room for the shard's length, which is known only at the end.
             let at = out.metadata()?.len();
             out.write_all(&[0; 8])?;
@@ -119,34 +119,35 @@ impl Store {
     /// checksum.
     fn write_group(&mut self, out: &mut File) -> io::Result<crc32fast::Hasher> {
         let (name, mut sum, mut cursor) = (unique(), crc32fast::Hasher::new(), 0);
-        let (name, mut kept, mut piece, mut unsynced) = (name.as_bytes(), Instant::now(), Vec::new(), 0);
-        self.ask(&[b"BACKUPSTART", name])?;
+        let (name, mut renewed_at, mut piece, mut unsynced) =
+            (name.as_bytes(), Instant::now(), Vec::new(), 0);
+        self.request(&[b"BACKUPSTART", name])?;
         loop {
-            self.ask(&[b"BACKUPREAD", name, cursor.to_string().as_bytes()])?;
+            self.request(&[b"BACKUPREAD", name, cursor.to_string().as_bytes()])?;
             cursor = number(&self.line()?, ':')?;
             piece.resize(number(&self.line()?, '$')? as usize, 0);
-            self.socket.read_exact(&mut piece).map_err(gone)?;
+            self.socket.read_exact(&mut piece).map_err(disconnected)?;
             self.line()?;
             sum.update(&piece);
             out.write_all(&piece)?;
             if cursor == 0 {
-                return self.ask(&[b"BACKUPKEEP", name, b"0"]).map(|_| sum);
+                return self.request(&[b"BACKUPKEEP", name, b"0"]).map(|_| sum);
             }
             // One large fsync at the end would stall WALs on the same disk.
             unsynced += piece.len();
-            if unsynced > 2 * AT_ONCE {
+            if unsynced > 2 * BATCH_BYTES {
                 out.sync_data()?;
                 unsynced = 0;
             }
-            if kept.elapsed() > Duration::from_millis(COPY_MS / 10) {
-                self.ask(&[b"BACKUPKEEP", name, COPY_MS.to_string().as_bytes()])?;
-                kept = Instant::now();
+            if renewed_at.elapsed() > Duration::from_millis(COPY_MS / 10) {
+                self.request(&[b"BACKUPKEEP", name, COPY_MS.to_string().as_bytes()])?;
+                renewed_at = Instant::now();
             }
         }
     }
 
     /// Sends a request, retries it on `-TRYAGAIN`, and returns the first line of the reply.
-    fn ask(&mut self, words: &[&[u8]]) -> io::Result<String> {
+    fn request(&mut self, words: &[&[u8]]) -> io::Result<String> {
         let began = Instant::now();
         loop {
             self.next.push(words);
@@ -164,16 +165,16 @@ impl Store {
     /// The number of keys in all shards.
     pub fn keys(&mut self) -> io::Result<u64> {
         let mut keys = 0;
-        for group in 0..number(&self.ask(&[b"SHARD"])?, ':')? {
-            self.ask(&[b"SHARD", group.to_string().as_bytes()])?;
-            keys += number(&self.ask(&[b"DBSIZE"])?, ':')?;
+        for group in 0..number(&self.request(&[b"SHARD"])?, ':')? {
+            self.request(&[b"SHARD", group.to_string().as_bytes()])?;
+            keys += number(&self.request(&[b"DBSIZE"])?, ':')?;
         }
         Ok(keys)
     }
 
     /// The store's time, in milliseconds. By this machine's clock, keys that are still valid might look expired.
     fn time(&mut self) -> io::Result<u64> {
-        self.ask(&[b"TIME"])?;
+        self.request(&[b"TIME"])?;
         let mut part = || self.line().and_then(|_| number(&format!(":{}", self.line()?), ':'));
         Ok(part()? * 1000 + part()? / 1000)
     }
@@ -183,9 +184,9 @@ impl Store {
     pub fn restore(&mut self, file: &Path) -> io::Result<u64> {
         let malformed = || Error::new(ErrorKind::InvalidData, "this file is not a backup, or is damaged");
         let image = Bytes::from(fs::read(file)?);
-        let summed = image.strip_prefix(MARK).and_then(<[u8]>::split_last_chunk);
-        let sound = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
-        let rest = sound.map(|(rest, _)| rest).or(image.strip_prefix(FIRST_MARK)).ok_or_else(malformed)?;
+        let summed = image.strip_prefix(HEADER).and_then(<[u8]>::split_last_chunk);
+        let verified = summed.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
+        let rest = verified.map(|(rest, _)| rest).or(image.strip_prefix(HEADER_V1)).ok_or_else(malformed)?;
         let rest = image.slice_ref(rest);
         let (mut rest, mut groups) = (Reader::shared(&rest), Vec::new());
         while !rest.is_empty() {
@@ -208,10 +209,10 @@ impl Store {
             };
             commands(&row, b"aside", now, |_, op, args| op.check_size(args).map_err(refused))?;
         }
-        self.put_back(all(), now).map_err(|error| Error::other(StepError::Restore(error)))
+        self.restore_rows(all(), now).map_err(|error| Error::other(StepError::Restore(error)))
     }
 
-    fn put_back(&mut self, mut rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
+    fn restore_rows(&mut self, mut rows: impl Iterator<Item = io::Result<Row>>, now: u64) -> io::Result<u64> {
         let (tags, own, mut keys) = (tags(), unique(), 0);
         // Sorts keys by slot, because a pipeline waits at each change of shard.
         let by_slot = std::iter::from_fn(|| {
@@ -221,27 +222,27 @@ impl Store {
         });
         for (number, row) in by_slot.flatten().enumerate() {
             let row = row?;
-            let aside = format!("{{{}}}restoring:{own}:{number}", tags[slot(&row.key)]);
-            commands(&row, aside.as_bytes(), now, |turn, op, args| {
-                let requests = if turn == Turn::Next { &mut self.next } else { &mut self.later };
+            let temporary = format!("{{{}}}restoring:{own}:{number}", tags[slot(&row.key)]);
+            commands(&row, temporary.as_bytes(), now, |phase, op, args| {
+                let requests = if phase == Phase::Next { &mut self.next } else { &mut self.later };
                 requests.push(&[&[op.name().as_bytes()], args].concat());
-                if requests.out.bytes.len() > AT_ONCE { self.settle() } else { Ok(()) }
+                if requests.out.bytes.len() > BATCH_BYTES { self.flush() } else { Ok(()) }
             })?;
             keys += u64::from(row.due == 0 || row.due > now);
         }
-        self.settle()?;
+        self.flush()?;
         Ok(keys)
     }
 
     /// Sends the requests in `next`, and returns the number of replies to expect.
     fn send(&mut self) -> io::Result<usize> {
         let requests = std::mem::replace(&mut self.next, std::mem::take(&mut self.later));
-        self.socket.get_mut().write_all(&requests.out.bytes).map_err(gone)?;
+        self.socket.get_mut().write_all(&requests.out.bytes).map_err(disconnected)?;
         Ok(requests.count)
     }
 
     /// Sends all buffered requests and checks their replies, which must be one line each.
-    fn settle(&mut self) -> io::Result<()> {
+    fn flush(&mut self) -> io::Result<()> {
         while self.next.count + self.later.count > 0 {
             for _ in 0..self.send()? {
                 let line = self.line()?;
@@ -256,8 +257,8 @@ impl Store {
 
     fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
-        match self.socket.read_line(&mut line).map_err(gone)? {
-            0 => Err(gone(ErrorKind::UnexpectedEof.into())),
+        match self.socket.read_line(&mut line).map_err(disconnected)? {
+            0 => Err(disconnected(ErrorKind::UnexpectedEof.into())),
             _ => Ok(line.trim_end().to_string()),
         }
     }
@@ -265,49 +266,51 @@ impl Store {
 
 /// When a command may be sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum Phase {
     Next,
     /// After the `Next` commands have succeeded.
     Later,
 }
 
-/// Passes the commands that restore one key to `give`. A value that needs several commands is assembled under the
-/// temporary name `aside`, so that clients never see a partial value.
+/// Passes the commands that restore one key to `emit`. A value that needs several commands is assembled under the
+/// temporary name `temporary`, so that clients never see a partial value.
 fn commands(
     row: &Row,
-    aside: &[u8],
+    temporary: &[u8],
     now: u64,
-    mut give: impl FnMut(Turn, Op, &[&[u8]]) -> io::Result<()>,
+    mut emit: impl FnMut(Phase, Op, &[&[u8]]) -> io::Result<()>,
 ) -> io::Result<()> {
     let (key, due) = (&row.key[..], row.due.to_string());
     let parts: Box<dyn Iterator<Item = (Op, Vec<&[u8]>)>> = match &row.value {
         Saved::Placement => return Ok(()),
-        _ if (1..=now).contains(&row.due) => return give(Turn::Next, Op::Del, &[key]),
-        Saved::Text(text) if text.len() <= AT_ONCE => {
+        _ if (1..=now).contains(&row.due) => return emit(Phase::Next, Op::Del, &[key]),
+        Saved::Text(text) if text.len() <= BATCH_BYTES => {
             let args = [key, text, b"PXAT", due.as_bytes()];
-            return give(Turn::Next, Op::Set, if row.due == 0 { &args[..2] } else { &args });
+            return emit(Phase::Next, Op::Set, if row.due == 0 { &args[..2] } else { &args });
         }
         // `APPEND` can grow a string beyond the size limit of a request.
-        Saved::Text(text) => Box::new(text.chunks(AT_ONCE).map(|more| (Op::Append, vec![aside, more]))),
-        Saved::Hash(fields) => {
-            Box::new(fields.iter().map(|(field, value)| (Op::HSet, vec![aside, field, value])))
+        Saved::Text(text) => {
+            Box::new(text.chunks(BATCH_BYTES).map(|more| (Op::Append, vec![temporary, more])))
         }
-        Saved::Set(members) => Box::new(members.iter().map(|member| (Op::SAdd, vec![aside, member]))),
+        Saved::Hash(fields) => {
+            Box::new(fields.iter().map(|(field, value)| (Op::HSet, vec![temporary, field, value])))
+        }
+        Saved::Set(members) => Box::new(members.iter().map(|member| (Op::SAdd, vec![temporary, member]))),
     };
     for (number, (op, args)) in parts.enumerate() {
-        give(Turn::Next, op, &args)?;
+        emit(Phase::Next, op, &args)?;
         if number == 0 {
-            give(Turn::Next, Op::Expire, &[aside, DAY])?;
+            emit(Phase::Next, Op::Expire, &[temporary, DAY])?;
         }
     }
     match row.due {
-        0 => give(Turn::Later, Op::Persist, &[aside])?,
+        0 => emit(Phase::Later, Op::Persist, &[temporary])?,
         // If the temporary key expires before it is renamed, the key that it would replace must expire too.
-        _ => [aside, key]
+        _ => [temporary, key]
             .into_iter()
-            .try_for_each(|key| give(Turn::Later, Op::PExpireAt, &[key, due.as_bytes()]))?,
+            .try_for_each(|key| emit(Phase::Later, Op::PExpireAt, &[key, due.as_bytes()]))?,
     }
-    give(Turn::Later, Op::Rename, &[aside, key])
+    emit(Phase::Later, Op::Rename, &[temporary, key])
 }
 
 /// Returns, for each slot, a number that maps to that slot when used as a hash tag (`{number}`).
@@ -328,7 +331,7 @@ fn unique() -> String {
     format!("{:016x}", RandomState::new().hash_one(()))
 }
 
-fn gone(error: Error) -> Error {
+fn disconnected(error: Error) -> Error {
     Error::new(
         error.kind(),
         "the connection to the store has ended: the store has stopped, or its nodes did not respond; its \

@@ -166,12 +166,12 @@ pub struct KvStore {
     rng: u64,
     /// Snapshots for backups in progress. They are not saved with the state, so commands in the log must not depend on
     /// them.
-    copies: Vec<Frozen>,
+    copies: Vec<BackupSnapshot>,
 }
 
 /// A snapshot of the keys at the start of a backup. It shares memory with the keys that have not changed since.
 #[derive(Clone, Debug)]
-struct Frozen {
+struct BackupSnapshot {
     name: Bytes,
     /// When the snapshot is dropped.
     due: u64,
@@ -197,7 +197,7 @@ const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 const OVERFLOW: &str = "ERR increment or decrement would overflow";
 const TOO_LONG: &str = "TRYAGAIN not done: the replies before it are too long; send fewer requests at a time";
-const UNTOLD: &str = "ERR carried out, but the replies before it are too long for its own";
+const REPLY_DROPPED: &str = "ERR carried out, but the replies before it are too long for its own";
 const LONG_PATTERN: &str = "ERR a pattern takes at most 1024 bytes here";
 pub(crate) const NO_COPY: &str = "TRYAGAIN no replica within reach has the copy for this backup";
 const MALFORMED: &str = "ERR malformed command";
@@ -337,7 +337,7 @@ fn write_rows(keys: &Sorted<Entry>, mut from: u64, enough: usize, out: &mut Vec<
 /// Yields `rows` unchanged, but prefetches their string values in groups, because these are scattered in memory.
 fn prefetched<'a>(mut rows: Rows<'a, Entry>) -> impl Iterator<Item = ((u64, &'a Bytes), &'a Entry)> {
     let group = move || {
-        let group: Vec<_> = rows.by_ref().take(Ahead::GROUP).collect();
+        let group: Vec<_> = rows.by_ref().take(Prefetcher::GROUP).collect();
         for (_, entry) in &group {
             if let Value::Text(text) = &entry.value {
                 black_box((text.first().copied(), text.last().copied()));
@@ -477,18 +477,19 @@ const CACHED_KEYS: usize = 20_000;
 
 /// The hashes of the keys that will be accessed next, in order, for prefetching.
 #[derive(Default)]
-struct Ahead {
+struct Prefetcher {
     numbers: Vec<u64>,
     used: usize,
 }
 
-impl Ahead {
+impl Prefetcher {
     const GROUP: usize = 32;
 
     /// Call this before each access. It prefetches a group of keys when that group begins.
     fn step(&mut self, keys: &Sorted<Entry>) {
-        if self.used.is_multiple_of(Ahead::GROUP)
-            && let Some(group @ [_, _, ..]) = self.numbers.chunks(Ahead::GROUP).nth(self.used / Ahead::GROUP)
+        if self.used.is_multiple_of(Prefetcher::GROUP)
+            && let Some(group @ [_, _, ..]) =
+                self.numbers.chunks(Prefetcher::GROUP).nth(self.used / Prefetcher::GROUP)
         {
             keys.prefetch(group);
         }
@@ -638,8 +639,8 @@ impl KvStore {
     }
 
     /// Prepares to prefetch the first argument of each command, which is nearly always its key.
-    fn ahead(&self, batch: &[u8]) -> Ahead {
-        let mut ahead = Ahead::default();
+    fn ahead(&self, batch: &[u8]) -> Prefetcher {
+        let mut ahead = Prefetcher::default();
         if self.len() > CACHED_KEYS {
             each(batch, |_, args, _| ahead.numbers.push(args.first().map_or(0, |key| place(key).0)));
         }
@@ -657,7 +658,7 @@ impl KvStore {
             _ => self.execute(op, args, out),
         };
         if let Err(why) = done {
-            out.error(if within && why == TOO_LONG { UNTOLD } else { &why });
+            out.error(if within && why == TOO_LONG { REPLY_DROPPED } else { &why });
         }
         self.expire();
     }
@@ -710,7 +711,7 @@ impl KvStore {
         self.put(key, Value::Text(own(text)), due);
     }
     fn put_texts(&mut self, pairs: &[&[u8]]) {
-        let mut ahead = Ahead::default();
+        let mut ahead = Prefetcher::default();
         if self.len() > CACHED_KEYS {
             ahead.numbers.extend(pairs.chunks(2).map(|pair| place(pair[0]).0));
         }
@@ -815,12 +816,12 @@ impl KvStore {
         let sources = if union { sets.len() } else { 1 };
         for ((hash, member), ()) in sets.iter().take(sources).flat_map(|set| set.iter()) {
             let (place, mut others) = ((hash, &member[..]), sets.iter().skip(1));
-            let wanted = match op {
+            let included = match op {
                 _ if union => true,
                 Op::SInter | Op::SInterStore => others.all(|other| other.get(place).is_some()),
                 _ => others.all(|other| other.get(place).is_none()),
             };
-            if wanted {
+            if included {
                 found.insert_shared((hash, member), ());
             }
         }
@@ -962,8 +963,10 @@ impl KvStore {
             (Op::BackupStart, [name]) => {
                 let due = self.now.saturating_add(COPY_MS);
                 self.copies.retain(|copy| copy.name != *name);
-                self.copies
-                    .insert(0, Frozen { name: own(name), due, head: self.head(), keys: self.keys.clone() });
+                self.copies.insert(
+                    0,
+                    BackupSnapshot { name: own(name), due, head: self.head(), keys: self.keys.clone() },
+                );
                 self.copies.truncate(COPIES);
                 out.ok();
             }
@@ -1112,11 +1115,11 @@ impl KvStore {
                 out.int(self.expire_at(key, moment, options)?.into());
             }
             (Op::Persist, [key]) => {
-                let goes = self.entry(key).is_some_and(|entry| entry.due != 0);
-                if goes {
+                let expires = self.entry(key).is_some_and(|entry| entry.due != 0);
+                if expires {
                     self.set_due(key, 0);
                 }
-                out.int(goes.into());
+                out.int(expires.into());
             }
             (Op::HSet | Op::HMSet, [key, pairs @ ..]) if pairs.len() % 2 == 0 && !pairs.is_empty() => {
                 let fields = self.open_hash(key)?;

@@ -4,7 +4,7 @@
 //! clients ──RESP──▶ RESP proxy ──batches──▶ MultiPaxos ──total order──▶ a KvStore at each replica
 //! ```
 //!
-//! [`kv`] is the state machine. [`edge`] is the RESP proxy, and [`session`] holds its state for one client. The rules
+//! [`kv`] is the state machine. [`proxy`] is the RESP proxy, and [`session`] holds its state for one client. The rules
 //! are the library's MultiPaxos, unchanged: they take their state machine from `crate::kv`, which here is this crate's
 //! module.
 
@@ -12,11 +12,11 @@ pub mod backup;
 #[doc(hidden)]
 pub mod commands;
 mod decimal;
-pub mod edge;
 mod glob;
 pub mod kv;
 mod named;
 pub mod placement;
+pub mod proxy;
 #[doc(hidden)]
 pub mod resp;
 #[doc(hidden)]

@@ -4,8 +4,8 @@
 //! while none is confirmed.
 
 use crate::commands::Op;
-use crate::edge::{Lanes, Remote};
 use crate::kv::{Command, Unit};
+use crate::proxy::{Lanes, Remote};
 use crate::slot::{SLOTS, shard};
 use anabranch::client::CallError;
 use anabranch::core::wire::WireError;
@@ -50,7 +50,7 @@ enum QueryError {
 struct Report(Bytes, Vec<u64>);
 
 /// With keys in this many slots, they would not all lie in one half of the shard's range by chance.
-const TELLING: usize = 24;
+const MIN_SAMPLE_SLOTS: usize = 24;
 
 impl Placement {
     fn encoded(self) -> Vec<u8> {
@@ -63,8 +63,9 @@ impl Placement {
     fn check(self, Report(stored, slots): &Report) -> Result<(), PlacementError> {
         let Placement { position, count, .. } = self;
         let is_own = |slot: &u64| shard(*slot as usize, count as usize) == position as usize;
-        let is_narrow =
-            || slots.len() >= TELLING && 2 * count * (slots[slots.len() - 1] - slots[0]) < SLOTS as u64;
+        let is_narrow = || {
+            slots.len() >= MIN_SAMPLE_SLOTS && 2 * count * (slots[slots.len() - 1] - slots[0]) < SLOTS as u64
+        };
         let why = match Placement::decode_all(stored).ok() {
             Some(it) if (it.position, it.count) != (position, count) => {
                 format!("is shard {} of {}", it.position, it.count)
@@ -84,12 +85,12 @@ impl Placement {
     /// Fails unless the lane leads to the shard with this place.
     pub(crate) async fn verify(self, lane: &mut Remote) -> Result<(), CallError<Bytes>> {
         let report =
-            ask(lane, Op::Placement, &[]).await.map_err(|error| CallError::NotSent(error.to_string()))?;
+            query(lane, Op::Placement, &[]).await.map_err(|error| CallError::NotSent(error.to_string()))?;
         self.check(&report).map_err(|error| CallError::NotSent(error.to_string().replace("\n ", ";")))
     }
 }
 
-async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, QueryError> {
+async fn query(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, QueryError> {
     let mut unit = Unit::default();
     unit.push(op, args);
     let outcome = lane.send(Command::encoded(0, [&unit].into_iter())).await?;
@@ -102,8 +103,8 @@ async fn ask(lane: &mut Remote, op: Op, args: &[&[u8]]) -> Result<Report, QueryE
 ///
 /// Each of several shards is checked again before its first command, and after a restart of one of its nodes. So one
 /// that does not respond does not hold up the others, provided that they are confirmed.
-pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), PlacementError> {
-    let (count, mut fresh) = (shards.len() as u64, RandomState::new().hash_one(0));
+pub async fn verify_or_assign(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), PlacementError> {
+    let (count, mut store_id) = (shards.len() as u64, RandomState::new().hash_one(0));
     let place = |store, position: usize, is_confirmed| Placement {
         store,
         position: position as u64,
@@ -113,32 +114,32 @@ pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), 
     loop {
         let mut reports = Vec::new();
         for lanes in shards.iter_mut() {
-            let asked = tokio::time::timeout(
+            let response = tokio::time::timeout(
                 std::time::Duration::from_secs(3),
-                ask(&mut lanes.log[0], Op::Placement, &[]),
+                query(&mut lanes.log[0], Op::Placement, &[]),
             );
-            reports.push(asked.await.unwrap_or(Err(QueryError::Timeout)));
+            reports.push(response.await.unwrap_or(Err(QueryError::Timeout)));
         }
         let stored =
             Vec::from_iter(reports.iter().map(|it| Placement::decode_all(&it.as_ref().ok()?.0).ok()));
         let known = stored.iter().flatten().max_by_key(|placement| placement.is_confirmed);
         // Keeping the id lets the other proxies go on, if their list is the same.
-        fresh = known.map_or(fresh, |known| known.store);
+        store_id = known.map_or(store_id, |known| known.store);
         let is_confirmed = !reassign && known.is_some_and(|known| known.is_confirmed);
         for (position, report) in reports.iter().enumerate() {
             let Ok(Report(stored, slots)) = report else { continue };
             let stored = if reassign { Bytes::new() } else { stored.clone() };
             // One shard of a larger store may hold all keys that exist.
             let slots = if reassign && count == 1 { Vec::new() } else { slots.clone() };
-            place(fresh, position, is_confirmed).check(&Report(stored, slots))?;
+            place(store_id, position, is_confirmed).check(&Report(stored, slots))?;
         }
         let is_at =
-            |position: usize, is_confirmed| stored[position] == Some(place(fresh, position, is_confirmed));
+            |position: usize, is_confirmed| stored[position] == Some(place(store_id, position, is_confirmed));
         let is_done = (0..shards.len()).all(|at| is_at(at, true) || is_confirmed && reports[at].is_err());
         if is_done {
             for (position, lanes) in shards.iter_mut().enumerate().filter(|_| count > 1) {
                 let lanes = lanes.log.iter_mut().chain(&mut lanes.reads);
-                lanes.for_each(|lane| lane.placement = Some(place(fresh, position, true)));
+                lanes.for_each(|lane| lane.placement = Some(place(store_id, position, true)));
             }
             return Ok(());
         }
@@ -148,11 +149,12 @@ pub async fn settle(shards: &mut [Lanes<Remote>], reassign: bool) -> Result<(), 
         }
         let confirms = is_confirmed || (0..shards.len()).all(|at| is_at(at, false) || is_at(at, true));
         for (position, report) in reports.iter().enumerate().filter(|(at, _)| !is_at(*at, true)) {
-            let (Ok(Report(expected, _)), new) = (report, place(fresh, position, confirms).encoded()) else {
+            let (Ok(Report(expected, _)), new) = (report, place(store_id, position, confirms).encoded())
+            else {
                 continue;
             };
             // Another proxy has come first, or the shard has failed. The next round shows which.
-            if !ask(&mut shards[position].log[0], Op::Place, &[expected, &new])
+            if !query(&mut shards[position].log[0], Op::Place, &[expected, &new])
                 .await
                 .is_ok_and(|now| now.0[..] == new)
             {

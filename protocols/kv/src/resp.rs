@@ -57,7 +57,7 @@ impl Parser {
                 return if line.len() < most { Ok(None) } else { Err("too big inline request".into()) };
             };
             let end = std::mem::take(&mut self.at) + end;
-            typed(&input[..end], words)?;
+            split_inline(&input[..end], words)?;
             return Ok(Some(end + 1));
         }
         let count = match self.count {
@@ -99,7 +99,7 @@ impl Parser {
 }
 
 /// Splits an inline command into words. A word that contains spaces must be quoted.
-fn typed<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'static str> {
+fn split_inline<'a>(mut line: &'a [u8], words: &mut Vec<&'a [u8]>) -> Result<(), &'static str> {
     loop {
         line = line.trim_ascii_start();
         let (word, rest) = match line {

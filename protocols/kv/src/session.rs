@@ -30,7 +30,7 @@ const KEPT_BYTES: usize = 40;
 const NO_VERSION: u64 = u64::MAX;
 /// The commands that the session handles without the store, each with its Redis arity.
 #[rustfmt::skip]
-const OWN: [(&str, i8); 17] = [
+const LOCAL_COMMANDS: [(&str, i8); 17] = [
     ("auth", -2), ("client", -2), ("command", -1), ("config", -2), ("discard", 1), ("echo", 2), ("exec", 1), ("hello", -1), ("info", -1),
     ("multi", 1), ("ping", -1), ("quit", -1), ("reset", 1), ("select", 2), ("shard", -1), ("unwatch", 1), ("watch", -2),
 ];
@@ -84,7 +84,7 @@ pub struct Session {
     /// The password that clients must send first, if any.
     password: Option<Arc<[u8]>>,
     /// Whether the client has authenticated.
-    known: bool,
+    authenticated: bool,
     /// Whether the last `SELECT` was refused. Some libraries ignore that error, and would then use database 0 by
     /// mistake.
     select_refused: bool,
@@ -108,7 +108,7 @@ pub struct Session {
     /// With [`Order::Shard`]: the shard of each data command in the open units, unless it is in a transaction.
     sequence: Vec<usize>,
     /// Number of replies expected for the submitted unit.
-    owed: u64,
+    expected_replies: u64,
     /// Local replies produced while the unit was open, each with the number of the unit's replies that precede it.
     between: Vec<(u64, Vec<u8>)>,
     between_bytes: usize,
@@ -182,19 +182,19 @@ impl Session {
     }
 
     fn needs_auth(&self) -> bool {
-        self.password.is_some() && !self.known
+        self.password.is_some() && !self.authenticated
     }
 
     /// Checks the credentials. As in Redis, if no password is set, the default user may send any.
-    fn admit(&mut self, user: &[u8], said: &[u8]) -> Result<(), &'static str> {
+    fn check_password(&mut self, user: &[u8], supplied: &[u8]) -> Result<(), &'static str> {
         // Constant-time comparison: the duration does not reveal where the first difference is.
         let same = |own: &Arc<[u8]>| {
-            own.len() == said.len() && own.iter().zip(said).fold(0, |all, (a, b)| all | (a ^ b)) == 0
+            own.len() == supplied.len() && own.iter().zip(supplied).fold(0, |all, (a, b)| all | (a ^ b)) == 0
         };
         if user != b"default" || !self.password.as_ref().is_none_or(same) {
             return Err("WRONGPASS invalid username-password pair or user is disabled.");
         }
-        self.known = true;
+        self.authenticated = true;
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl Session {
     /// Takes the unit to submit.
     pub fn unit(&mut self) -> Unit {
         let unit = std::mem::take(&mut self.unit);
-        self.owed = unit.count;
+        self.expected_replies = unit.count;
         Unit { resp3: self.out.resp3, ..unit }
     }
 
@@ -375,7 +375,7 @@ impl Session {
             self.watch_failed();
         }
         let mut errors = Replies::default();
-        (0..self.owed).for_each(|_| errors.error(&try_again(place, why)));
+        (0..self.expected_replies).for_each(|_| errors.error(&try_again(place, why)));
         self.merge(&errors.bytes);
     }
 
@@ -470,7 +470,7 @@ impl Session {
                 self.unit.push(Op::Versions, keys);
                 return Some(Next::Submit);
             }
-            (upper, _) if self.transaction.is_none() => self.alone(upper, name, args),
+            (upper, _) if self.transaction.is_none() => self.run_local(upper, name, args),
             _ => {
                 let shard = op.map_or(Ok(0), |op| self.shard(op, args, true));
                 let reply = if op.is_none() { self.aside(name, args) } else { None };
@@ -533,7 +533,7 @@ impl Session {
                 return None;
             }
             b"PING" | b"ECHO" | b"SELECT" | b"CLIENT" | b"COMMAND" | b"CONFIG" | b"INFO" => {
-                self.alone(&upper, name, args);
+                self.run_local(&upper, name, args);
             }
             _ => return None,
         }
@@ -563,7 +563,7 @@ impl Session {
     }
 
     /// Handles the commands that do not involve the store.
-    fn alone(&mut self, upper: &[u8], name: &[u8], args: &[&[u8]]) {
+    fn run_local(&mut self, upper: &[u8], name: &[u8], args: &[&[u8]]) {
         let out = &mut self.out;
         match (upper, args) {
             (b"PING", []) => out.simple("PONG"),
@@ -582,12 +582,12 @@ impl Session {
                     None => out.error("ERR value is not an integer or out of range"),
                 }
             }
-            (b"AUTH", [said]) if self.password.is_some() => self.auth(b"default", said),
+            (b"AUTH", [supplied]) if self.password.is_some() => self.auth(b"default", supplied),
             (b"AUTH", [_]) => out.error(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
             ),
-            (b"AUTH", [user, said]) => self.auth(user, said),
+            (b"AUTH", [user, supplied]) => self.auth(user, supplied),
             (b"SHARD", []) => out.count(self.shards.max(1)),
             (b"SHARD", [number]) => match integer(number).and_then(|number| usize::try_from(number).ok()) {
                 Some(number) if number < self.shards.max(1) => {
@@ -613,7 +613,7 @@ impl Session {
                     b"ON" | b"OFF" => out.ok(),
                     _ => out.error("ERR syntax error"),
                 },
-                _ => out.error(&unknown_part(name, what)),
+                _ => out.error(&unknown_subcommand(name, what)),
             },
             (b"COMMAND", []) => describe(&names(), out),
             (b"COMMAND", [what, rest @ ..]) => match (what.to_ascii_uppercase().as_slice(), rest) {
@@ -625,13 +625,13 @@ impl Session {
                 }
                 (b"INFO", []) => describe(&names(), out),
                 (b"INFO", names) if names.len() <= 1000 => describe(names, out),
-                _ => out.error(&unknown_part(name, what)),
+                _ => out.error(&unknown_subcommand(name, what)),
             },
             (b"CONFIG", [what, params @ ..]) if what.eq_ignore_ascii_case(b"GET") && !params.is_empty() => {
                 let durable: &[u8] = if self.durable { b"yes" } else { b"no" };
-                let known: [(&[u8], &[u8]); 2] = [(b"save", b""), (b"appendonly", durable)];
-                let asked = |known: &(&[u8], &[u8])| params.iter().any(|p| fits(&p.to_ascii_lowercase(), known.0));
-                let found: Vec<_> = known.into_iter().filter(asked).collect();
+                let settings: [(&[u8], &[u8]); 2] = [(b"save", b""), (b"appendonly", durable)];
+                let asked = |setting: &(&[u8], &[u8])| params.iter().any(|p| fits(&p.to_ascii_lowercase(), setting.0));
+                let found: Vec<_> = settings.into_iter().filter(asked).collect();
                 out.map(found.len());
                 for (name, value) in found {
                     out.bulk(name);
@@ -639,7 +639,7 @@ impl Session {
                 }
             }
             (b"CONFIG", [what]) if what.eq_ignore_ascii_case(b"GET") => out.error(&wrong_number("config|get")),
-            (b"CONFIG", [what, ..]) => out.error(&unknown_part(name, what)),
+            (b"CONFIG", [what, ..]) => out.error(&unknown_subcommand(name, what)),
             (b"INFO", _) => out.bulk(
                 format!("# Server\r\nredis_version:{VERSION}\r\nredis_mode:standalone\r\narch_bits:64\r\n\
                      # Persistence\r\nloading:0\r\n# Replication\r\nrole:master\r\n# Cluster\r\ncluster_enabled:0\r\n")
@@ -649,8 +649,8 @@ impl Session {
         }
     }
 
-    fn auth(&mut self, user: &[u8], said: &[u8]) {
-        match self.admit(user, said) {
+    fn auth(&mut self, user: &[u8], supplied: &[u8]) {
+        match self.check_password(user, supplied) {
             Ok(()) => self.out.ok(),
             Err(why) => self.out.error(why),
         }
@@ -669,7 +669,7 @@ impl Session {
         }
         while let [option, ..] = options {
             let taken = match (option.to_ascii_uppercase().as_slice(), &options[1..]) {
-                (b"AUTH", [user, said, rest @ ..]) => self.admit(user, said).map(|()| rest),
+                (b"AUTH", [user, supplied, rest @ ..]) => self.check_password(user, supplied).map(|()| rest),
                 (b"SETNAME", [given, rest @ ..]) => checked_name(given).map(|given| {
                     name = Some(given);
                     rest
@@ -735,18 +735,18 @@ fn checked_name(name: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
 }
 
-fn unknown_part(name: &[u8], what: &[u8]) -> String {
+fn unknown_subcommand(name: &[u8], what: &[u8]) -> String {
     let (name, what) = (String::from_utf8_lossy(name), String::from_utf8_lossy(what));
     format!("ERR {name} does not know '{what}' here")
 }
 
 fn own(name: &[u8]) -> Option<&'static (&'static str, i8)> {
-    OWN.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
+    LOCAL_COMMANDS.iter().find(|own| own.0.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// The names of all commands.
 fn names() -> Vec<String> {
-    Op::all().map(Op::name).chain(OWN.iter().map(|own| own.0.to_string())).collect()
+    Op::all().map(Op::name).chain(LOCAL_COMMANDS.iter().map(|own| own.0.to_string())).collect()
 }
 
 /// Writes the reply to `COMMAND INFO`.
@@ -764,9 +764,9 @@ fn describe(names: &[impl AsRef<[u8]>], out: &mut Replies) {
 
 /// The error message for an unknown command, or for a known one with the wrong number of arguments.
 fn invalid_command(name: &[u8], args: &[&[u8]]) -> String {
-    let known = Op::named(name).is_some() || own(name).is_some();
+    let is_known = Op::named(name).is_some() || own(name).is_some();
     let name = String::from_utf8_lossy(name);
-    if known {
+    if is_known {
         return wrong_number(&name.to_ascii_lowercase());
     }
     let mut text = format!("ERR unknown command '{name:.128}', with args beginning with: ");

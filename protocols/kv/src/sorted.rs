@@ -282,20 +282,20 @@ impl<V> Sorted<V> {
     /// performance through prefetching*, ICDE 2004).
     pub fn prefetch(&self, numbers: &[u64]) {
         let Some(root) = self.root.as_deref() else { return };
-        let mut ways = vec![(root, 0); numbers.len()];
-        while !ways.is_empty() {
-            black_box(ways.iter().fold(0, |all, (node, _)| match node {
+        let mut cursors = vec![(root, 0); numbers.len()];
+        while !cursors.is_empty() {
+            black_box(cursors.iter().fold(0, |all, (node, _)| match node {
                 Node::Leaf(Page { slots, .. }) | Node::Inner(Page { slots, .. }, _) => {
                     all ^ slots[FULL / 2] ^ slots[FULL - 1]
                 }
             }));
-            for ((node, at), number) in ways.iter_mut().zip(numbers) {
+            for ((node, at), number) in cursors.iter_mut().zip(numbers) {
                 *at = match node {
                     Node::Leaf(rows) => rows.below(0, *number).min(rows.len() - 1),
                     Node::Inner(children, _) => children.below(1, *number),
                 };
             }
-            ways.retain_mut(|(node, at)| match node {
+            cursors.retain_mut(|(node, at)| match node {
                 Node::Leaf(rows) => {
                     black_box(rows[*at].number ^ rows.rows[rows.len() - 1].number);
                     false

@@ -6,8 +6,8 @@ use anabranch::core::node::NodeIndex;
 use anabranch::embed::LocalCluster;
 use anabranch::{Bytes, Data};
 use anabranch_kv::commands::Op;
-use anabranch_kv::edge::{self, Lane, Lanes};
 use anabranch_kv::kv::{Command, KvStore, Outcome, Unit};
+use anabranch_kv::proxy::{self, Lane, Lanes};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -36,14 +36,14 @@ struct Client(TcpStream);
 
 impl Client {
     fn new(address: SocketAddr) -> Client {
-        let socket = TcpStream::connect(address).expect("the edge listens");
+        let socket = TcpStream::connect(address).expect("the proxy listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket can");
         Client(socket)
     }
     fn ask(&mut self, requests: &str, replies: &str) {
-        self.0.write_all(requests.as_bytes()).expect("the edge reads");
+        self.0.write_all(requests.as_bytes()).expect("the proxy reads");
         let mut bytes = vec![0; replies.len()];
-        self.0.read_exact(&mut bytes).expect("the edge answers");
+        self.0.read_exact(&mut bytes).expect("the proxy answers");
         assert_eq!(String::from_utf8_lossy(&bytes), replies, "{requests}");
     }
 }
@@ -55,8 +55,8 @@ fn start(scaled: bool, dir: Option<&Path>) -> (LocalCluster, SocketAddr) {
     let cluster = LocalCluster::start(Arc::new(protocol), deployment).expect("start");
     let deployment = cluster.deployment().clone();
     let address = serve(move |listener| async move {
-        let lanes = edge::connect(protocol, &deployment).await.expect("nodes answer");
-        edge::serve(listener, vec![lanes], false, None).await;
+        let lanes = proxy::connect(protocol, &deployment).await.expect("nodes answer");
+        proxy::serve(listener, vec![lanes], false, None).await;
     });
     (cluster, address)
 }
@@ -80,7 +80,7 @@ fn a_minority_of_each_role_may_die() {
 }
 
 /// Adds a day to the time of each batch.
-struct Ahead(edge::Remote);
+struct Ahead(proxy::Remote);
 
 impl Lane for Ahead {
     async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
@@ -97,15 +97,15 @@ fn no_proxy_moves_the_time() {
     let deployment = cluster.deployment().clone();
     let ahead = serve(move |listener| async move {
         let Lanes { log, reads } =
-            edge::connect(anabranch_kv::protocol(false), &deployment).await.expect("nodes answer");
+            proxy::connect(anabranch_kv::protocol(false), &deployment).await.expect("nodes answer");
         let [log, reads] = [log, reads].map(|lanes| lanes.into_iter().map(Ahead).collect());
-        edge::serve(listener, vec![Lanes { log, reads }], false, None).await;
+        proxy::serve(listener, vec![Lanes { log, reads }], false, None).await;
     });
     let mut right = Client::new(address);
     right.ask("SET lock ada NX EX 3600\r\n", "+OK\r\n");
     for request in ["GET lock\r\n", "SET lock bob NX\r\n"] {
         let (mut wrong, mut first) = (Client::new(ahead), *b"-");
-        wrong.0.write_all(request.as_bytes()).expect("the edge reads");
+        wrong.0.write_all(request.as_bytes()).expect("the proxy reads");
         assert!(wrong.0.read(&mut first).is_ok() && first == *b"-", "neither an error nor the end");
     }
     right.ask("GET lock\r\nSET code 1 PX 1\r\n", "$3\r\nada\r\n+OK\r\n");
@@ -129,7 +129,7 @@ fn the_increments_of_django_redis_are_atomic() {
         "$-1\r\n:2\r\n:4\r\n",
     );
     // An error would make the library fall back on `GET` and `SET`.
-    client.0.write_all(eval(&format!("{increment} + 0"), "a").as_bytes()).expect("the edge reads");
+    client.0.write_all(eval(&format!("{increment} + 0"), "a").as_bytes()).expect("the proxy reads");
     assert_eq!(client.0.read(&mut [0]).ok(), Some(0));
 }
 
@@ -142,9 +142,9 @@ fn a_proxy_needs_the_shards_of_one_store_in_order() {
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
     let settle = |order: &[usize], reassign| {
-        let connect = |&at: &usize| runtime.block_on(edge::connect(protocol, clusters[at].deployment()));
+        let connect = |&at: &usize| runtime.block_on(proxy::connect(protocol, clusters[at].deployment()));
         let mut shards = order.iter().map(connect).collect::<Result<Vec<_>, _>>().expect("nodes answer");
-        runtime.block_on(anabranch_kv::placement::settle(&mut shards, reassign))
+        runtime.block_on(anabranch_kv::placement::verify_or_assign(&mut shards, reassign))
     };
     assert_eq!(settle(&[0, 1], false), Ok(()));
     for (order, words) in [(&[1, 0][..], "is shard 1 of 2"), (&[0], "is shard 0 of 2"), (&[0, 2], "is new")] {
@@ -161,9 +161,9 @@ fn a_running_proxy_refuses_a_shard_that_comes_back_empty() {
     let start = |deployment| LocalCluster::start(Arc::new(protocol), deployment).expect("start");
     let [first, second] = [(); 2].map(|()| start(anabranch_kv::deployment(protocol, "kv", 1, 0, None)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-    let connect = |cluster: &LocalCluster| runtime.block_on(edge::connect(protocol, cluster.deployment()));
+    let connect = |cluster: &LocalCluster| runtime.block_on(proxy::connect(protocol, cluster.deployment()));
     let mut shards = [&first, &second].map(|cluster| connect(cluster).expect("nodes answer"));
-    runtime.block_on(anabranch_kv::placement::settle(&mut shards, false)).expect("a new store");
+    runtime.block_on(anabranch_kv::placement::verify_or_assign(&mut shards, false)).expect("a new store");
     let lane = &mut shards[1].log[0];
     let mut submit = || {
         runtime.block_on(async {
@@ -220,7 +220,7 @@ fn lossy() -> SocketAddr {
 /// Serves `shards` shards, each backed by one local store.
 fn stores(shards: usize) -> SocketAddr {
     let lanes = move |_| Lanes { log: vec![Lossy(KvStore::default())], reads: Vec::new() };
-    serve(move |listener| edge::serve(listener, (0..shards).map(lanes).collect(), false, None))
+    serve(move |listener| proxy::serve(listener, (0..shards).map(lanes).collect(), false, None))
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn an_unknown_outcome_closes_the_connection_without_a_reply() {
     let address = lossy();
     let mut client = Client::new(address);
     client.ask("SET a refuse\r\n", "-TRYAGAIN not done: nobody leads\r\n");
-    client.0.write_all(b"PING\r\nINCR lose\r\n").expect("the edge reads");
+    client.0.write_all(b"PING\r\nINCR lose\r\n").expect("the proxy reads");
     let mut all = Vec::new();
     client.0.read_to_end(&mut all).expect("the connection is closed in order");
     assert_eq!(String::from_utf8_lossy(&all), "+PONG\r\n");
@@ -262,7 +262,7 @@ fn a_lone_unit_is_sent_after_the_batching_delay() {
     let (hangs, hung) = std::sync::mpsc::channel();
     let log = (0..3).map(|_| Hanging(KvStore::default(), hangs.clone())).collect();
     let address =
-        serve(|listener| edge::serve(listener, vec![Lanes { log, reads: Vec::new() }], false, None));
+        serve(|listener| proxy::serve(listener, vec![Lanes { log, reads: Vec::new() }], false, None));
     let mut waiting = [Client::new(address), Client::new(address)];
     for client in &mut waiting {
         client.ask("INCR hang\r\n", "");
@@ -287,7 +287,7 @@ impl Lane for Failing {
 fn units_queued_behind_a_failed_batch_fail_too() {
     let (takes, taken) = std::sync::mpsc::channel();
     let lanes = Lanes { log: vec![Failing(takes)], reads: Vec::new() };
-    let address = serve(|listener| edge::serve(listener, vec![lanes], false, None));
+    let address = serve(|listener| proxy::serve(listener, vec![lanes], false, None));
     Client::new(address).ask("SET a 1\r\n", "");
     let fails = taken.recv().expect("the lane has it");
     let mut second = Client::new(address);
@@ -318,10 +318,10 @@ fn a_pipeline_that_has_arrived_goes_through_the_log_once() {
     let lanes = Lanes { log: vec![Counting(KvStore::default())], reads: Vec::new() };
     let mut client = Client::new(serve(move |listener| {
         is_written.recv().expect("the test goes on");
-        edge::serve(listener, vec![lanes], false, None)
+        proxy::serve(listener, vec![lanes], false, None)
     }));
     client.ask(&(format!("SET a {}\r\n", "v".repeat(256)).repeat(32) + "GET batches\r\n"), "");
-    written.send(()).expect("the edge waits");
+    written.send(()).expect("the proxy waits");
     client.ask("", &("+OK\r\n".repeat(32) + "$1\r\n1\r\n"));
 }
 
@@ -377,9 +377,9 @@ fn keys_are_spread_over_shards() {
     for shard in 0..3 {
         client.ask(&format!("SHARD {shard}\r\n"), "+OK\r\n");
         let (mut count, mut byte) = (String::new(), [0]);
-        client.0.write_all(b"DBSIZE\r\n").expect("the edge reads");
+        client.0.write_all(b"DBSIZE\r\n").expect("the proxy reads");
         while !count.ends_with('\n') {
-            client.0.read_exact(&mut byte).expect("the edge answers");
+            client.0.read_exact(&mut byte).expect("the proxy answers");
             count.push(byte[0] as char);
         }
         let count: usize = count.trim_matches([':', '\r', '\n']).parse().expect("a number");
@@ -394,7 +394,7 @@ fn backups_that_wait_leave_lanes_to_other_reads() {
     let (hangs, hung) = std::sync::mpsc::channel();
     let lanes = || (0..2).map(|_| Hanging(KvStore::default(), hangs.clone())).collect();
     let lanes = Lanes { log: lanes(), reads: lanes() };
-    let address = serve(|listener| edge::serve(listener, vec![lanes], false, None));
+    let address = serve(|listener| proxy::serve(listener, vec![lanes], false, None));
     let mut waiting = [Client::new(address), Client::new(address)];
     waiting.iter_mut().for_each(|client| client.ask("BACKUPREAD hang 0\r\n", ""));
     hung.recv().expect("a lane has one");

@@ -95,11 +95,11 @@ fn replicas_agree_with_and_without_a_snapshot() {
 fn a_large_snapshot_comes_in_small_pieces() {
     let (mut store, value) = (KvStore::default(), "v".repeat(200));
     for n in 0..20_000 {
-        let (key, life) = (format!("key {n}"), (1 + n % 2 * 1000).to_string());
+        let (key, ttl) = (format!("key {n}"), (1 + n % 2 * 1000).to_string());
         match n % 4 {
             0 => ask(&mut store, 0, Op::HSet, &[&key, "field", &value, "other", ""]),
             1 => ask(&mut store, 0, Op::SAdd, &[&key, &value, "other"]),
-            _ => ask(&mut store, 0, Op::Set, &[&key, &value, "PX", &life]),
+            _ => ask(&mut store, 0, Op::Set, &[&key, &value, "PX", &ttl]),
         };
     }
     let (length, pieces) = store.pieces();
@@ -125,28 +125,29 @@ fn a_snapshot_loads_in_parts_of_any_length_across_restarts() {
         assert!(again.load_part(&Data::decode_all(input.rest()).unwrap()));
         again
     };
-    let (mut rng, mut giver) = (Rng(1), Replica::default());
+    let (mut rng, mut sender) = (Rng(1), Replica::default());
     for slot in 0..900 {
         let ((op, args), key) = (some_command(&mut rng), slot.to_string());
         let command =
             batch(slot, &[(op, &args), (Op::Set, &[&key, "v", "PX", "5000"]), (Op::SAdd, &["long", &key])]);
-        giver.feed(slot, Some((Req { session: 1, number: slot }, command))).unwrap();
+        sender.feed(slot, Some((Req { session: 1, number: slot }, command))).unwrap();
     }
-    giver.run(|_, _| {});
-    let (image, whole) = (giver.image(), giver.save());
+    sender.run(|_, _| {});
+    let (image, whole) = (sender.image(), sender.save());
     for most in [2, 30, 1000, 100_000] {
-        let (mut taker, mut at, length) = (Replica::default(), 0, image.len() as u64);
+        let (mut receiver, mut at, length) = (Replica::default(), 0, image.len() as u64);
         while at < length {
             let part = (900, length, at, image.read(at, 1 + rng.below(most)));
-            assert!(taker.next() == 0 && taker.load_part(&part));
-            assert!(at == 0 || !taker.wants(&part), "a repeat");
+            assert!(receiver.next() == 0 && receiver.load_part(&part));
+            assert!(at == 0 || !receiver.wants(&part), "a repeat");
             at += part.3.len() as u64;
             if at < length && (at < 40 || rng.below(2000) < most) {
-                taker = restarted(&taker);
+                receiver = restarted(&receiver);
             }
         }
-        assert!((taker.next(), taker.coming(), taker.save()) == (900, 0, whole.clone()));
-        let left = [&giver, &taker].map(|it| ask(&mut it.machine().machine().clone(), 5800, Op::DbSize, &[]));
+        assert!((receiver.next(), receiver.coming(), receiver.save()) == (900, 0, whole.clone()));
+        let left =
+            [&sender, &receiver].map(|it| ask(&mut it.machine().machine().clone(), 5800, Op::DbSize, &[]));
         assert_eq!(left[0], left[1], "keys expire");
     }
     let half = &whole[..whole.len() / 4];
@@ -156,7 +157,7 @@ fn a_snapshot_loads_in_parts_of_any_length_across_restarts() {
 #[test]
 fn a_replica_starts_from_a_snapshot_in_pieces_of_any_length() {
     let (protocol, layout) = (anabranch_kv::protocol(false), Layout::of(&[1, 1, 1]));
-    let fresh = || protocol.node(Setup::first(layout.clone().into(), layout.seat(NodeIndex(2)).unwrap()));
+    let fresh = || protocol.node(Setup::first(layout.clone().into(), layout.position(NodeIndex(2)).unwrap()));
     let feed = protocol.logged().iter().find(|logged| logged.name == "kv").unwrap().tag;
     let (mut rng, mut replica, mut record) = (Rng(1), fresh(), Vec::new());
     // Commands after the gap stay pending, and follow the machine's state in the snapshot.
@@ -198,9 +199,11 @@ fn plain<'a>(((number, name), value): ((u64, &'a Bytes), &'a u64)) -> (Place<'a>
 #[test]
 fn a_sorted_map_is_made_of_rows_in_any_order() {
     let mut rng = Rng(4);
-    let rising: Vec<(u64, u64)> = (0..5000).map(|n| (2 * n, n)).collect();
+    let ascending: Vec<(u64, u64)> = (0..5000).map(|n| (2 * n, n)).collect();
     let mixed: Vec<(u64, u64)> = (0..5000).map(|n| (rng.below(12_000), n)).collect();
-    for rows in [vec![], rising.clone(), [&rising[..], &mixed].concat(), [&mixed[..], &rising].concat()] {
+    for rows in
+        [vec![], ascending.clone(), [&ascending[..], &mixed].concat(), [&mixed[..], &ascending].concat()]
+    {
         let rows = rows.into_iter().map(|(key, value)| (place(key), value));
         let map: Sorted<u64> = rows.clone().map(|((n, name), value)| (n, name.into(), value)).collect();
         let twin: BTreeMap<Place, u64> = rows.collect();
@@ -361,18 +364,21 @@ fn a_sorted_map_behaves_like_a_btree_map() {
 fn random_choices_are_uniform() {
     let mut store = KvStore::default();
     KEYS.iter().for_each(|key| drop(ask(&mut store, 0, Op::SAdd, &[&[*key][..], &KEYS].concat())));
-    let draws: [(Op, &[&str], usize); 4] = [
+    let choices: [(Op, &[&str], usize); 4] = [
         (Op::RandomKey, &[], 6),
         (Op::SPop, &["a"], 6),
         (Op::SRandMember, &["a"], 6),
         (Op::SRandMember, &["a", "3"], 120),
     ];
-    for (op, args, ways) in draws {
-        let mut drawn = BTreeMap::<Bytes, u32>::new();
-        for slot in 0..200 * ways as u64 {
-            *drawn.entry(store.clone().apply(slot, &batch(0, &[(op, args)])).replies).or_default() += 1;
+    for (op, args, outcomes) in choices {
+        let mut counts = BTreeMap::<Bytes, u32>::new();
+        for slot in 0..200 * outcomes as u64 {
+            *counts.entry(store.clone().apply(slot, &batch(0, &[(op, args)])).replies).or_default() += 1;
         }
-        assert!(drawn.len() == ways && drawn.values().all(|n| (145..255).contains(n)), "{op:?}: {drawn:?}");
+        assert!(
+            counts.len() == outcomes && counts.values().all(|n| (145..255).contains(n)),
+            "{op:?}: {counts:?}"
+        );
     }
 }
 

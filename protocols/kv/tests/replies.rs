@@ -7,18 +7,18 @@ use anabranch_kv::session::{Next, Session};
 
 /// A client and a store, without sockets or a log between them.
 #[derive(Default)]
-struct Talk {
+struct Conversation {
     session: Session,
     store: KvStore,
     input: Vec<u8>,
     slot: u64,
 }
 
-impl Talk {
-    fn new() -> Talk {
-        Talk { session: Session::new(3, false), ..Talk::default() }
+impl Conversation {
+    fn new() -> Conversation {
+        Conversation { session: Session::new(3, false), ..Conversation::default() }
     }
-    fn say(&mut self, input: &[u8]) -> (Vec<u8>, Next) {
+    fn send(&mut self, input: &[u8]) -> (Vec<u8>, Next) {
         self.input.extend_from_slice(input);
         loop {
             let (used, next) = self.session.take(&self.input);
@@ -66,11 +66,11 @@ fn recorded() -> Vec<(Vec<u8>, Vec<&'static str>)> {
 
 #[test]
 fn replies_are_those_of_redis() {
-    let mut talk = Talk::new();
+    let mut client = Conversation::new();
     let recorded = recorded();
     assert!(recorded.len() > 300, "{}", recorded.len());
     for (request, expected) in recorded {
-        let (reply, next) = talk.say(&request);
+        let (reply, next) = client.send(&request);
         let reply = String::from_utf8(reply).expect("text was recorded");
         let lines = reply.strip_suffix("\r\n").expect("a reply ends with a line").split("\r\n");
         let lines: Vec<&str> =
@@ -83,17 +83,17 @@ fn replies_are_those_of_redis() {
 #[test]
 fn fragmentation_does_not_change_replies() {
     let all: Vec<u8> = recorded().into_iter().flat_map(|(request, _)| request).collect();
-    let mut one_by_one = Talk::new();
-    let expected: Vec<u8> = recorded().iter().flat_map(|(request, _)| one_by_one.say(request).0).collect();
+    let mut one_by_one = Conversation::new();
+    let expected: Vec<u8> = recorded().iter().flat_map(|(request, _)| one_by_one.send(request).0).collect();
     for piece in [1, 7, 100, all.len()] {
-        let mut talk = Talk::new();
-        let replies: Vec<u8> = all.chunks(piece).flat_map(|piece| talk.say(piece).0).collect();
+        let mut client = Conversation::new();
+        let replies: Vec<u8> = all.chunks(piece).flat_map(|piece| client.send(piece).0).collect();
         assert!(replies == expected, "in pieces of {piece} bytes");
     }
     // Consecutive data commands share a batch.
-    let mut talk = Talk::new();
-    talk.say(&all);
-    assert!(talk.slot < one_by_one.slot / 2, "{} and {}", talk.slot, one_by_one.slot);
+    let mut client = Conversation::new();
+    client.send(&all);
+    assert!(client.slot < one_by_one.slot / 2, "{} and {}", client.slot, one_by_one.slot);
 }
 
 #[test]
@@ -102,69 +102,70 @@ fn local_replies_stay_in_request_order() {
         let tricky = [hello.into(), request(&[b"SET", b"tricky", b"\r\n*2\r\n"]), b"GETDEL tricky\n".into()];
         let requests = tricky.into_iter().chain(recorded().into_iter().map(|(request, _)| request));
         let all: Vec<_> = requests.flat_map(|request| [request, b"PING\n".into()]).collect();
-        let mut one_by_one = Talk::new();
-        let expected: Vec<u8> = all.iter().flat_map(|request| one_by_one.say(request).0).collect();
-        assert!(Talk::new().say(&all.concat()).0 == expected, "after {hello}");
+        let mut one_by_one = Conversation::new();
+        let expected: Vec<u8> = all.iter().flat_map(|request| one_by_one.send(request).0).collect();
+        assert!(Conversation::new().send(&all.concat()).0 == expected, "after {hello}");
     }
 }
 
 #[test]
 fn transactions_of_a_pipeline_share_a_slot_if_they_are_for_one_group() {
     for (shards, slots) in [(1, 1), (2, 20)] {
-        let mut talk = Talk { session: Session::new(3, false).with_shards(shards), ..Talk::default() };
-        talk.say(&b"MULTI\nINCR a\nEXEC\nPING\nMULTI\nINCR b\nEXEC\n".repeat(10));
-        assert_eq!(talk.slot, slots);
+        let mut client =
+            Conversation { session: Session::new(3, false).with_shards(shards), ..Conversation::default() };
+        client.send(&b"MULTI\nINCR a\nEXEC\nPING\nMULTI\nINCR b\nEXEC\n".repeat(10));
+        assert_eq!(client.slot, slots);
     }
 }
 
 #[test]
 fn a_transaction_outlives_the_unit_before_it() {
-    let mut talk = Talk::new();
-    assert_eq!(talk.session.take(b"INCR a\nMULTI\nINCR a\n").1, Next::Submit);
-    talk.session.unit();
-    talk.session.not_done("", "no");
-    assert_eq!(talk.say(b"EXEC\n").0, b"-TRYAGAIN not done: no\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    let mut client = Conversation::new();
+    assert_eq!(client.session.take(b"INCR a\nMULTI\nINCR a\n").1, Next::Submit);
+    client.session.unit();
+    client.session.not_done("", "no");
+    assert_eq!(client.send(b"EXEC\n").0, b"-TRYAGAIN not done: no\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
 }
 
 /// The first word of each line of the replies.
-fn first_words(talk: &mut Talk, requests: &str) -> String {
-    let replies = String::from_utf8(talk.say(requests.as_bytes()).0).expect("text");
+fn first_words(client: &mut Conversation, requests: &str) -> String {
+    let replies = String::from_utf8(client.send(requests.as_bytes()).0).expect("text");
     replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_refused_select_keeps_the_client_out_of_database_0() {
     for (select, back) in [("SELECT 1", "SELECT 0"), ("SELECT -1", "RESET"), ("SELECT x", "SELECT 0")] {
-        let mut talk = Talk::new();
+        let mut client = Conversation::new();
         let pipeline = format!("SET a 1\n{select}\nFLUSHDB\nGET a\nWATCH a\nUNWATCH\nPING\n");
-        assert_eq!(first_words(&mut talk, &pipeline), "+OK -ERR -ERR -ERR -ERR +OK +PONG");
-        assert!(String::from_utf8_lossy(&talk.say(b"DEL a\n").0).contains("send SELECT 0"));
-        assert_eq!(first_words(&mut talk, "MULTI\nDEL a\nEXEC\n"), "+OK -ERR -EXECABORT");
-        assert_eq!(first_words(&mut talk, "MULTI\nSELECT 0\nDISCARD\nDEL a\n"), "+OK +QUEUED +OK -ERR");
-        talk.say(format!("{back}\n").as_bytes());
-        assert_eq!(first_words(&mut talk, "GET a\n"), "$1 1", "after {select} and {back}");
+        assert_eq!(first_words(&mut client, &pipeline), "+OK -ERR -ERR -ERR -ERR +OK +PONG");
+        assert!(String::from_utf8_lossy(&client.send(b"DEL a\n").0).contains("send SELECT 0"));
+        assert_eq!(first_words(&mut client, "MULTI\nDEL a\nEXEC\n"), "+OK -ERR -EXECABORT");
+        assert_eq!(first_words(&mut client, "MULTI\nSELECT 0\nDISCARD\nDEL a\n"), "+OK +QUEUED +OK -ERR");
+        client.send(format!("{back}\n").as_bytes());
+        assert_eq!(first_words(&mut client, "GET a\n"), "$1 1", "after {select} and {back}");
     }
 }
 
 #[test]
 fn a_refused_select_aborts_its_transaction() {
-    let mut talk = Talk::new();
+    let mut client = Conversation::new();
     let requests = "SET a 1\nMULTI\nINCR a\nSELECT 1\nFLUSHDB\nEXEC\nDEL a\nSELECT 0\nGET a\n";
-    assert_eq!(first_words(&mut talk, requests), "+OK +OK +QUEUED -ERR -ERR -EXECABORT -ERR +OK $1 1");
+    assert_eq!(first_words(&mut client, requests), "+OK +OK +QUEUED -ERR -ERR -EXECABORT -ERR +OK $1 1");
 }
 
 #[test]
 fn keys_that_watch_refuses_take_no_room() {
-    let mut talk = Talk::new();
-    assert!(talk.say(&request(&[b"WATCH", &vec![0; REQUEST_BYTES]])).0.starts_with(b"-ERR"));
-    assert!(talk.session.bytes() < KEY_BYTES);
+    let mut client = Conversation::new();
+    assert!(client.send(&request(&[b"WATCH", &vec![0; REQUEST_BYTES]])).0.starts_with(b"-ERR"));
+    assert!(client.session.bytes() < KEY_BYTES);
 }
 
 #[test]
 fn inline_commands_are_accepted() {
-    let mut talk = Talk::new();
-    assert_eq!(talk.say(b"PING\r\n\r\n set  a 1 \nGET a\r\n").0, b"+PONG\r\n+OK\r\n$1\r\n1\r\n");
-    assert_eq!(talk.say(b"SET a 'b  \"c'\r\nGET \"a\"\r\n").0, b"+OK\r\n$5\r\nb  \"c\r\n");
+    let mut client = Conversation::new();
+    assert_eq!(client.send(b"PING\r\n\r\n set  a 1 \nGET a\r\n").0, b"+PONG\r\n+OK\r\n$1\r\n1\r\n");
+    assert_eq!(client.send(b"SET a 'b  \"c'\r\nGET \"a\"\r\n").0, b"+OK\r\n$5\r\nb  \"c\r\n");
 }
 
 #[test]
@@ -182,8 +183,8 @@ fn a_protocol_error_is_reported_and_closes_the_connection() {
         ),
     ] {
         let before = request(&[b"SET", b"a", b"1"]);
-        let mut talk = Talk::new();
-        let (replies, next) = talk.say(&[before.as_slice(), input.as_bytes()].concat());
+        let mut client = Conversation::new();
+        let (replies, next) = client.send(&[before.as_slice(), input.as_bytes()].concat());
         assert_eq!(String::from_utf8_lossy(&replies), format!("+OK\r\n{reply}"));
         assert_eq!(next, Next::Close);
     }
@@ -196,7 +197,7 @@ fn a_transaction_is_no_longer_than_a_request() {
     let (set, multi) = (request(&[b"SET", b"a", &long]), request(&[b"MULTI"]));
     let watch = request(&[b"WATCH".as_slice()].into_iter().chain(long.chunks(1 << 16)).collect::<Vec<_>>());
     for before in [[multi.clone(), set.clone()], [watch, multi.clone()]] {
-        let replies = Talk::new().say(&[before.concat(), set.clone()].concat()).0;
+        let replies = Conversation::new().send(&[before.concat(), set.clone()].concat()).0;
         assert!(replies.ends_with(b"-ERR a transaction takes at most 8 MiB here\r\n"));
     }
 }
@@ -205,8 +206,9 @@ fn a_transaction_is_no_longer_than_a_request() {
 #[test]
 fn the_longest_value_may_have_the_longest_key() {
     let bytes = vec![b'x'; REQUEST_BYTES + 1];
-    let set =
-        |key: usize, value: usize| Talk::new().say(&request(&[b"SET", &bytes[..key], &bytes[..value]])).0;
+    let set = |key: usize, value: usize| {
+        Conversation::new().send(&request(&[b"SET", &bytes[..key], &bytes[..value]])).0
+    };
     assert_eq!(set(KEY_BYTES, REQUEST_BYTES), b"+OK\r\n");
     assert_eq!(set(KEY_BYTES + 1, 1), b"-ERR a key takes at most 64 KiB here\r\n");
     assert_eq!(set(0, REQUEST_BYTES + 1), b"-ERR a request takes at most 8 MiB here\r\n");
@@ -215,22 +217,22 @@ fn the_longest_value_may_have_the_longest_key() {
 #[test]
 fn an_aborted_transaction_has_no_effect() {
     for (within, end) in [("CLIENT SETNAME n", "EXEC"), ("CLIENT FOO", "EXEC"), ("PING", "EXEC x")] {
-        let mut talk = Talk::new();
-        let replies = talk.say(format!("MULTI\r\nSET a 1\r\n{within}\r\n{end}\r\n").as_bytes()).0;
+        let mut client = Conversation::new();
+        let replies = client.send(format!("MULTI\r\nSET a 1\r\n{within}\r\n{end}\r\n").as_bytes()).0;
         assert!(String::from_utf8_lossy(&replies).contains("-EXECABORT"), "{within}");
-        assert_eq!(talk.say(b"GET a\r\nCLIENT GETNAME\r\n").0, b"$-1\r\n$-1\r\n", "{within}");
+        assert_eq!(client.send(b"GET a\r\nCLIENT GETNAME\r\n").0, b"$-1\r\n$-1\r\n", "{within}");
     }
 }
 
 #[test]
 fn a_failed_watch_aborts_the_next_transaction() {
-    let mut talk = Talk::new();
-    assert_eq!(talk.session.take(b"WATCH a\r\n").1, Next::Submit);
-    talk.session.unit();
-    talk.session.not_done("", "nobody leads");
+    let mut client = Conversation::new();
+    assert_eq!(client.session.take(b"WATCH a\r\n").1, Next::Submit);
+    client.session.unit();
+    client.session.not_done("", "nobody leads");
     let transaction = b"MULTI\r\nSET a 1\r\nEXEC\r\n";
-    assert!(talk.say(transaction).0.ends_with(b"+QUEUED\r\n*-1\r\n"));
-    assert!(talk.say(transaction).0.ends_with(b"*1\r\n+OK\r\n"), "the next one is");
+    assert!(client.send(transaction).0.ends_with(b"+QUEUED\r\n*-1\r\n"));
+    assert!(client.send(transaction).0.ends_with(b"*1\r\n+OK\r\n"), "the next one is");
 }
 
 #[test]
@@ -245,19 +247,21 @@ fn each_command_of_a_failed_unit_gets_an_error() {
 
 #[test]
 fn commands_need_authentication() {
-    let mut talk =
-        Talk { session: Session::new(1, false).with_password(Some((*b"open").into())), ..Talk::default() };
-    let mut says = |input: &str, reply: &str| {
-        assert_eq!(String::from_utf8_lossy(&talk.say(input.as_bytes()).0), reply, "{input}");
+    let mut client = Conversation {
+        session: Session::new(1, false).with_password(Some((*b"open").into())),
+        ..Conversation::default()
+    };
+    let mut assert_reply = |input: &str, reply: &str| {
+        assert_eq!(String::from_utf8_lossy(&client.send(input.as_bytes()).0), reply, "{input}");
     };
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-    says("GET a\r\nPING\r\nMULTI\r\n", &"-NOAUTH Authentication required.\r\n".repeat(3));
-    says("AUTH opem\r\nAUTH ope\r\nAUTH other open\r\n", &wrong.repeat(3));
-    says("AUTH open\r\nSET a 1\r\nGET a\r\n", "+OK\r\n+OK\r\n$1\r\n1\r\n");
-    says("RESET\r\nGET a\r\n", "+RESET\r\n-NOAUTH Authentication required.\r\n");
-    says("AUTH default open\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n");
-    says("RESET\r\n", "+RESET\r\n");
-    says("*1\r\n$20000\r\n", "-ERR Protocol error: unauthenticated bulk length\r\n");
+    assert_reply("GET a\r\nPING\r\nMULTI\r\n", &"-NOAUTH Authentication required.\r\n".repeat(3));
+    assert_reply("AUTH opem\r\nAUTH ope\r\nAUTH other open\r\n", &wrong.repeat(3));
+    assert_reply("AUTH open\r\nSET a 1\r\nGET a\r\n", "+OK\r\n+OK\r\n$1\r\n1\r\n");
+    assert_reply("RESET\r\nGET a\r\n", "+RESET\r\n-NOAUTH Authentication required.\r\n");
+    assert_reply("AUTH default open\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n");
+    assert_reply("RESET\r\n", "+RESET\r\n");
+    assert_reply("*1\r\n$20000\r\n", "-ERR Protocol error: unauthenticated bulk length\r\n");
 }
 
 /// Sends 60,000 words byte by byte. Reparsing from the start each time would take minutes.
@@ -275,27 +279,28 @@ fn parsing_small_fragments_takes_linear_time() {
 /// The expected replies are those of Redis 7.0.
 #[test]
 fn no_ops_in_redis_are_no_ops_here() {
-    let mut talk = Talk::new();
-    let said = talk.say(b"SADD s 1\r\nEXPIRE s 100\r\nSMOVE s s 1\r\nFLUSHALL help\r\nTTL s\r\n").0;
-    assert_eq!(String::from_utf8_lossy(&said), ":1\r\n:1\r\n:1\r\n-ERR syntax error\r\n:100\r\n");
+    let mut client = Conversation::new();
+    let replies = client.send(b"SADD s 1\r\nEXPIRE s 100\r\nSMOVE s s 1\r\nFLUSHALL help\r\nTTL s\r\n").0;
+    assert_eq!(String::from_utf8_lossy(&replies), ":1\r\n:1\r\n:1\r\n-ERR syntax error\r\n:100\r\n");
     // A web page can make a browser send this.
-    assert_eq!(talk.say(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n"), (Vec::new(), Next::Close));
+    assert_eq!(client.send(b"POST / HTTP/1.1\r\n\r\nFLUSHALL\r\n"), (Vec::new(), Next::Close));
 }
 
 #[test]
 fn long_local_replies_are_sent_before_more_are_made() {
-    let mut talk = Talk::new();
-    talk.say(&request(&[b"CLIENT", b"SETNAME", &[b'n'; 1 << 20]]));
-    let (replies, next) = talk.say(&request(&[b"CLIENT", b"GETNAME"]).repeat(100));
+    let mut client = Conversation::new();
+    client.send(&request(&[b"CLIENT", b"SETNAME", &[b'n'; 1 << 20]]));
+    let (replies, next) = client.send(&request(&[b"CLIENT", b"GETNAME"]).repeat(100));
     assert!(next == Next::Send && replies.len() < 3 << 20, "{next:?} after {} bytes", replies.len());
 }
 
 #[test]
 fn a_transaction_completes_although_its_replies_are_too_long() {
-    let mut talk = Talk::new();
-    talk.say(&[request(&[b"SET", b"long", &vec![b'x'; 7 << 20]]), request(&[b"SADD", b"s", b"1"])].concat());
-    talk.say(format!("MULTI\r\n{}SPOP s\r\nEXEC\r\n", "GET long\r\n".repeat(10)).as_bytes());
-    assert_eq!(talk.say(b"SCARD s\r\n").0, b":0\r\n");
+    let mut client = Conversation::new();
+    client
+        .send(&[request(&[b"SET", b"long", &vec![b'x'; 7 << 20]]), request(&[b"SADD", b"s", b"1"])].concat());
+    client.send(format!("MULTI\r\n{}SPOP s\r\nEXEC\r\n", "GET long\r\n".repeat(10)).as_bytes());
+    assert_eq!(client.send(b"SCARD s\r\n").0, b":0\r\n");
 }
 
 /// Together, the commands would not fit in a frame, and other clients' commands in the batch would fail too.
@@ -312,7 +317,7 @@ fn a_long_transaction_ends_its_unit() {
 fn a_session_yields_while_it_queues_local_replies() {
     let one = [&b"MULTI\n"[..], &b"COMMAND\n".repeat(10_000)].concat();
     for input in [one, b"MULTI\nCOMMAND\nRESET\n".repeat(10_000)] {
-        let (replies, next) = Talk::new().say(&input);
+        let (replies, next) = Conversation::new().send(&input);
         assert!(next == Next::Send && replies.len() < 10_000, "{next:?} after {} bytes", replies.len());
     }
 }
@@ -320,7 +325,7 @@ fn a_session_yields_while_it_queues_local_replies() {
 /// `EXEC` commands in existing logs contain these version numbers.
 #[test]
 fn each_field_and_member_counts_as_a_change() {
-    let mut talk = Talk::new();
+    let mut client = Conversation::new();
     for (command, changes) in [
         ("SADD s a a b c", 4),
         ("HSET h a 1 b 2", 6),
@@ -330,8 +335,8 @@ fn each_field_and_member_counts_as_a_change() {
         ("SPOP s 5", 11),
         ("SPOP s", 11),
     ] {
-        talk.say(format!("{command}\n").as_bytes());
-        let head = anabranch::Data::decode(&mut anabranch::core::wire::Reader::new(&talk.store.save()));
+        client.send(format!("{command}\n").as_bytes());
+        let head = anabranch::Data::decode(&mut anabranch::core::wire::Reader::new(&client.store.save()));
         assert_eq!(head, Ok((1_700_000_000_000_u64, changes as u64)), "{command}");
     }
 }

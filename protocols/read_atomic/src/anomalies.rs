@@ -5,7 +5,7 @@
 //! fractured reads ([`crate::check`]). Directly on the storage, that time is the start of the transaction.
 
 use crate::Version;
-use crate::check::{Seen, fracture};
+use crate::check::{ReadVersion, fracture};
 use crate::client::{Client, Error, Transaction};
 use crate::storage::Storage;
 use anabranch::core::wire::Reader;
@@ -105,7 +105,7 @@ type Stamp = (Version, Vec<String>);
 struct Keys {
     prefix: &'static str,
     /// The cumulative weights of the keys.
-    upto: Arc<[f64]>,
+    cumulative: Arc<[f64]>,
     state: u64,
 }
 
@@ -130,8 +130,9 @@ impl Keys {
     }
 
     fn draw(&mut self) -> String {
-        let at = (self.word() >> 11) as f64 / (1_u64 << 53) as f64 * self.upto[self.upto.len() - 1];
-        format!("{}{}", self.prefix, self.upto.partition_point(|&upto| upto <= at))
+        let at =
+            (self.word() >> 11) as f64 / (1_u64 << 53) as f64 * self.cumulative[self.cumulative.len() - 1];
+        format!("{}{}", self.prefix, self.cumulative.partition_point(|&cumulative| cumulative <= at))
     }
 }
 
@@ -173,22 +174,22 @@ fn failed(error: impl ToString) -> Error {
 }
 
 /// Runs one transaction. Returns whether it violated read-your-writes, and whether it had a fractured read.
-async fn transaction(way: &AccessPath, load: &Load, keys: &mut Keys) -> Result<(bool, bool), Error> {
-    let mut beside: Vec<String> = Vec::new();
-    while beside.len() < (load.functions * load.writes) as usize {
+async fn transaction(path: &AccessPath, load: &Load, keys: &mut Keys) -> Result<(bool, bool), Error> {
+    let mut write_set: Vec<String> = Vec::new();
+    while write_set.len() < (load.functions * load.writes) as usize {
         let key = keys.draw();
-        if !beside.contains(&key) {
-            beside.push(key);
+        if !write_set.contains(&key) {
+            write_set.push(key);
         }
     }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let me = (since.as_micros() as u64, u128::from(keys.word()));
     let mut value = Vec::new();
-    (me, beside.clone()).encode(&mut value);
+    (me, write_set.clone()).encode(&mut value);
     value.resize(value.len().max(load.bytes), 0);
     let value = Bytes::from(value);
 
-    let open = match way {
+    let open = match path {
         AccessPath::Plain(storage) => Open::Plain(storage),
         AccessPath::Shim(client) => Open::Shim(client.begin().await?),
     };
@@ -198,16 +199,16 @@ async fn transaction(way: &AccessPath, load: &Load, keys: &mut Keys) -> Result<(
             tokio::time::sleep(load.pause).await;
         }
         for _ in 0..load.writes {
-            open.put(&beside[written], value.clone()).await?;
+            open.put(&write_set[written], value.clone()).await?;
             written += 1;
         }
         for _ in 0..load.reads {
             let key = keys.draw();
-            let ((writer, beside_it), version) = open.get(&key).await?;
-            if beside[..written].contains(&key) {
+            let ((writer, writer_set), version) = open.get(&key).await?;
+            if write_set[..written].contains(&key) {
                 own |= writer != me;
             } else if writer != me {
-                seen.push(Seen { key, version, beside: beside_it });
+                seen.push(ReadVersion { key, version, write_set: writer_set });
             }
         }
     }
@@ -218,21 +219,21 @@ async fn transaction(way: &AccessPath, load: &Load, keys: &mut Keys) -> Result<(
 }
 
 /// Runs the workload and counts anomalies. The written keys stay in the storage.
-pub async fn count(way: &AccessPath, load: &Load) -> Result<Counted, Error> {
-    let upto = Keys::weights(load);
+pub async fn count(path: &AccessPath, load: &Load) -> Result<Counted, Error> {
+    let cumulative = Keys::weights(load);
     let (clients, started) = (load.clients.max(1), Instant::now());
     // Uses separate keys, because the shims would read a directly written key as version 0.
-    let prefix = if matches!(way, AccessPath::Plain(_)) { "anomalies/plain/" } else { KEYS };
+    let prefix = if matches!(path, AccessPath::Plain(_)) { "anomalies/plain/" } else { KEYS };
     let mut tasks = JoinSet::new();
     for client in 0..clients {
-        let (way, load) = (way.clone(), load.clone());
-        let mut keys = Keys { prefix, upto: upto.clone(), state: u64::from(client) << 32 };
+        let (path, load) = (path.clone(), load.clone());
+        let mut keys = Keys { prefix, cumulative: cumulative.clone(), state: u64::from(client) << 32 };
         let share = load.transactions / clients + u32::from(client < load.transactions % clients);
         tasks.spawn(async move {
             let mut counted = Counted::default();
             while counted.transactions < share {
                 let began = Instant::now();
-                match transaction(&way, &load, &mut keys).await {
+                match transaction(&path, &load, &mut keys).await {
                     Ok((own, fractured)) => counted.add(Counted {
                         transactions: 1,
                         own: own.into(),
@@ -241,8 +242,8 @@ pub async fn count(way: &AccessPath, load: &Load) -> Result<Counted, Error> {
                         took: vec![began.elapsed()],
                         lasted: Duration::ZERO,
                     }),
-                    // After `Unclear`, the transaction may have committed. Readers of its values still check them.
-                    Err(Error::Again | Error::Ended | Error::Unclear(_)) => counted.again += 1,
+                    // After `OutcomeUnknown`, the transaction may have committed. Readers of its values still check them.
+                    Err(Error::Again | Error::Ended | Error::OutcomeUnknown(_)) => counted.again += 1,
                     Err(error) => return Err(error),
                 }
             }

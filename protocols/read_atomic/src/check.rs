@@ -9,22 +9,22 @@ use std::fmt;
 
 /// A read of a key that the transaction had not written itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReadVersion {
     /// The key that was read.
     pub key: String,
     /// The version that was read; `(0, 0)` if there was none.
     pub version: Version,
     /// All keys that this version's transaction wrote.
-    pub beside: Vec<String>,
+    pub write_set: Vec<String>,
 }
 
 /// A fractured read: a transaction saw only some of another transaction's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fracture {
     /// The read that saw a write of the other transaction.
-    pub seen: Seen,
+    pub seen: ReadVersion,
     /// The read that returned an older version than the other transaction wrote.
-    pub missed: Seen,
+    pub missed: ReadVersion,
 }
 
 impl fmt::Display for Fracture {
@@ -39,9 +39,9 @@ impl fmt::Display for Fracture {
 }
 
 /// Returns the first fractured read among the reads of one transaction.
-pub fn fracture(reads: &[Seen]) -> Option<Fracture> {
+pub fn fracture(reads: &[ReadVersion]) -> Option<Fracture> {
     let pairs = reads.iter().flat_map(|seen| reads.iter().map(move |missed| (seen, missed)));
     let mut torn =
-        pairs.filter(|(seen, missed)| missed.version < seen.version && seen.beside.contains(&missed.key));
+        pairs.filter(|(seen, missed)| missed.version < seen.version && seen.write_set.contains(&missed.key));
     torn.next().map(|(seen, missed)| Fracture { seen: seen.clone(), missed: missed.clone() })
 }

@@ -18,16 +18,16 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// Limits on the number and the total duration of attempts to begin a transaction at some shim.
-const TRIES: u32 = 20;
-const TRYING: Duration = Duration::from_secs(5);
+const BEGIN_ATTEMPTS: u32 = 20;
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a commit with an unknown outcome polls the storage for its record.
-const LOOKS: Duration = Duration::from_secs(5);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for requests that another shim can also serve, so that a dead shim does not stall its share of transactions.
-const BRIEF: Duration = Duration::from_secs(1);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a value in bytes, so that it fits in a request.
-pub const VALUE: usize = 15 << 20;
+pub const MAX_VALUE_BYTES: usize = 15 << 20;
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,13 +45,13 @@ pub enum Error {
     Storage(String),
     /// The key or value is invalid, for this reason. The transaction stays open.
     #[error("{0}")]
-    Unfit(String),
+    Invalid(String),
     /// No shim accepts requests. The operation had no effect.
     #[error("no node accepts requests: {0}")]
     Unavailable(String),
     /// The outcome is unknown: no response arrived, and the operation may still take effect. Retrying is safe.
     #[error("it may have been done or not: {0}")]
-    Unclear(String),
+    OutcomeUnknown(String),
 }
 
 impl From<CallError<Refusal>> for Error {
@@ -60,13 +60,13 @@ impl From<CallError<Refusal>> for Error {
             CallError::Refused(Refusal::Again) => Error::Again,
             CallError::Refused(Refusal::Unknown) => Error::Ended,
             CallError::Refused(Refusal::Storage(why)) => Error::Storage(why),
-            CallError::Refused(Refusal::Unfit(why)) => Error::Unfit(why),
+            CallError::Refused(Refusal::Unfit(why)) => Error::Invalid(why),
             CallError::Refused(Refusal::Starting) => Error::Unavailable(
                 "the node has not found and read its storage yet; if that lasts, its log and `anabranch status` say why"
                     .into(),
             ),
             CallError::NotSent(why) => Error::Unavailable(why),
-            CallError::Unknown(why) => Error::Unclear(why),
+            CallError::Unknown(why) => Error::OutcomeUnknown(why),
         }
     }
 }
@@ -77,9 +77,9 @@ pub struct Id(pub u128);
 
 impl Id {
     /// Generates a random, unique ID.
-    fn draw() -> Id {
-        let draw = |i: u8| u128::from(RandomState::new().hash_one(i));
-        Id(draw(0) << 64 | draw(1))
+    fn random() -> Id {
+        let random = |i: u8| u128::from(RandomState::new().hash_one(i));
+        Id(random(0) << 64 | random(1))
     }
 }
 
@@ -115,7 +115,7 @@ pub struct Found {
 
 /// The collector's statistics for all shims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Figures {
+pub struct Stats {
     /// Number of commits that shims have announced since the collector started.
     pub commits: u64,
     /// Number of transactions in the storage.
@@ -131,56 +131,56 @@ pub struct Figures {
 pub struct Client {
     shims: read_atomic::Client,
     /// For each shim, whether it is unresponsive. New transactions avoid such a shim until it recovers.
-    silent: Arc<[AtomicBool]>,
+    unresponsive: Arc<[AtomicBool]>,
 }
 
 impl Client {
     /// Connects to a deployment.
     pub async fn connect(deployment: &Deployment) -> Result<Client, ConnectError> {
         let shims = read_atomic::Client::connect(deployment).await?;
-        let silent = (0..deployment.roles[0].instances).map(|_| AtomicBool::new(false)).collect();
-        Ok(Client { shims, silent })
+        let unresponsive = (0..deployment.roles[0].instances).map(|_| AtomicBool::new(false)).collect();
+        Ok(Client { shims, unresponsive })
     }
 
     /// The same connections, with a short timeout.
-    fn briefly(&self) -> read_atomic::Client {
-        self.shims.with_timeout(BRIEF)
+    fn with_short_timeout(&self) -> read_atomic::Client {
+        self.shims.with_timeout(SHORT_TIMEOUT)
     }
 
     /// Whether the shim of a transaction is marked unresponsive.
-    fn silent(&self, id: Id) -> &AtomicBool {
-        &self.silent[self.shim_of(id)]
+    fn unresponsive(&self, id: Id) -> &AtomicBool {
+        &self.unresponsive[self.shim_of(id)]
     }
 
     fn shim_of(&self, id: Id) -> usize {
-        instance_of(id.0.route(), self.silent.len() as u32) as usize
+        instance_of(id.0.route(), self.unresponsive.len() as u32) as usize
     }
 
     /// Marks the shim of a transaction as unresponsive, and probes it in the background until it accepts transactions.
-    fn await_shim(&self, id: Id) {
-        if self.silent(id).swap(true, Ordering::Relaxed) {
+    fn probe_shim(&self, id: Id) {
+        if self.unresponsive(id).swap(true, Ordering::Relaxed) {
             return;
         }
-        let (shims, silent) = (self.briefly(), Arc::downgrade(&self.silent));
+        let (shims, unresponsive) = (self.with_short_timeout(), Arc::downgrade(&self.unresponsive));
         let shim = self.shim_of(id);
         tokio::spawn(async move {
-            let (began, mut told) = (Instant::now(), false);
+            let (began, mut warned) = (Instant::now(), false);
             // Stops probing once the client has been dropped.
-            while let Some(silent) = silent.upgrade() {
-                let client = Client { shims: shims.clone(), silent };
+            while let Some(unresponsive) = unresponsive.upgrade() {
+                let client = Client { shims: shims.clone(), unresponsive };
                 // Probes with a fresh ID. Reusing `id` would reopen that transaction without its earlier writes.
                 let same = |other: &Id| client.shim_of(*other) == shim;
-                let trial = std::iter::repeat_with(Id::draw).find(same).expect("there is no end of them");
+                let trial = std::iter::repeat_with(Id::random).find(same).expect("there is no end of them");
                 let Err(error) = shims.begin(trial.0).await.map_err(Error::from) else {
-                    client.silent(id).store(false, Ordering::Relaxed);
-                    if told {
+                    client.unresponsive(id).store(false, Ordering::Relaxed);
+                    if warned {
                         tracing::info!("shim.{shim} takes transactions again");
                     }
                     // If the abort fails, the transaction times out.
                     let _ = shims.abort(trial.0).await;
                     return;
                 };
-                if began.elapsed() > TRYING && !std::mem::replace(&mut told, true) {
+                if began.elapsed() > BEGIN_TIMEOUT && !std::mem::replace(&mut warned, true) {
                     tracing::warn!("shim.{shim} takes no transactions: {error}");
                 }
                 drop(client);
@@ -191,21 +191,22 @@ impl Client {
 
     /// Begins a transaction at any available shim.
     pub async fn begin(&self) -> Result<Transaction, Error> {
-        let shims = self.briefly();
+        let shims = self.with_short_timeout();
         let mut last = Error::Unavailable("there is none".into());
         let began = Instant::now();
-        for _ in (0..TRIES).take_while(|_| began.elapsed() < TRYING) {
+        for _ in (0..BEGIN_ATTEMPTS).take_while(|_| began.elapsed() < BEGIN_TIMEOUT) {
             // A failed attempt may leave an unused transaction open, which times out.
-            let mut ids = (0..64).map(|_| Id::draw());
-            let id = ids.find(|id| !self.silent(*id).load(Ordering::Relaxed)).unwrap_or_else(Id::draw);
+            let mut ids = (0..64).map(|_| Id::random());
+            let id =
+                ids.find(|id| !self.unresponsive(*id).load(Ordering::Relaxed)).unwrap_or_else(Id::random);
             match shims.begin(id.0).await.map_err(Error::from) {
                 Ok(()) => {
-                    self.silent(id).store(false, Ordering::Relaxed);
+                    self.unresponsive(id).store(false, Ordering::Relaxed);
                     return Ok(self.resume(id));
                 }
                 Err(error) => last = error,
             }
-            self.await_shim(id);
+            self.probe_shim(id);
             tokio::time::sleep(PAUSE).await;
         }
         Err(last)
@@ -229,14 +230,14 @@ impl Client {
     }
 
     /// Returns the statistics of all shims, or the storage's current error.
-    pub async fn stats(&self) -> Result<Figures, Error> {
-        let (commits, kept, superseded, lag) = self.briefly().figures().await?;
-        Ok(Figures { commits, kept, superseded, lag: Duration::from_millis(lag) })
+    pub async fn stats(&self) -> Result<Stats, Error> {
+        let (commits, kept, superseded, lag) = self.with_short_timeout().figures().await?;
+        Ok(Stats { commits, kept, superseded, lag: Duration::from_millis(lag) })
     }
 
     /// Returns a transaction's status. If its own shim has crashed, another shim looks in the storage.
     pub async fn status(&self, id: Id) -> Result<State, Error> {
-        if self.briefly().is_open(id.0).await.is_ok_and(|yes| yes) {
+        if self.with_short_timeout().is_open(id.0).await.is_ok_and(|yes| yes) {
             return Ok(State::Open);
         }
         Ok(self.recorded(id).await?.map_or(State::Unrecorded, State::Committed))
@@ -257,16 +258,16 @@ pub struct Transaction {
 impl Transaction {
     /// The connection to the transaction's shim, with a short timeout if that shim is marked unresponsive.
     fn shim(&self) -> read_atomic::Client {
-        let silent = self.client.silent(self.id).load(Ordering::Relaxed);
-        if silent { self.client.briefly() } else { self.client.shims.clone() }
+        let unresponsive = self.client.unresponsive(self.id).load(Ordering::Relaxed);
+        if unresponsive { self.client.with_short_timeout() } else { self.client.shims.clone() }
     }
 
     /// Maps an unreachable shim to `Ended`: the buffered writes are effectively lost, and were never visible.
-    fn lost(&self, error: Error) -> Error {
+    fn ended_if_unavailable(&self, error: Error) -> Error {
         if !matches!(error, Error::Unavailable(_)) {
             return error;
         }
-        self.client.await_shim(self.id);
+        self.client.probe_shim(self.id);
         Error::Ended
     }
 
@@ -282,22 +283,22 @@ impl Transaction {
 
     /// Reads a key, and also returns its version.
     pub async fn find(&self, key: &str) -> Result<Found, Error> {
-        let asked = self.shim().get(self.id.0, key.to_string()).await.map_err(Error::from);
-        let (value, version) = asked.map_err(|error| self.lost(error))?;
+        let result = self.shim().get(self.id.0, key.to_string()).await.map_err(Error::from);
+        let (value, version) = result.map_err(|error| self.ended_if_unavailable(error))?;
         Ok(Found { value, version })
     }
 
     /// Writes a key. The last write to a key wins.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<(), Error> {
         let value = value.into();
-        if value.len() > VALUE {
-            return Err(Error::Unfit(format!(
-                "a value has at most {VALUE} bytes, and this one has {}",
+        if value.len() > MAX_VALUE_BYTES {
+            return Err(Error::Invalid(format!(
+                "a value has at most {MAX_VALUE_BYTES} bytes, and this one has {}",
                 value.len()
             )));
         }
-        let asked = self.shim().put(self.id.0, key.to_string(), value).await.map_err(Error::from);
-        asked.map_err(|error| self.lost(error))
+        let result = self.shim().put(self.id.0, key.to_string(), value).await.map_err(Error::from);
+        result.map_err(|error| self.ended_if_unavailable(error))
     }
 
     /// Writes several keys concurrently. After an error, any of them may have been written.
@@ -308,17 +309,17 @@ impl Transaction {
             in_flight.spawn(async move { transaction.put(&key, value).await });
         }
         while let Some(done) = in_flight.join_next().await {
-            done.map_err(|error| Error::Unclear(error.to_string()))??;
+            done.map_err(|error| Error::OutcomeUnknown(error.to_string()))??;
         }
         Ok(())
     }
 
     /// Makes all writes visible atomically, and returns the commit time. Retrying is safe: the commit happens once.
     pub async fn commit(&self) -> Result<u64, Error> {
-        let unclear = match self.shim().commit(self.id.0).await.map_err(Error::from) {
-            Err(Error::Unclear(why)) => why,
+        let reason = match self.shim().commit(self.id.0).await.map_err(Error::from) {
+            Err(Error::OutcomeUnknown(why)) => why,
             Err(Error::Unavailable(why)) => {
-                self.client.await_shim(self.id);
+                self.client.probe_shim(self.id);
                 why
             }
             settled => return settled,
@@ -333,12 +334,12 @@ impl Transaction {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        tokio::time::timeout(LOOKS, found).await.map_err(|_| Error::Unclear(unclear))
+        tokio::time::timeout(OUTCOME_TIMEOUT, found).await.map_err(|_| Error::OutcomeUnknown(reason))
     }
 
     /// Aborts the transaction, and discards its writes.
     pub async fn abort(&self) -> Result<(), Error> {
-        let asked = self.shim().abort(self.id.0).await.map_err(Error::from);
-        asked.map_err(|error| self.lost(error))
+        let result = self.shim().abort(self.id.0).await.map_err(Error::from);
+        result.map_err(|error| self.ended_if_unavailable(error))
     }
 }

@@ -90,8 +90,8 @@ pub async fn measure(
             }
             for n in [1, 2, 4, 6, 8, 10] {
                 let load = Load { functions: n, ..load.clone() };
-                for (name, way) in [("read-atomic", &shim), ("storage as it is", &plain)] {
-                    functions.add(name, n, median(&count(way, &load).await?));
+                for (name, path) in [("read-atomic", &shim), ("storage as it is", &plain)] {
+                    functions.add(name, n, median(&count(path, &load).await?));
                 }
             }
         }
@@ -109,9 +109,9 @@ pub async fn measure(
 
 /// Runs the workload. Returns its results, and the transactions per second that the shims could sustain with one CPU
 /// each, estimated from the CPU time of the busiest shim.
-pub async fn allowed(service: &Service, way: &AccessPath, load: &Load) -> Result<(Counted, f64), Error> {
+pub async fn allowed(service: &Service, path: &AccessPath, load: &Load) -> Result<(Counted, f64), Error> {
     let before = service.cpu();
-    let counted = count(way, load).await?;
+    let counted = count(path, load).await?;
     let busiest = service.cpu().into_iter().zip(before).map(|(now, before)| now.saturating_sub(before)).max();
     let allowed = f64::from(counted.transactions) / busiest.unwrap_or_default().as_secs_f64();
     Ok((counted, allowed))

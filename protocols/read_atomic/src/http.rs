@@ -2,7 +2,7 @@
 //! `docs/read-atomic.md` lists the requests and what each status means.
 
 use crate::State;
-use crate::client::{Client, Error, Figures, Id, ParseIdError, VALUE};
+use crate::client::{Client, Error, Id, MAX_VALUE_BYTES, ParseIdError, Stats};
 use crate::versions::{Counts, Versions};
 use anabranch_http::{Access, Answer, answer as respond, not_allowed};
 use hyper::body::Bytes;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 /// The timeout of `GET /`. It is short, because health checks time out after a few seconds.
-const SOON: Duration = Duration::from_secs(3);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves requests for as long as the future is polled. If the shims run in this process, pass their `versions` to
 /// include cache hits in the statistics.
@@ -32,31 +32,31 @@ pub async fn serve_with(
         let (client, versions) = (client.clone(), versions.clone());
         async move { answer(&client, versions.as_deref(), request).await }
     };
-    anabranch_http::serve_with(listener, access, VALUE, respond).await
+    anabranch_http::serve_with(listener, access, MAX_VALUE_BYTES, respond).await
 }
 
 /// The response for a stored value. Clients choose its bytes, so browsers must not render it.
-fn stored(value: Bytes) -> Answer {
+fn value_response(value: Bytes) -> Answer {
     let mut response = respond(StatusCode::OK, value);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     response
 }
 
-fn refused(error: &Error) -> Answer {
+fn error_response(error: &Error) -> Answer {
     let status = match error {
         Error::Again => StatusCode::CONFLICT,
         Error::Ended => StatusCode::GONE,
-        Error::Unfit(_) => StatusCode::BAD_REQUEST,
+        Error::Invalid(_) => StatusCode::BAD_REQUEST,
         Error::Storage(_) => StatusCode::BAD_GATEWAY,
         Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-        Error::Unclear(_) => StatusCode::GATEWAY_TIMEOUT,
+        Error::OutcomeUnknown(_) => StatusCode::GATEWAY_TIMEOUT,
     };
     respond(status, format!("{error}\n"))
 }
 
 async fn answer(client: &Client, versions: Option<&Versions>, request: Request<Bytes>) -> Answer {
     let (parts, body) = request.into_parts();
-    let (id, key) = match target(parts.uri.path()) {
+    let (id, key) = match parse_path(parts.uri.path()) {
         Ok(_) if parts.uri.query().is_some() => {
             return respond(StatusCode::BAD_REQUEST, "a `?` in a key is written as %3F\n");
         }
@@ -67,9 +67,9 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
         (&Method::POST, None, _) => {
             client.begin().await.map(|t| respond(StatusCode::CREATED, t.id().to_string()))
         }
-        (&Method::GET, None, _) => condition(client, versions).await,
+        (&Method::GET, None, _) => health(client, versions).await,
         (&Method::GET, Some(id), Some(key)) => client.resume(id).get(&key).await.map(|value| match value {
-            Some(value) => stored(Bytes::from_owner(value)),
+            Some(value) => value_response(Bytes::from_owner(value)),
             None => respond(StatusCode::NOT_FOUND, "there is no such key\n"),
         }),
         (&Method::PUT, Some(id), Some(key)) => {
@@ -104,31 +104,31 @@ async fn answer(client: &Client, versions: Option<&Versions>, request: Request<B
     };
     done.unwrap_or_else(|error| match error {
         // A read has no effect, so its outcome is never unknown.
-        Error::Unclear(why) if parts.method == Method::GET => refused(&Error::Unavailable(why)),
-        error => refused(&error),
+        Error::OutcomeUnknown(why) if parts.method == Method::GET => error_response(&Error::Unavailable(why)),
+        error => error_response(&error),
     })
 }
 
 /// Handles `GET /`. The caller may be a health check, so this first tests quickly that transactions are accepted.
-async fn condition(client: &Client, versions: Option<&Versions>) -> Result<Answer, Error> {
-    let begun = tokio::time::timeout(SOON, client.begin()).await;
-    let transaction =
-        begun.map_err(|_| Error::Unavailable(format!("no node has responded within {SOON:?}")))??;
+async fn health(client: &Client, versions: Option<&Versions>) -> Result<Answer, Error> {
+    let begun = tokio::time::timeout(HEALTH_TIMEOUT, client.begin()).await;
+    let transaction = begun
+        .map_err(|_| Error::Unavailable(format!("no node has responded within {HEALTH_TIMEOUT:?}")))??;
     // If the abort fails, the transaction times out.
     let _ = transaction.abort().await;
     if let Some(why) = versions.and_then(Versions::trouble) {
         return Err(Error::Storage(why));
     }
     let text = match client.stats().await {
-        Ok(figures) => told(&figures, versions),
+        Ok(stats) => stats_text(&stats, versions),
         Err(error @ Error::Storage(_)) => return Err(error),
         Err(_) => "transactions are accepted; the collector, which counts them, does not respond\n".into(),
     };
     Ok(respond(StatusCode::OK, text))
 }
 
-fn told(figures: &Figures, versions: Option<&Versions>) -> String {
-    let Figures { commits, kept, superseded, lag } = figures;
+fn stats_text(stats: &Stats, versions: Option<&Versions>) -> String {
+    let Stats { commits, kept, superseded, lag } = stats;
     let mut text = format!(
         "commits {commits}\ntransactions_kept {kept}\nsuperseded {superseded}\nlag_ms {}\n",
         lag.as_millis()
@@ -150,18 +150,18 @@ enum PathError {
 }
 
 /// Parses a path of the form `/`, `/ID` or `/ID/KEY`.
-fn target(path: &str) -> Result<(Option<Id>, Option<String>), PathError> {
+fn parse_path(path: &str) -> Result<(Option<Id>, Option<String>), PathError> {
     let path = path.strip_prefix('/').unwrap_or(path);
     if path.is_empty() {
         return Ok((None, None));
     }
     let (id, key) = path.split_once('/').map_or((path, None), |(id, key)| (id, Some(key)));
-    let key = key.map(|key| decoded(key).ok_or_else(|| PathError::Key(key.to_string())));
+    let key = key.map(|key| percent_decode(key).ok_or_else(|| PathError::Key(key.to_string())));
     Ok((Some(id.parse::<Id>()?), key.transpose()?))
 }
 
 /// Decodes percent-encoding, such as `%2F` for `/`. Returns `None` if the result is not UTF-8.
-pub fn decoded(text: &str) -> Option<String> {
+pub fn percent_decode(text: &str) -> Option<String> {
     let mut out = Vec::new();
     let mut rest = text.as_bytes();
     while let [byte, after @ ..] = rest {

@@ -39,7 +39,7 @@ pub mod versions;
 use anabranch::Data;
 use std::time::Duration;
 
-/// A version of a key: its commit time in microseconds since 1970 (possibly a little later, see [`later`]), and its
+/// A version of a key: its commit time in microseconds since 1970 (possibly a little later, see [`commit_time`]), and its
 /// transaction. `(0, 0)` stands for the value before any transaction, or for an absent key.
 pub type Version = (u64, u128);
 
@@ -72,7 +72,7 @@ pub enum State {
 
 /// Returns a commit time: the clock's time, but later than `known`, the newest known commit. A transaction's version is
 /// therefore later than every version that it has read, whatever the clock skew.
-pub fn later(known: u64, now_ms: u64) -> u64 {
+pub fn commit_time(known: u64, now_ms: u64) -> u64 {
     now_ms.saturating_mul(1000).max(known.saturating_add(1))
 }
 
@@ -93,7 +93,12 @@ pub fn age_ms(now_ms: u64, at: u64) -> u64 {
 
 /// Returns the cursor for the next page of commit records: the last record in `found`. After an empty page, a full scan
 /// (`whole`) restarts from the beginning. A tail scan steps back by `overlap`, to allow for clock skew and slow writes.
-pub fn read_on(after: Version, found: &[(Version, Vec<String>)], whole: bool, overlap: Duration) -> Version {
+pub fn next_page_cursor(
+    after: Version,
+    found: &[(Version, Vec<String>)],
+    whole: bool,
+    overlap: Duration,
+) -> Version {
     match found.last() {
         Some((last, _)) => *last,
         None if whole => (0, 0),
@@ -102,18 +107,18 @@ pub fn read_on(after: Version, found: &[(Version, Vec<String>)], whole: bool, ov
 }
 
 /// Maximum key length in bytes. Together with its prefix, a key must fit S3's limit on names.
-const LONGEST: usize = 900;
+const MAX_KEY_BYTES: usize = 900;
 
 /// The reserved prefix of the names that nodes use in the storage.
 const OWN: &str = "anabranch";
 
 /// Returns the reason if `key` is invalid on some engine. Such a key is rejected on all engines: a write that the
 /// storage never accepts would be retried until the commit times out.
-pub fn unfit(key: &str) -> Option<String> {
+pub fn key_error(key: &str) -> Option<String> {
     let why = if key.is_empty() {
         "a key has at least one character".into()
-    } else if key.len() > LONGEST {
-        format!("a key has at most {LONGEST} bytes, and this one has {}", key.len())
+    } else if key.len() > MAX_KEY_BYTES {
+        format!("a key has at most {MAX_KEY_BYTES} bytes, and this one has {}", key.len())
     } else if key.starts_with(OWN) {
         format!("keys that begin with `{OWN}` are the nodes' own")
     } else if key.contains('\0') {
@@ -128,7 +133,7 @@ pub fn unfit(key: &str) -> Option<String> {
 }
 
 /// The error message for a committed value that is missing from the storage.
-pub fn lost(key: &str) -> String {
+pub fn lost_value_message(key: &str) -> String {
     format!(
         "storage accepted a value of {key:?} and has none now: check that all nodes have the same \
          storage; if so, write the key again, or restart all nodes after a crash of storage"
@@ -136,22 +141,23 @@ pub fn lost(key: &str) -> String {
 }
 
 /// The alarm of a shim that has not yet found the storage that the collector uses.
-pub const SEEKS: &str = "it takes no transactions until it has found the collector's storage: check that the collector is \
+pub const STORAGE_NOT_FOUND: &str = "it takes no transactions until it has found the collector's storage: check that the collector is \
      running, that storage responds, and that all nodes are given the same storage";
 
 /// The alarm of a shim that is loading the commit records.
-pub const LOADS: &str = "it takes no transactions until it has read from storage what was committed";
+pub const LOADING_RECORDS: &str =
+    "it takes no transactions until it has read from storage what was committed";
 
 /// The alarm of a node whose storage no longer has the identifier that it had at startup.
-pub const ASTRAY: &str = "storage is not the one that this node started with: it has lost everything, was exported, or its \
+pub const STORAGE_CHANGED: &str = "storage is not the one that this node started with: it has lost everything, was exported, or its \
      address leads elsewhere; fix that, or restart all nodes to continue with its present contents";
 
 /// The alarm of a shim whose storage differs from that of most nodes.
-pub const APART: &str = "this node has other storage than most nodes: check which is right (ANABRANCH_STORAGE), and restart \
+pub const STORAGE_DIFFERS: &str = "this node has other storage than most nodes: check which is right (ANABRANCH_STORAGE), and restart \
      the nodes that have the wrong one";
 
 /// The alarm of a shim whose storage works, but takes seconds to respond.
-pub const SLOW: &str = "storage takes more than 3 s for a read and a write: check the storage and the network path to it; \
+pub const STORAGE_SLOW: &str = "storage takes more than 3 s for a read and a write: check the storage and the network path to it; \
      if only this node reports this, stop this node";
 
 /// The bytes that one write counts toward a transaction's size limit, `room`.
@@ -160,14 +166,15 @@ pub fn size(key: &str, value: &[u8]) -> u64 {
 }
 
 /// The error message for a transaction that exceeds `room`.
-pub fn full(room: u64) -> String {
+pub fn size_limit_message(room: u64) -> String {
     format!("a transaction writes at most {room} bytes: commit it, and go on in another one")
 }
 
 anabranch::protocol! {
     /// Read-atomic transactions: versions first, then the record that makes all of them visible.
     protocol read_atomic;
-    use crate::{APART, ASTRAY, LOADS, Refusal, SEEKS, SLOW, age_ms, full, later, lost, read_on, settled_before, size, unfit};
+    use crate::{LOADING_RECORDS, Refusal, STORAGE_CHANGED, STORAGE_DIFFERS, STORAGE_NOT_FOUND, STORAGE_SLOW};
+    use crate::{age_ms, commit_time, key_error, lost_value_message, next_page_cursor, settled_before, size, size_limit_message};
 
     type Txn = u128;                                 // generated randomly by the client
     type Version = (u64, u128);                      // (0, 0): the value before any transaction, or none
@@ -216,18 +223,18 @@ anabranch::protocol! {
     // Deletes old versions that have no commit record.
     call sweep(before: u64) -> (removed: u64) at collector;
 
-    // Heartbeats, which carry the storage identifier: `greet` to the collector, which responds with `welcome`, and
-    // `uses` between shims. A starting shim sends `hello` to request `uses` at once.
-    message greet(by: shim, name: Option<u128>) to collector;
-    message uses(by: shim, name: u128) to shim;
-    message welcome(name: u128) to shim;
-    message hello(by: shim) to shim;
-    // Announce a commit to a shim (`learn`) or the collector (`tell`). `name` identifies the storage with its values.
-    message learn(name: u128, version: Version, keys: Vec<String>) to shim;
-    message tell(name: u128, version: Version, keys: Vec<String>, by: shim) to collector;
-    // Garbage collection: the collector asks a shim to release a transaction (`may_go`), and it confirms (`went`).
-    message may_go(from: collector, version: Version, keys: Vec<String>) to shim;
-    message went(txn: Txn, by: shim) to collector;
+    // Heartbeats, which carry the storage identifier: `heartbeat` to the collector, which responds with `heartbeat_ack`, and
+    // `peer_heartbeat` between shims. A starting shim sends `heartbeat_request` to request `peer_heartbeat` at once.
+    message heartbeat(by: shim, name: Option<u128>) to collector;
+    message peer_heartbeat(by: shim, name: u128) to shim;
+    message heartbeat_ack(name: u128) to shim;
+    message heartbeat_request(by: shim) to shim;
+    // Announce a commit to a shim (`announce`) or the collector (`report_commit`). `name` identifies the storage with its values.
+    message announce(name: u128, version: Version, keys: Vec<String>) to shim;
+    message report_commit(name: u128, version: Version, keys: Vec<String>, by: shim) to collector;
+    // Garbage collection: the collector asks a shim to release a transaction (`release_request`), and it confirms (`release_ack`).
+    message release_request(from: collector, version: Version, keys: Vec<String>) to shim;
+    message release_ack(txn: Txn, by: shim) to collector;
 
     at shim {
         // --- Commit index ---
@@ -239,89 +246,89 @@ anabranch::protocol! {
         var clock(at: Max<u64>);
         event learned(version: Version, keys: Vec<String>);
         // A commit that is added to the index in this tick.
-        event fresh(txn: Txn, version: Version, keys: Vec<String>);
-        learned(version, keys) <= learn(name, version, keys), home(name);
-        fresh(txn, (at, txn), keys) <= learned((at, txn), keys), counts(txn), !old commits(txn, ..);
-        fresh(txn, version, keys) <= recorded(txn, version, keys), !old commits(txn, ..);     // even if superseded, for status queries
-        on fresh(txn, version, keys) {
+        event indexed(txn: Txn, version: Version, keys: Vec<String>);
+        learned(version, keys) <= announce(name, version, keys), storage_id(name);
+        indexed(txn, (at, txn), keys) <= learned((at, txn), keys), is_current(txn), !old commits(txn, ..);
+        indexed(txn, version, keys) <= recorded(txn, version, keys), !old commits(txn, ..);     // even if superseded, for status queries
+        on indexed(txn, version, keys) {
             commits(txn, version, keys) <=;
             wrote(key, version) <= for key in keys;
             newest(key, version) <= for key in keys;
             clock(version.0) <=;
         }
 
-        // A commit `counts` if no newer version is known for at least one of its keys. Announcements (`told`) of other
+        // A commit is current (`is_current`) if no newer version is known for at least one of its keys. Announcements (`announced`) of other
         // commits are ignored, because those may already be deleted.
-        event told(version: Version, keys: Vec<String>);
-        event counts(txn: Txn);
-        told(version, keys) <= learned(version, keys);
-        told(version, keys) <= may_go(_, version, keys);
-        counts(txn) <= told((_, txn), keys), for key in keys, !old newest(key, _);
-        counts(txn) <= told((at, txn), keys), for key in keys, old newest(key, top), if top <= (at, txn);
+        event announced(version: Version, keys: Vec<String>);
+        event is_current(txn: Txn);
+        announced(version, keys) <= learned(version, keys);
+        announced(version, keys) <= release_request(_, version, keys);
+        is_current(txn) <= announced((_, txn), keys), for key in keys, !old newest(key, _);
+        is_current(txn) <= announced((at, txn), keys), for key in keys, old newest(key, top), if top <= (at, txn);
 
         // --- Storage identity and health ---
         // The collector gives the storage an identifier. A shim starts once it finds the identifier that the collector
-        // sent (`expected`), or any identifier if the collector is down. It accepts transactions only while it keeps
+        // sent (`expected_id`), or any identifier if the collector is down. It accepts transactions only while it keeps
         // finding the same identifier, so that clients otherwise move to another shim.
-        table expected(=> name: u128);
+        table expected_id(=> name: u128);
         // The identifier that this shim started with.
-        table home(=> name: u128);
+        table storage_id(=> name: u128);
         // The identifier that the last health check found.
-        var found(name: Option<u128>) = None;
+        var observed_id(name: Option<u128>) = None;
         timer probe every survey_every;
-        greet(me, None) @ c <~ start(_), collector(c);
-        expected(max(name)) <+ welcome(name);
-        attend(now_ms()) <~ welcome(_), !home(_);
-        on probe(), found(now) {
+        heartbeat(me, None) @ c <~ start(_), collector(c);
+        expected_id(max(name)) <+ heartbeat_ack(name);
+        attend(now_ms()) <~ heartbeat_ack(_), !storage_id(_);
+        on probe(), observed_id(now) {
             attend(now_ms()) <~;
-            greet(me, now) @ c <~ collector(c);
-            uses(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
+            heartbeat(me, now) @ c <~ collector(c);
+            peer_heartbeat(me, name) @ s <~ let Some(name) = now, shim(s), if s != me;
         }
-        hello(me) @ s <~ start(_), shim(s), if s != me;
-        uses(me, name) @ s <~ hello(s), found(Some(name));
-        found(max(name)) <+ attend.done(_, name, _);
+        heartbeat_request(me) @ s <~ start(_), shim(s), if s != me;
+        peer_heartbeat(me, name) @ s <~ heartbeat_request(s), observed_id(Some(name));
+        observed_id(max(name)) <+ attend.done(_, name, _);
         // Holds the error while the storage is unreachable.
-        table cut_off(=> why: String);
-        cut_off(max(why)) <+ attend.failed(_, why), !attend.done(..);
-        cut_off(_) <- attend.done(..);
-        timer reprobe every 100ms..1s while cut_off(_);
+        table storage_error(=> why: String);
+        storage_error(max(why)) <+ attend.failed(_, why), !attend.done(..);
+        storage_error(_) <- attend.done(..);
+        timer reprobe every 100ms..1s while storage_error(_);
         attend(now_ms()) <~ reprobe();
         // If shims disagree on the identifier, the majority wins, and the collector breaks a tie.
-        // `beside` has the identifier that each peer reported in a recent heartbeat.
-        table beside(by: shim => name: u128, since: u64);
-        timer outdated(by: shim, since: u64) after survey_every * 3 while beside(by, _, since);
-        beside(by, max(name), now_ms()) <+ uses(by, name);
-        beside(by, ..) <- outdated(by, _), !uses(by, _);
+        // `peer_id` has the identifier that each peer reported in a recent heartbeat.
+        table peer_id(by: shim => name: u128, since: u64);
+        timer peer_timeout(by: shim, since: u64) after survey_every * 3 while peer_id(by, _, since);
+        peer_id(by, max(name), now_ms()) <+ peer_heartbeat(by, name);
+        peer_id(by, ..) <- peer_timeout(by, _), !peer_heartbeat(by, _);
         // The number of peers that report each identifier.
-        view voices(name => count(by)) <= beside(by, name, _);
-        view outvoted(name) <= home(name), voices(other, n), let ours = voices[name].unwrap_or(0) + 1,
-            if other != name && (n > ours || n == ours && expected[] != Some(name));
+        view peer_votes(name => count(by)) <= peer_id(by, name, _);
+        view outvoted(name) <= storage_id(name), peer_votes(other, n), let ours = peer_votes[name].unwrap_or(0) + 1,
+            if other != name && (n > ours || n == ours && expected_id[] != Some(name));
         // The reasons why this shim accepts no transactions.
-        view unwell(why: String);
-        unwell(why) <= cut_off(why);
-        unwell(String::from(ASTRAY)) <= home(name), found(now), if now != Some(name), !cut_off(_);
-        unwell(String::from(APART)) <= outvoted(name), found(Some(name)), !cut_off(_);
+        view unavailable(why: String);
+        unavailable(why) <= storage_error(why);
+        unavailable(String::from(STORAGE_CHANGED)) <= storage_id(name), observed_id(now), if now != Some(name), !storage_error(_);
+        unavailable(String::from(STORAGE_DIFFERS)) <= outvoted(name), observed_id(Some(name)), !storage_error(_);
         // The duration of the last health check, and the error of its write, if any.
-        var took(ms: u64) = 0;
-        var refused(why: Option<String>) = None;
-        took(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, ..);
-        refused(max(why)) <+ attend.done(_, _, why);
-        // The alarms: slow storage, failing writes, `unwell`, storage not yet found (`SEEKS`), and still loading
-        // (`LOADS`).
+        var probe_duration(ms: u64) = 0;
+        var write_error(why: Option<String>) = None;
+        probe_duration(now_ms().saturating_sub(max(asked))) <+ attend.done(asked, ..);
+        write_error(max(why)) <+ attend.done(_, _, why);
+        // The alarms: slow storage, failing writes, `unavailable`, storage not yet found (`STORAGE_NOT_FOUND`), and still loading
+        // (`LOADING_RECORDS`).
         view alarm(why: String);
-        alarm(String::from(SLOW)) <= took(ms), refused(None), !cut_off(_), if ms > 3000;
-        alarm(format!("its commits wait, since storage takes no writes: {why}")) <= refused(Some(why)), !cut_off(_);
-        alarm(format!("it takes no transactions: {why}")) <= unwell(why);
-        alarm(String::from(SEEKS)) <= found(_), !home(_), !cut_off(_);
-        alarm(String::from(LOADS)) <= loading(_), !ready(_);
+        alarm(String::from(STORAGE_SLOW)) <= probe_duration(ms), write_error(None), !storage_error(_), if ms > 3000;
+        alarm(format!("its commits wait, since storage takes no writes: {why}")) <= write_error(Some(why)), !storage_error(_);
+        alarm(format!("it takes no transactions: {why}")) <= unavailable(why);
+        alarm(String::from(STORAGE_NOT_FOUND)) <= observed_id(_), !storage_id(_), !storage_error(_);
+        alarm(String::from(LOADING_RECORDS)) <= loading(_), !ready(_);
 
         // --- Startup ---
         // A shim loads all commit records, page by page, before it accepts transactions.
         table ready(yes: bool);
         table loading(after: Version);
         timer reload(after: Version) every 1s..5s while loading(after);
-        on attend.done(_, Some(name), _), !home(_), if expected[].unwrap_or(name) == name {
-            home(max(name)) <+;
+        on attend.done(_, Some(name), _), !storage_id(_), if expected_id[].unwrap_or(name) == name {
+            storage_id(max(name)) <+;
             loading((0, 0)) <=;
             list((0, 0)) <~;
         }
@@ -340,20 +347,20 @@ anabranch::protocol! {
         // --- Polling for unannounced commits ---
         // If neither the collector nor some other shim sends heartbeats, no node announces that shim's commits. This
         // shim then polls the storage for them.
-        // `welcomed` is set if the collector has responded since the last probe.
-        table welcomed(yes: bool);
-        // The value of `clock` at the last `welcome` or poll. The next poll starts `overlap` before it.
-        var informed(until: u64) = 0;
-        welcomed(true) <= welcome(_);
-        welcomed(_) <- probe();
+        // `collector_responded` is set if the collector has responded since the last probe.
+        table collector_responded(yes: bool);
+        // The value of `clock` at the last `heartbeat_ack` or poll. The next poll starts `overlap` before it.
+        var poll_from(until: u64) = 0;
+        collector_responded(true) <= heartbeat_ack(_);
+        collector_responded(_) <- probe();
         // The number of peers with a recent heartbeat.
-        view company(=> count(by)) <= beside(by, _, _);
+        view live_peers(=> count(by)) <= peer_id(by, _, _);
         // Triggers a poll.
-        event alone(until: u64);
-        alone(until) <= probe(), ready(_), !welcomed(_), !loading(_), informed(until), if company[].unwrap_or(0) + 1 < shim.len();
-        informed(last) <+ welcome(_), clock(last);
-        on alone(until), clock(last), let after = read_on((until, 0), &[], false, overlap) {
-            informed(last) <+;
+        event poll(until: u64);
+        poll(until) <= probe(), ready(_), !collector_responded(_), !loading(_), poll_from(until), if live_peers[].unwrap_or(0) + 1 < shim.len();
+        poll_from(last) <+ heartbeat_ack(_), clock(last);
+        on poll(until), clock(last), let after = next_page_cursor((until, 0), &[], false, overlap) {
+            poll_from(last) <+;
             loading(after) <+;
             list(after) <~;
         }
@@ -363,58 +370,58 @@ anabranch::protocol! {
         table running(txn: Txn);
         table buffer(txn: Txn, key: String => value: Bytes);
         table read(txn: Txn, key: String => version: Version);
-        timer overdue(txn: Txn) after lifetime while running(txn);
+        timer lifetime_timeout(txn: Txn) after lifetime while running(txn);
         event begun(req: Req, txn: Txn);
-        begun(req, txn) <= begin(req, txn), ready(_), !unwell(_), !old commits(txn, ..), !committing(txn, _);
+        begun(req, txn) <= begin(req, txn), ready(_), !unavailable(_), !old commits(txn, ..), !committing(txn, _);
         running(txn) <= begun(_, txn);
         reply begin(req) <~ begun(req, _);
-        refuse begin(req, Refusal::Starting) <~ begin(req, _), !ready(_), !unwell(_);
-        refuse begin(req, Refusal::Storage(why)) <~ begin(req, _), unwell(why);
-        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !unwell(_), !begun(req, txn);      // already committed, or committing
+        refuse begin(req, Refusal::Starting) <~ begin(req, _), !ready(_), !unavailable(_);
+        refuse begin(req, Refusal::Storage(why)) <~ begin(req, _), unavailable(why);
+        refuse begin(req, Refusal::Unknown) <~ begin(req, txn), ready(_), !unavailable(_), !begun(req, txn);      // already committed, or committing
 
         // --- Writes ---
         // The size of a transaction's buffered writes.
-        view weight(txn: Txn => bytes: u64);
-        weight(txn, sum(n)) <= buffer(txn, key, value), let n = size(&key, &value);
+        view buffered_bytes(txn: Txn => bytes: u64);
+        buffered_bytes(txn, sum(n)) <= buffer(txn, key, value), let n = size(&key, &value);
         // The reason to refuse a `put`.
-        event objection(req: Req, why: Refusal);
-        objection(req, Refusal::Unknown) <= put(req, txn, _, _), !running(txn);
-        objection(req, Refusal::Unfit(why)) <= put(req, txn, key, _), running(txn), let Some(why) = unfit(&key);
+        event put_refusal(req: Req, why: Refusal);
+        put_refusal(req, Refusal::Unknown) <= put(req, txn, _, _), !running(txn);
+        put_refusal(req, Refusal::Unfit(why)) <= put(req, txn, key, _), running(txn), let Some(why) = key_error(&key);
         // The writes of this tick. The last write to a key wins, and all of a transaction's writes are checked against
         // `room` together.
-        event offer(txn, key => max(req => value)) <= put(req, txn, key, value), running(txn), if unfit(&key).is_none();
+        event tick_write(txn, key => max(req => value)) <= put(req, txn, key, value), running(txn), if key_error(&key).is_none();
         // The bytes that these writes add (`more`) and replace (`less`).
-        event growth(txn: Txn => more: u64, less: u64);
-        growth(txn, sum(n), sum(before)) <= offer(txn, key, value), let n = size(&key, &value),
+        event size_change(txn: Txn => more: u64, less: u64);
+        size_change(txn, sum(n), sum(before)) <= tick_write(txn, key, value), let n = size(&key, &value),
             let before = buffer[txn, key].map_or(0, |value| size(&key, &value));
-        event overfull(txn) <= growth(txn, n, before), if weight[txn].unwrap_or(0) + n > room + before;
-        objection(req, Refusal::Unfit(full(room))) <= put(req, txn, key, _), overfull(txn), if unfit(&key).is_none();
-        buffer(txn, key, value) <+ offer(txn, key, value), !overfull(txn);
-        reply put(req) <~ put(req, ..), !objection(req, _);
-        refuse put(req, why) <~ objection(req, why);
+        event over_limit(txn) <= size_change(txn, n, before), if buffered_bytes[txn].unwrap_or(0) + n > room + before;
+        put_refusal(req, Refusal::Unfit(size_limit_message(room))) <= put(req, txn, key, _), over_limit(txn), if key_error(&key).is_none();
+        buffer(txn, key, value) <+ tick_write(txn, key, value), !over_limit(txn);
+        reply put(req) <~ put(req, ..), !put_refusal(req, _);
+        refuse put(req, why) <~ put_refusal(req, why);
 
         // --- Reads ---
-        // A transaction gets one read per tick (`turn`), because each read depends on the earlier ones. The rest stay
-        // in `asked`.
-        event asked(req: Req, txn: Txn, key: String);
-        event turn(txn => choose(req)) <= asked(req, txn, _), running(txn);
+        // A transaction gets one read per tick (`current_get`), because each read depends on the earlier ones. The rest stay
+        // in `pending_get`.
+        event pending_get(req: Req, txn: Txn, key: String);
+        event current_get(txn => choose(req)) <= pending_get(req, txn, _), running(txn);
         // A read of an invalid key.
-        event misnamed(req: Req, why: String);
-        misnamed(req, why) <= get(req, _, key), let Some(why) = unfit(&key);
-        refuse get(req, Refusal::Unfit(why)) <~ misnamed(req, why);
-        asked(req, txn, key) <= get(req, txn, key), !misnamed(req, _);
-        asked(req, txn, key) <+ asked(req, txn, key), turn(txn, first), if first != req;
-        refuse get(req, Refusal::Unknown) <~ asked(req, txn, _), !running(txn);
-        reply get(req, Some(value), (0, txn)) <~ asked(req, txn, key), turn(txn, req), buffer(txn, key, value);
+        event invalid_get(req: Req, why: String);
+        invalid_get(req, why) <= get(req, _, key), let Some(why) = key_error(&key);
+        refuse get(req, Refusal::Unfit(why)) <~ invalid_get(req, why);
+        pending_get(req, txn, key) <= get(req, txn, key), !invalid_get(req, _);
+        pending_get(req, txn, key) <+ pending_get(req, txn, key), current_get(txn, first), if first != req;
+        refuse get(req, Refusal::Unknown) <~ pending_get(req, txn, _), !running(txn);
+        reply get(req, Some(value), (0, txn)) <~ pending_get(req, txn, key), current_get(txn, req), buffer(txn, key, value);
         // The version chosen for a read.
-        event pick(req: Req, txn: Txn, key: String, version: Version);
+        event chosen(req: Req, txn: Txn, key: String, version: Version);
         // The first read of a key in a transaction, for which a version must be chosen.
-        event seek(req: Req, txn: Txn, key: String);
-        on asked(req, txn, key), turn(txn, req), !buffer(txn, key, _) {
-            pick(req, txn, key, version) <= read(txn, key, version);
-            seek(req, txn, key) <= !read(txn, key, _);
+        event first_read(req: Req, txn: Txn, key: String);
+        on pending_get(req, txn, key), current_get(txn, req), !buffer(txn, key, _) {
+            chosen(req, txn, key, version) <= read(txn, key, version);
+            first_read(req, txn, key) <= !read(txn, key, _);
         }
-        pick(req, txn, key, (0, 0)) <= seek(req, txn, key), !newest(key, _);
+        chosen(req, txn, key, (0, 0)) <= first_read(req, txn, key), !newest(key, _);
 
         // Choose the newest version that is compatible with the earlier reads, which is nearly always the newest of
         // all. If the transaction has read from a commit that also wrote this key, that commit's version is compatible.
@@ -422,43 +429,43 @@ anabranch::protocol! {
         // from it.
         event candidate(req: Req, txn: Txn, key: String, version: Version);
         // A candidate that would cause a fractured read: its commit also wrote a key that was read at an older version.
-        event torn(req: Req, version: Version);
-        candidate(req, txn, key, version) <= seek(req, txn, key), newest(key, version);
-        candidate(req, txn, key, version) <= seek(req, txn, key), newest(key, top), torn(req, top), wrote(key, version);
-        torn(req, v) <= candidate(req, txn, _, v), read(txn, other, seen), wrote(other, v), if seen < v;
-        event best(req, txn, key => max(version)) <= candidate(req, txn, key, version), !torn(req, version);
-        pick(req, txn, key, version) <= best(req, txn, key, version);
-        refuse get(req, Refusal::Again) <~ torn(req, _), !best(req, ..);
+        event fractured(req: Req, version: Version);
+        candidate(req, txn, key, version) <= first_read(req, txn, key), newest(key, version);
+        candidate(req, txn, key, version) <= first_read(req, txn, key), newest(key, top), fractured(req, top), wrote(key, version);
+        fractured(req, v) <= candidate(req, txn, _, v), read(txn, other, seen), wrote(other, v), if seen < v;
+        event newest_compatible(req, txn, key => max(version)) <= candidate(req, txn, key, version), !fractured(req, version);
+        chosen(req, txn, key, version) <= newest_compatible(req, txn, key, version);
+        refuse get(req, Refusal::Again) <~ fractured(req, _), !newest_compatible(req, ..);
 
         // Reads that wait for their value from the storage.
-        table waits(req: Req => key: String, version: Version);
-        on pick(req, txn, key, version) {
+        table fetching(req: Req => key: String, version: Version);
+        on chosen(req, txn, key, version) {
             read(txn, key, version) <+;
-            waits(req, key, version) <=;
+            fetching(req, key, version) <=;
             fetch(key, version) <~;
         }
-        event got(req: Req, key: String, version: Version, value: Option<Bytes>);
-        got(req, key, version, value) <= fetch.done(key, version, Ok(value)), waits(req, key, version);
-        reply get(req, value, version) <~ got(req, _, version, value), if value.is_some() || version.0 == 0;
+        event fetched(req: Req, key: String, version: Version, value: Option<Bytes>);
+        fetched(req, key, version, value) <= fetch.done(key, version, Ok(value)), fetching(req, key, version);
+        reply get(req, value, version) <~ fetched(req, _, version, value), if value.is_some() || version.0 == 0;
         // A missing version was superseded and deleted without this shim noticing. If it is still the newest, the
         // storage has lost it.
-        refuse get(req, Refusal::Again) <~ got(req, key, version, None), if version.0 > 0, !newest(key, version);
-        refuse get(req, Refusal::Storage(lost(&key))) <~ got(req, key, version, None), if version.0 > 0, newest(key, version);
-        waits(req, ..) <- got(req, ..);
+        refuse get(req, Refusal::Again) <~ fetched(req, key, version, None), if version.0 > 0, !newest(key, version);
+        refuse get(req, Refusal::Storage(lost_value_message(&key))) <~ fetched(req, key, version, None), if version.0 > 0, newest(key, version);
+        fetching(req, ..) <- fetched(req, ..);
         // Newest versions that the storage has lost. The alarm names one of their keys.
-        table lacks(key: String, version: Version);
-        lacks(key, version) <= got(_, key, version, None), if version.0 > 0, newest(key, version);
-        lacks(key, version) <- got(_, key, version, Some(_));
-        lacks(key, version) <- probe(), lacks(key, version), !newest(key, version);
-        view lacking(min(key)) <= lacks(key, _);
-        alarm(lost(&key)) <= lacking(key);
+        table lost_version(key: String, version: Version);
+        lost_version(key, version) <= fetched(_, key, version, None), if version.0 > 0, newest(key, version);
+        lost_version(key, version) <- fetched(_, key, version, Some(_));
+        lost_version(key, version) <- probe(), lost_version(key, version), !newest(key, version);
+        view lost_key(min(key)) <= lost_version(key, _);
+        alarm(lost_value_message(&key)) <= lost_key(key);
         // A failed fetch.
-        event unread(key: String, version: Version, why: Refusal);
-        unread(key, version, Refusal::Unfit(why)) <= fetch.done(key, version, Err(why));
-        unread(key, version, Refusal::Storage(why)) <= fetch.failed(key, version, why);
-        on unread(key, version, why), waits(req, key, version) {
+        event fetch_error(key: String, version: Version, why: Refusal);
+        fetch_error(key, version, Refusal::Unfit(why)) <= fetch.done(key, version, Err(why));
+        fetch_error(key, version, Refusal::Storage(why)) <= fetch.failed(key, version, why);
+        on fetch_error(key, version, why), fetching(req, key, version) {
             refuse get(req, why) <~;
-            waits(req, ..) <-;
+            fetching(req, ..) <-;
         }
 
         // --- Commit ---
@@ -466,68 +473,68 @@ anabranch::protocol! {
         // both.
         table committing(txn: Txn => version: Version);
         // Commit requests that wait for their reply.
-        table awaits(req: Req => txn: Txn);
-        // Commits whose last attempt failed. `again` retries them, and `hopeless` is their final timeout.
-        table troubled(txn: Txn);
-        timer again(txn: Txn) after 1s while troubled(txn);
-        timer hopeless(txn: Txn) after give_up while committing(txn, _);
+        table commit_waiters(req: Req => txn: Txn);
+        // Commits whose last attempt failed. `retry_commit` retries them, and `commit_timeout` is their final timeout.
+        table commit_failed(txn: Txn);
+        timer retry_commit(txn: Txn) after 1s while commit_failed(txn);
+        timer commit_timeout(txn: Txn) after give_up while committing(txn, _);
         // Assigns the commit's version.
-        event stamp(txn: Txn => version: Version);
+        event assign_version(txn: Txn => version: Version);
         event attempt(txn: Txn, version: Version);
         event finished(txn: Txn, version: Version);
         // The transaction has ended, and its state is deleted.
-        event over(txn: Txn);
-        stamp(txn, (later(last, now_ms()), txn)) <= commit(_, txn), running(txn), old clock(last);
-        on stamp(txn, version) {
+        event ended(txn: Txn);
+        assign_version(txn, (commit_time(last, now_ms()), txn)) <= commit(_, txn), running(txn), old clock(last);
+        on assign_version(txn, version) {
             clock(version.0) <=;
             running(txn) <-;
             committing(txn, version) <+;
             attempt(txn, version) <+;                // next tick, so that this tick's writes are in the buffer
         }
-        attempt(txn, version) <= again(txn), committing(txn, version);
+        attempt(txn, version) <= retry_commit(txn), committing(txn, version);
         event batch(txn: Txn, version: Version => pairs: Vec<(String, Bytes)>);
         batch(txn, version, collect((key, value))) <= attempt(txn, version), buffer(txn, key, value);
-        write(version, home[], pairs) <~ batch(_, version, pairs);
-        event stored(txn: Txn, version: Version => keys: Vec<String>);
-        stored(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);
-        record(version, home[], keys) <~ stored(_, version, keys);
+        write(version, storage_id[], pairs) <~ batch(_, version, pairs);
+        event versions_written(txn: Txn, version: Version => keys: Vec<String>);
+        versions_written(txn, version, collect(key)) <= write.done((_, txn)), committing(txn, version), buffer(txn, key, _);
+        record(version, storage_id[], keys) <~ versions_written(_, version, keys);
         event recorded(txn: Txn, version: Version => keys: Vec<String>);
         recorded(txn, version, collect(key)) <= record.done((_, txn)), committing(txn, version), buffer(txn, key, _);
         finished(txn, version) <= recorded(txn, version, _);
         finished(txn, version) <= attempt(txn, version), !buffer(txn, _, _);     // read-only
 
-        troubled(txn) <= write.failed((_, txn), _), committing(txn, _);
-        troubled(txn) <= record.failed((_, txn), _), committing(txn, _);
-        troubled(txn) <- again(txn);
+        commit_failed(txn) <= write.failed((_, txn), _), committing(txn, _);
+        commit_failed(txn) <= record.failed((_, txn), _), committing(txn, _);
+        commit_failed(txn) <- retry_commit(txn);
 
-        awaits(req, txn) <= commit(req, txn), running(txn);
-        awaits(req, txn) <= commit(req, txn), committing(txn, _);
-        on finished(txn, version), awaits(req, txn) {
+        commit_waiters(req, txn) <= commit(req, txn), running(txn);
+        commit_waiters(req, txn) <= commit(req, txn), committing(txn, _);
+        on finished(txn, version), commit_waiters(req, txn) {
             reply commit(req, version.0) <~;
-            awaits(req, _) <-;
+            commit_waiters(req, _) <-;
         }
-        on hopeless(txn), !finished(txn, _) {
-            over(txn) <=;
-            troubled(txn) <-;
+        on commit_timeout(txn), !finished(txn, _) {
+            ended(txn) <=;
+            commit_failed(txn) <-;
         }
-        on hopeless(txn), !finished(txn, _), awaits(req, txn) {
+        on commit_timeout(txn), !finished(txn, _), commit_waiters(req, txn) {
             refuse commit(req, Refusal::Storage(String::from("it took no commit; ask for the status"))) <~;
-            awaits(req, _) <-;
+            commit_waiters(req, _) <-;
         }
 
         // --- Abort ---
         // The transaction is aborted, on request or by timeout. A commit in the same tick takes precedence.
-        event quits(txn: Txn);
-        quits(txn) <= abort(_, txn), running(txn), !stamp(txn, _);
-        quits(txn) <= overdue(txn), !stamp(txn, _);
-        reply abort(req) <~ abort(req, txn), quits(txn);
-        refuse abort(req, Refusal::Unknown) <~ abort(req, txn), !quits(txn);
-        on quits(txn) {
+        event aborted(txn: Txn);
+        aborted(txn) <= abort(_, txn), running(txn), !assign_version(txn, _);
+        aborted(txn) <= lifetime_timeout(txn), !assign_version(txn, _);
+        reply abort(req) <~ abort(req, txn), aborted(txn);
+        refuse abort(req, Refusal::Unknown) <~ abort(req, txn), !aborted(txn);
+        on aborted(txn) {
             running(txn) <-;
-            over(txn) <+;                            // next tick, so that this tick's writes are deleted too
+            ended(txn) <+;                            // next tick, so that this tick's writes are deleted too
         }
-        over(txn) <= finished(txn, _);
-        on over(txn) {
+        ended(txn) <= finished(txn, _);
+        on ended(txn) {
             committing(txn, _) <-;
             buffer(txn, ..) <-;
             read(txn, ..) <-;
@@ -539,27 +546,27 @@ anabranch::protocol! {
         reply is_open(req, true) <~ is_open(req, txn), running(txn);
         reply is_open(req, true) <~ is_open(req, txn), !running(txn), committing(txn, _);
         reply is_open(req, false) <~ is_open(req, txn), !running(txn), !committing(txn, _);
-        // A `doubt` is a request for an outcome: `recorded_at`, or a retried `commit`. `doubts` holds those that wait
-        // for the storage, and `settled` has the result.
-        table doubts(req: Req => txn: Txn, commit: bool);
-        event doubt(req: Req, txn: Txn, commit: bool);
-        event settled(req: Req, commit: bool, version: Option<Version>);
-        doubt(req, txn, false) <= recorded_at(req, txn);
-        doubt(req, txn, true) <= commit(req, txn), !running(txn), !committing(txn, _);
-        settled(req, commit, Some(version)) <= doubt(req, txn, commit), commits(txn, version, _);
-        on doubt(req, txn, commit), !commits(txn, ..) {
-            doubts(req, txn, commit) <=;
+        // A `status_query` is a request for an outcome: `recorded_at`, or a retried `commit`. `status_waiters` holds those that wait
+        // for the storage, and `status_result` has the result.
+        table status_waiters(req: Req => txn: Txn, commit: bool);
+        event status_query(req: Req, txn: Txn, commit: bool);
+        event status_result(req: Req, commit: bool, version: Option<Version>);
+        status_query(req, txn, false) <= recorded_at(req, txn);
+        status_query(req, txn, true) <= commit(req, txn), !running(txn), !committing(txn, _);
+        status_result(req, commit, Some(version)) <= status_query(req, txn, commit), commits(txn, version, _);
+        on status_query(req, txn, commit), !commits(txn, ..) {
+            status_waiters(req, txn, commit) <=;
             find(txn) <~;
         }
-        settled(req, commit, version) <= find.done(txn, version), doubts(req, txn, commit);
-        reply recorded_at(req, version.map(|v| v.0)) <~ settled(req, false, version);
-        reply commit(req, version.0) <~ settled(req, true, Some(version));
-        refuse commit(req, Refusal::Unknown) <~ settled(req, true, None);
-        doubts(req, ..) <- settled(req, _, _);
-        on find.failed(txn, why), doubts(req, txn, commit) {
+        status_result(req, commit, version) <= find.done(txn, version), status_waiters(req, txn, commit);
+        reply recorded_at(req, version.map(|v| v.0)) <~ status_result(req, false, version);
+        reply commit(req, version.0) <~ status_result(req, true, Some(version));
+        refuse commit(req, Refusal::Unknown) <~ status_result(req, true, None);
+        status_waiters(req, ..) <- status_result(req, _, _);
+        on find.failed(txn, why), status_waiters(req, txn, commit) {
             refuse recorded_at(req, Refusal::Storage(why)) <~ if !commit;
             refuse commit(req, Refusal::Storage(why)) <~ if commit;
-            doubts(req, ..) <-;
+            status_waiters(req, ..) <-;
         }
 
         // --- Gossip ---
@@ -567,71 +574,71 @@ anabranch::protocol! {
         table outbox(version: Version);
         timer gossip every gossip_every;
         outbox(version) <= recorded(_, version, _);
-        on gossip(), outbox(version), let (_, txn) = version, commits(txn, _, keys), home(name) {
-            tell(name, version, keys, me) @ c <~ collector(c);
-            learn(name, version, keys) @ s <~ shim(s), if s != me, !stale(txn, version);
+        on gossip(), outbox(version), let (_, txn) = version, commits(txn, _, keys), storage_id(name) {
+            report_commit(name, version, keys, me) @ c <~ collector(c);
+            announce(name, version, keys) @ s <~ shim(s), if s != me, !superseded(txn, version);
             outbox(version) <-;
         }
 
         // --- Garbage collection ---
-        // A commit is `stale` (superseded) once all its keys have newer versions, and `shown` until then. A stale
+        // A commit is `superseded` once all its keys have newer versions, and a `live_version` until then. A superseded
         // commit stays in the index while any open transaction has read from it.
-        view shown(version) <= newest(_, version);
-        view stale(txn, version) <= commits(txn, version, _), !shown(version);
-        timer expire(txn: Txn, version: Version) every retention while stale(txn, version);
-        on expire(txn, version), !read(_, _, version), !pick(_, _, _, version), !outbox(version) {
+        view live_version(version) <= newest(_, version);
+        view superseded(txn, version) <= commits(txn, version, _), !live_version(version);
+        timer expire(txn: Txn, version: Version) every retention while superseded(txn, version);
+        on expire(txn, version), !read(_, _, version), !chosen(_, _, _, version), !outbox(version) {
             commits(txn, ..) <-;
             wrote(key, version) <- commits(txn, _, keys), for key in keys;
         }
-        went(txn, me) @ from <~ may_go(from, (_, txn), _), !commits(txn, ..), !committing(txn, _), !counts(txn);
+        release_ack(txn, me) @ from <~ release_request(from, (_, txn), _), !commits(txn, ..), !committing(txn, _), !is_current(txn);
     }
 
     at collector {
         // --- Storage identity and health ---
-        // The identifier that the collector started with. `astray` is set while the storage has a different one, or
+        // The identifier that the collector started with. `storage_changed` is set while the storage has a different one, or
         // none.
-        table named(=> name: u128);
-        table astray(name: u128);
+        table storage_id(=> name: u128);
+        table storage_changed(name: u128);
         claim(true) <~ start(_);
-        claim(named[].is_none()) <~ look();
-        named(max(name)) <+ claim.done(_, Some(name)), !named(_);
-        astray(name) <= claim.done(_, now), named(name), if now != Some(name);
-        astray(name) <- claim.done(_, Some(name));
-        welcome(name) @ s <~ new named(name), shim(s);
-        welcome(name) @ s <~ greet(s, _), named(name);
+        claim(storage_id[].is_none()) <~ scan();
+        storage_id(max(name)) <+ claim.done(_, Some(name)), !storage_id(_);
+        storage_changed(name) <= claim.done(_, now), storage_id(name), if now != Some(name);
+        storage_changed(name) <- claim.done(_, Some(name));
+        heartbeat_ack(name) @ s <~ new storage_id(name), shim(s);
+        heartbeat_ack(name) @ s <~ heartbeat(s, _), storage_id(name);
         // Shims that report a different identifier.
-        table apart(who: shim);
-        apart(s) <= greet(s, Some(other)), named(name), if other != name;
-        apart(s) <- greet(s, found), named(name), if found.unwrap_or(name) == name;
+        table other_storage(who: shim);
+        other_storage(s) <= heartbeat(s, Some(other)), storage_id(name), if other != name;
+        other_storage(s) <- heartbeat(s, found), storage_id(name), if found.unwrap_or(name) == name;
         // The time of each shim's last heartbeat. A shim is `missing` once that has timed out.
-        table greeted(who: shim => at: u64);
+        table last_heartbeat(who: shim => at: u64);
         table missing(who: shim);
-        timer overdue(who: shim, at: u64) after survey_every * 5 while greeted(who, at);
-        greeted(s, 0) <= start(_), shim(s);
-        greeted(s, now_ms()) <+ greet(s, _);
-        missing(s) <= overdue(s, _), !greet(s, _);
-        missing(s) <- greet(s, _);
-        // Garbage collection waits for every member slot ("seat"), including empty ones.
+        timer heartbeat_timeout(who: shim, at: u64) after survey_every * 5 while last_heartbeat(who, at);
+        last_heartbeat(s, 0) <= start(_), shim(s);
+        last_heartbeat(s, now_ms()) <+ heartbeat(s, _);
+        missing(s) <= heartbeat_timeout(s, _), !heartbeat(s, _);
+        missing(s) <- heartbeat(s, _);
+        // Garbage collection waits for every member slot, including empty ones.
         view warning(why: String);
         warning(format!("nothing is deleted from storage until shim.{} is back: to do without it, or without empty member slots, change `instances`", s.index())) <=
             missing(s);
         // The alarms: the collector's storage has changed, or a shim uses a different storage.
         view alarm(why: String);
-        alarm(String::from(ASTRAY)) <= astray(_);
-        alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= apart(s), !astray(_);
+        alarm(String::from(STORAGE_CHANGED)) <= storage_changed(_);
+        alarm(format!("shim.{} has other storage than the collector: see which is right before you restart any", s.index())) <= other_storage(s), !storage_changed(_);
 
         // --- Commit index ---
-        // All commits in the storage, the newest version of each key (`top`), and the latest commit time.
+        // All commits in the storage, the newest version of each key (`newest_version`), and the latest commit time.
         table known(txn: Txn => version: Version, keys: Vec<String>);
-        table top(key: String, version: Max<Version>);
+        table newest_version(key: String, version: Max<Version>);
         var latest(at: Max<u64>);
-        event committed(version, keys, by) <= tell(name, version, keys, by), named(name);
+        event committed(version, keys, by) <= report_commit(name, version, keys, by), storage_id(name);
         // A commit that is added to the index in this tick.
-        event heard(txn: Txn, version: Version, keys: Vec<String>);
-        heard(txn, (at, txn), keys) <= committed((at, txn), keys, _), !old known(txn, ..);
-        on heard(txn, version, keys) {
+        event indexed(txn: Txn, version: Version, keys: Vec<String>);
+        indexed(txn, (at, txn), keys) <= committed((at, txn), keys, _), !old known(txn, ..);
+        on indexed(txn, version, keys) {
             known(txn, version, keys) <=;
-            top(key, version) <= for key in keys;
+            newest_version(key, version) <= for key in keys;
             latest(version.0) <=;
         }
 
@@ -641,19 +648,19 @@ anabranch::protocol! {
         // time.
         table cursor(whole: bool => after: Version);
         // Starts the next `survey` of each scan.
-        timer look every survey_every;
+        timer scan every survey_every;
         on start(_) {
             cursor(false, (0, 0)) <=;
             cursor(true, (0, 0)) <=;
         }
-        survey(name, after, awaits[].unwrap_or_default()) <~ look(), cursor(_, after), named(name);
+        survey(name, after, awaited_versions[].unwrap_or_default()) <~ scan(), cursor(_, after), storage_id(name);
         event page_of(whole: bool, after: Version, found: Records);
         page_of(whole, after, found) <= survey.done(_, after, _, found, _), cursor(whole, after);
-        event moved(whole: bool, to: Version);
-        moved(whole, read_on(after, &found, whole, overlap)) <= page_of(whole, after, found);
-        cursor(whole, max(to)) <+ moved(whole, to);
-        survey(name, last, Vec::new()) <~ page_of(false, _, found), named(name), let Some((last, _)) = found.last().cloned();
-        heard(txn, (at, txn), keys) <= page_of(_, _, found), for ((at, txn), keys) in found, !old known(txn, ..);
+        event next_cursor(whole: bool, to: Version);
+        next_cursor(whole, next_page_cursor(after, &found, whole, overlap)) <= page_of(whole, after, found);
+        cursor(whole, max(to)) <+ next_cursor(whole, to);
+        survey(name, last, Vec::new()) <~ page_of(false, _, found), storage_id(name), let Some((last, _)) = found.last().cloned();
+        indexed(txn, (at, txn), keys) <= page_of(_, _, found), for ((at, txn), keys) in found, !old known(txn, ..);
 
         // --- Detecting data loss ---
         // The storage may restart without some acknowledged writes, and accept new commits at once. So an announced
@@ -661,92 +668,91 @@ anabranch::protocol! {
         // ones still exist.
         table awaited(txn: Txn => version: Version);
         awaited(txn, (at, txn)) <= committed((at, txn), _, _);
-        awaited(txn, version) <= heard(txn, version, _), latest(at), if version.0 == at;
+        awaited(txn, version) <= indexed(txn, version, _), latest(at), if version.0 == at;
         awaited(txn, _) <- page_of(_, _, found), for ((at, txn), _) in found, latest(last), if at < last;
         // The commits whose records the next `survey` must find.
-        event awaits(=> versions: Vec<Version>);
-        awaits(collect(version)) <= look(), awaited(txn, version), !free(txn), latest(last), if version.0 == last || age_ms(now_ms(), version.0) > 5000;
+        event awaited_versions(=> versions: Vec<Version>);
+        awaited_versions(collect(version)) <= scan(), awaited(txn, version), !released(txn), latest(last), if version.0 == last || age_ms(now_ms(), version.0) > 5000;
 
         // --- Repeating announcements ---
         // A shim may crash before all peers have received its announcement. So the collector announces each new commit
-        // (`untold`) once more, unless it is superseded. It skips the shim that reported the commit (`knows`).
-        table untold(txn: Txn);
-        table knows(txn: Txn, who: shim);
-        untold(txn) <= heard(txn, _, _);
-        knows(txn, by) <= committed((_, txn), _, by), !old known(txn, ..);
-        on look(), untold(txn), named(name) {
-            learn(name, version, keys) @ s <~ known(txn, version, keys), !spare(txn, version), shim(s), !knows(txn, s);
-            untold(txn) <-;
-            knows(txn, _) <-;
+        // (`unannounced`) once more, unless it is superseded. It skips the shim that reported the commit (`reporter`).
+        table unannounced(txn: Txn);
+        table reporter(txn: Txn, who: shim);
+        unannounced(txn) <= indexed(txn, _, _);
+        reporter(txn, by) <= committed((_, txn), _, by), !old known(txn, ..);
+        on scan(), unannounced(txn), storage_id(name) {
+            announce(name, version, keys) @ s <~ known(txn, version, keys), !superseded(txn, version), shim(s), !reporter(txn, s);
+            unannounced(txn) <-;
+            reporter(txn, _) <-;
         }
 
         // --- Garbage collection ---
-        // A superseded (`spare`) transaction is deleted once every shim has confirmed that it no longer reads from it.
-        // `left` has the shims that have released a transaction. It is `free` once all of them have.
-        table left(txn: Txn, by: shim);
-        view needed(version) <= top(_, version);
-        view spare(txn, version) <= known(txn, version, _), !needed(version);
-        timer collect(txn: Txn, version: Version) every remember while spare(txn, version);
-        left(txn, by) <= went(txn, by), known(txn, ..);
-        view agreed(txn => count(by)) <= left(txn, by);
-        view free(txn) <= agreed(txn, n), if n >= shim.len();
-        may_go(me, version, keys) @ s <~ collect(txn, version), known(txn, _, keys), shim(s), !left(txn, s);
+        // A `superseded` transaction is deleted once every shim has confirmed that it no longer reads from it.
+        // `released_by` has the shims that have released a transaction. It is `released` once all of them have.
+        table released_by(txn: Txn, by: shim);
+        view live_version(version) <= newest_version(_, version);
+        view superseded(txn, version) <= known(txn, version, _), !live_version(version);
+        timer gc_attempt(txn: Txn, version: Version) every remember while superseded(txn, version);
+        released_by(txn, by) <= release_ack(txn, by), known(txn, ..);
+        view release_count(txn => count(by)) <= released_by(txn, by);
+        view released(txn) <= release_count(txn, n), if n >= shim.len();
+        release_request(me, version, keys) @ s <~ gc_attempt(txn, version), known(txn, _, keys), shim(s), !released_by(txn, s);
         // The transaction is to be deleted now.
-        event gone(txn: Txn, version: Version);
-        gone(txn, version) <= went(txn, _), free(txn), known(txn, version, _);
-        gone(txn, version) <= collect(txn, version), free(txn);      // retries a failed deletion
+        event deletable(txn: Txn, version: Version);
+        deletable(txn, version) <= release_ack(txn, _), released(txn), known(txn, version, _);
+        deletable(txn, version) <= gc_attempt(txn, version), released(txn);      // retries a failed deletion
         // `erase` first checks that the superseding commits exist. A storage that has lost them still needs this one.
-        event superseded(txn: Txn, version: Version => by: Vec<Version>);
-        superseded(txn, version, collect(last)) <= gone(txn, version), known(txn, _, keys), for key in keys, top(key, last);
-        erase(version, keys, by) <~ superseded(txn, version, by), known(txn, _, keys);
+        event superseded_by(txn: Txn, version: Version => by: Vec<Version>);
+        superseded_by(txn, version, collect(last)) <= deletable(txn, version), known(txn, _, keys), for key in keys, newest_version(key, last);
+        erase(version, keys, by) <~ superseded_by(txn, version, by), known(txn, _, keys);
         on erase.done((_, txn)) {
             known(txn, ..) <-;
-            left(txn, _) <-;
+            released_by(txn, _) <-;
             awaited(txn, _) <-;
         }
-        on erase.failed(..) {}                       // the `collect` timer retries
+        on erase.failed(..) {}                       // `gc_attempt` retries
 
         // --- Statistics ---
-        view kept(=> count(txn)) <= known(txn, _, _);
-        view spares(=> count(txn)) <= spare(txn, _);
-        var commits_heard(n: u64) = 0;
-        event came(txn: Txn);
-        came(txn) <= committed((_, txn), _, _);
-        commits_heard(n + count(txn)) <+ came(txn), commits_heard(n);
+        view commit_count(=> count(txn)) <= known(txn, _, _);
+        view superseded_count(=> count(txn)) <= superseded(txn, _);
+        var commits_announced(n: u64) = 0;
+        event announcement(txn: Txn);
+        announcement(txn) <= committed((_, txn), _, _);
+        commits_announced(n + count(txn)) <+ announcement(txn), commits_announced(n);
         var lag(ms: u64) = 0;                        // age of the most recently announced commits
         event delay(ms: u64);
         delay(age_ms(now_ms(), at)) <= committed((at, _), _, _);
         lag(max(ms)) <+ delay(ms);
-        table trouble(=> why: String);               // the error of the last storage check
+        table storage_error(=> why: String);               // the error of the last storage check
         // A storage error in this tick.
-        event met(why: String);
-        met(why) <= survey.failed(_, _, _, why);
-        met(why) <= survey.done(_, _, _, _, Some(why));
-        met(why) <= claim.failed(_, why), !named(_);
-        trouble(max(why)) <+ met(why);
-        trouble(_) <- survey.done(..), !met(_);
-        reply figures(req, n, kept[].unwrap_or(0), spares[].unwrap_or(0), ms) <~ figures(req), !trouble(_), commits_heard(n), lag(ms);
-        refuse figures(req, Refusal::Storage(why)) <~ figures(req), trouble(why);
+        event new_error(why: String);
+        new_error(why) <= survey.failed(_, _, _, why);
+        new_error(why) <= survey.done(_, _, _, _, Some(why));
+        new_error(why) <= claim.failed(_, why), !storage_id(_);
+        storage_error(max(why)) <+ new_error(why);
+        storage_error(_) <- survey.done(..), !new_error(_);
+        reply figures(req, n, commit_count[].unwrap_or(0), superseded_count[].unwrap_or(0), ms) <~ figures(req), !storage_error(_), commits_announced(n), lag(ms);
+        refuse figures(req, Refusal::Storage(why)) <~ figures(req), storage_error(why);
 
         // --- Orphaned versions ---
         // Delete the versions whose transaction never wrote its commit record.
-        timer clean every 600s;
-        sweep(settled_before(now_ms(), last, orphan_age)) <~ clean(), latest(last);
+        timer sweep_timer every 600s;
+        sweep(settled_before(now_ms(), last, orphan_age)) <~ sweep_timer(), latest(last);
         on sweep.done(..) {}
         on sweep.failed(..) {}
 
         // --- Properties ---
         ghost table erased(version: Version);        // for the invariant only
-        erased(version) <= gone(_, version);
+        erased(version) <= deletable(_, version);
     }
 
     // Safety: no version is deleted while a ready shim still has it as the newest of a key.
     /// Nothing is deleted that a shim would still give to a new reader.
-    never too_soon(version) <= erased(version) at _, newest(_, version) at s, ready(_) at s;
+    never deleted_while_newest(version) <= erased(version) at _, newest(_, version) at s, ready(_) at s;
     sometimes deleted(version) <= erased(version) at _;
-    // Convergence: all shims learn the same newest versions, even if a shim crashes while announcing a commit.
-    /// Whoever died amid telling: all shims come to know the same.
-    eventually in_step() within 15s <=
+    /// All shims learn the same newest versions, even if one crashes while announcing a commit.
+    eventually converged() within 15s <=
         let behind = count(<= newest(key, a) at _, newest(key, b) at _, if a < b),
         let without = count(<= newest(key, _) at _, shim(s), !newest(key, _) at s),
         if behind + without == 0;

@@ -24,9 +24,9 @@ pub async fn measure(
         (0..writes).map(|i| (format!("{KEYS}overhead/{i}"), value.clone())).collect();
     let mut counted = <[Counted; 3]>::default();
     for _ in 0..rounds {
-        for (way, counted) in counted.iter_mut().enumerate() {
+        for (method, counted) in counted.iter_mut().enumerate() {
             let began = Instant::now();
-            match way {
+            match method {
                 0 => {
                     for pair in &pairs {
                         storage.write(vec![pair.clone()]).await.map_err(failed)?;

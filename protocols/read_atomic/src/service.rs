@@ -19,7 +19,7 @@ use tokio::sync::OnceCell;
 pub const CACHE: usize = 256 << 20;
 
 /// How long [`Service::client`] waits for the shims to load the commit records.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running service.
 pub struct Service {
@@ -41,20 +41,20 @@ pub fn connect_lossy(url: &str) -> io::Result<Arc<dyn Storage>> {
 
 fn connect_with(url: &str, allows_loss: bool) -> io::Result<Arc<dyn Storage>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (tell, told) = channel();
+    let (sender, receiver) = channel();
     let url = url.to_string();
     std::thread::Builder::new().name("storage".into()).spawn(move || {
         runtime.block_on(async {
             let opened = storage::open_with(&url, allows_loss).await;
-            let good = opened.is_ok();
+            let is_open = opened.is_ok();
             // The caller is blocked on the receiver, so the send cannot fail.
-            let _ = tell.send(opened);
-            if good {
+            let _ = sender.send(opened);
+            if is_open {
                 std::future::pending::<()>().await;
             }
         });
     })?;
-    told.recv().unwrap_or_else(|_| Err(io::Error::other("the thread of the connection has ended")))
+    receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the thread of the connection has ended")))
 }
 
 /// The environment variable that gives the storage URL to nodes that run as processes.
@@ -63,17 +63,17 @@ pub const STORAGE: &str = "ANABRANCH_STORAGE";
 /// The protocol for nodes that run as processes, on one host or several. Each node connects on first use to `url` or,
 /// if that is `None`, to the URL in [`STORAGE`].
 pub fn processes(url: Option<String>) -> &'static dyn Protocol {
-    let storage = Arc::new(Later { url, opened: OnceCell::new() });
+    let storage = Arc::new(LazyStorage { url, opened: OnceCell::new() });
     protocol(&Arc::new(Versions::new(Arc::new(Retrying::new(storage)), CACHE)))
 }
 
 /// A storage that connects on first use. If connecting fails, the next call tries again.
-struct Later {
+struct LazyStorage {
     url: Option<String>,
     opened: OnceCell<Arc<dyn Storage>>,
 }
 
-impl Later {
+impl LazyStorage {
     async fn storage(&self) -> io::Result<&Arc<dyn Storage>> {
         let open = || async {
             let wrong = |why: String| Error::new(ErrorKind::InvalidInput, why);
@@ -91,15 +91,15 @@ impl Later {
     }
 }
 
-impl Storage for Later {
+impl Storage for LazyStorage {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         Box::pin(async move { self.storage().await?.read(names).await })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         Box::pin(async move { self.storage().await?.change(changes).await })
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
-        Box::pin(async move { self.storage().await?.list(prefix, after, most).await })
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
+        Box::pin(async move { self.storage().await?.list(prefix, after, limit).await })
     }
 }
 
@@ -130,8 +130,8 @@ impl Service {
         loop {
             match client.begin().await {
                 Ok(transaction) => return transaction.abort().await.map(|()| client),
-                Err(client::Error::Unavailable(_) | client::Error::Storage(_)) if began.elapsed() < START => {
-                }
+                Err(client::Error::Unavailable(_) | client::Error::Storage(_))
+                    if began.elapsed() < START_TIMEOUT => {}
                 Err(error) => return Err(error),
             }
         }

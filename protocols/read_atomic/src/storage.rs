@@ -59,9 +59,9 @@ pub trait Storage: Send + Sync + 'static {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>>;
     /// Applies a batch of writes and deletions. No name occurs twice in a batch.
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()>;
-    /// Lists, in order, the first `most` names that begin with `prefix` and sort after `after`. It is called only for
+    /// Lists, in order, the first `limit` names that begin with `prefix` and sort after `after`. It is called only for
     /// the service's own names, which begin with [`OWN`].
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>>;
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>>;
 
     /// Writes all `pairs`.
     fn write(&self, pairs: Vec<(String, Bytes)>) -> Answer<'_, ()> {
@@ -107,8 +107,9 @@ pub async fn open(url: &str) -> io::Result<Arc<dyn Storage>> {
 pub(crate) async fn open_with(url: &str, allows_loss: bool) -> io::Result<Arc<dyn Storage>> {
     let wrong = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     let Some((scheme, rest)) = url.split_once(':') else {
-        let said = "this is no URL of storage\n  help: file:PATH, redis://HOST, postgres://… or s3://BUCKET";
-        return Err(wrong(said.into()));
+        let message =
+            "this is no URL of storage\n  help: file:PATH, redis://HOST, postgres://… or s3://BUCKET";
+        return Err(wrong(message.into()));
     };
     let (storage, warnings) = match scheme {
         "memory" => (Arc::new(Memory::default()) as Arc<dyn Storage>, Vec::new()),
@@ -137,9 +138,9 @@ pub(crate) async fn open_with(url: &str, allows_loss: bool) -> io::Result<Arc<dy
         }
         other => {
             let engines = [("postgres", cfg!(feature = "postgres")), ("s3", cfg!(feature = "s3"))];
-            let (there, missing): (Vec<_>, Vec<_>) = engines.into_iter().partition(|(_, built)| *built);
+            let (available, missing): (Vec<_>, Vec<_>) = engines.into_iter().partition(|(_, built)| *built);
             let mut help = String::from("there are file:, redis:");
-            there.iter().for_each(|(name, _)| help += &format!(", {name}:"));
+            available.iter().for_each(|(name, _)| help += &format!(", {name}:"));
             missing
                 .iter()
                 .for_each(|(name, _)| help += &format!("; {name}: if it is built with `--features {name}`"));
@@ -169,7 +170,7 @@ struct Progress(Arc<AtomicU64>);
 
 impl Progress {
     /// Runs `work`, which reads or writes the connection, and counts each poll as progress.
-    async fn noted<T>(&self, work: impl Future<Output = T>) -> T {
+    async fn track<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|cx| {
             self.0.fetch_add(1, Ordering::Relaxed);
@@ -210,21 +211,21 @@ pub struct Retrying {
 
 /// The health of one kind of operation.
 struct Health {
-    what: &'static str,
+    operation: &'static str,
     /// The size of the smallest operation that has failed, and the time and error of the last failure.
-    fails: Mutex<Option<(usize, Instant, String)>>,
+    failure: Mutex<Option<(usize, Instant, String)>>,
     /// When an attempt last failed, even if its retry succeeded.
     faltered: Mutex<Option<Instant>>,
 }
 
 /// A failed operation is retried within this time. Until then, the success of a smaller one does not count as recovery.
-const STILL: Duration = Duration::from_secs(10);
+const RECOVERY_WINDOW: Duration = Duration::from_secs(10);
 
 /// How long a failure counts as recent. A commit that waits for the storage retries within this time.
-const LATELY: Duration = Duration::from_secs(60);
+const RECENT: Duration = Duration::from_secs(60);
 
 /// The backoff delays. The failure is reported after the last one.
-const PAUSES: [Duration; 5] = [
+const BACKOFF: [Duration; 5] = [
     Duration::from_millis(10),
     Duration::from_millis(40),
     Duration::from_millis(160),
@@ -235,25 +236,30 @@ const PAUSES: [Duration; 5] = [
 impl Retrying {
     /// Wraps `storage` with retries.
     pub fn new(storage: Arc<dyn Storage>) -> Retrying {
-        let health = |what| Health { what, fails: Mutex::default(), faltered: Mutex::default() };
+        let health = |operation| Health { operation, failure: Mutex::default(), faltered: Mutex::default() };
         Retrying { storage, reads: health("reads"), writes: health("writes"), deletes: health("deletes") }
     }
 }
 
 impl Health {
-    async fn attempts<'a, T>(
+    async fn retry<'a, T>(
         &self,
         bytes: usize,
         attempt: impl Fn() -> Answer<'a, T> + Send + 'a,
     ) -> io::Result<T> {
-        let (what, began) = (self.what, Instant::now());
-        let fails = || self.fails.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut pauses = PAUSES.iter();
+        let (operation, began) = (self.operation, Instant::now());
+        let failure = || self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pauses = BACKOFF.iter();
         loop {
             let error = match attempt().await {
                 Ok(value) => {
-                    if fails().take_if(|(short, at, _)| bytes >= *short || at.elapsed() > STILL).is_some() {
-                        tracing::info!("storage {what} again");
+                    if failure()
+                        .take_if(|(failed_bytes, at, _)| {
+                            bytes >= *failed_bytes || at.elapsed() > RECOVERY_WINDOW
+                        })
+                        .is_some()
+                    {
+                        tracing::info!("storage {operation} again");
                     }
                     return Ok(value);
                 }
@@ -265,21 +271,22 @@ impl Health {
             }
             *self.faltered.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             // An attempt that hung has already used up the time for retries.
-            let hopeless = error.kind() == io::ErrorKind::InvalidInput || began.elapsed() >= IDLE_TIMEOUT;
-            if let Some(pause) = pauses.next().filter(|_| !hopeless) {
+            let is_final = error.kind() == io::ErrorKind::InvalidInput || began.elapsed() >= IDLE_TIMEOUT;
+            if let Some(pause) = pauses.next().filter(|_| !is_final) {
                 tokio::time::sleep(*pause).await;
                 continue;
             }
-            let mut fails = fails();
-            if fails.is_none() {
-                tracing::warn!("storage fails when it {what}, retrying: {error}");
+            let mut failure = failure();
+            if failure.is_none() {
+                tracing::warn!("storage fails when it {operation}, retrying: {error}");
             }
             // Ignores a size of 0: the success of such an operation must not count as recovery for larger ones.
-            let short = fails.take().map_or(bytes, |(short, ..)| match short.min(bytes) {
-                0 => short.max(bytes),
-                least => least,
-            });
-            *fails = Some((short, Instant::now(), error.to_string()));
+            let failed_bytes =
+                failure.take().map_or(bytes, |(failed_bytes, ..)| match failed_bytes.min(bytes) {
+                    0 => failed_bytes.max(bytes),
+                    least => least,
+                });
+            *failure = Some((failed_bytes, Instant::now(), error.to_string()));
             return Err(error);
         }
     }
@@ -287,8 +294,8 @@ impl Health {
 
 impl Storage for Retrying {
     fn trouble(&self) -> Option<String> {
-        let fails = self.writes.fails.lock().unwrap_or_else(PoisonError::into_inner);
-        fails.as_ref().filter(|(_, at, _)| at.elapsed() < STILL).map(|(.., why)| why.clone())
+        let failure = self.writes.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        failure.as_ref().filter(|(_, at, _)| at.elapsed() < RECOVERY_WINDOW).map(|(.., why)| why.clone())
     }
     fn faltered(&self) -> bool {
         // Any kind of operation may be the first to notice a crash.
@@ -297,11 +304,11 @@ impl Storage for Retrying {
                 .faltered
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .is_some_and(|at| at.elapsed() < LATELY)
+                .is_some_and(|at| at.elapsed() < RECENT)
         })
     }
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
-        Box::pin(self.reads.attempts(0, move || self.storage.read(names.clone())))
+        Box::pin(self.reads.retry(0, move || self.storage.read(names.clone())))
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         // Names like `anabranch/alive` are overwritten in place, which works even on a full storage. They count as 0
@@ -310,10 +317,10 @@ impl Storage for Retrying {
         let new = changes.iter().filter(|(name, _)| !is_overwritten(name));
         let bytes = new.filter_map(|(_, value)| value.as_ref()).map(|value| value.len()).sum();
         let health = if only_removes(&changes) { &self.deletes } else { &self.writes };
-        Box::pin(health.attempts(bytes, move || self.storage.change(changes.clone())))
+        Box::pin(health.retry(bytes, move || self.storage.change(changes.clone())))
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
-        Box::pin(self.reads.attempts(0, move || self.storage.list(prefix.clone(), after.clone(), most)))
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
+        Box::pin(self.reads.retry(0, move || self.storage.list(prefix.clone(), after.clone(), limit)))
     }
 }
 
@@ -324,18 +331,18 @@ mod tests {
     /// A full Redis still accepts small writes.
     #[tokio::test]
     async fn a_small_write_does_not_clear_the_failure_of_a_large_one() {
-        let health = Health { what: "writes", fails: Mutex::default(), faltered: Mutex::default() };
-        let hopeless = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
+        let health = Health { operation: "writes", failure: Mutex::default(), faltered: Mutex::default() };
+        let is_final = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
         let fine = || -> Answer<'_, ()> { Box::pin(async { Ok(()) }) };
-        let fails = || health.fails.lock().unwrap().is_some();
-        assert!(health.attempts(1000, hopeless).await.is_err());
-        health.attempts(10, fine).await.unwrap();
-        assert!(fails());
-        health.attempts(1000, fine).await.unwrap();
-        assert!(!fails());
+        let failure = || health.failure.lock().unwrap().is_some();
+        assert!(health.retry(1000, is_final).await.is_err());
+        health.retry(10, fine).await.unwrap();
+        assert!(failure());
+        health.retry(1000, fine).await.unwrap();
+        assert!(!failure());
         // A successful overwrite in place does not show that there is free space either.
-        assert!(health.attempts(10, hopeless).await.is_err() && health.attempts(0, hopeless).await.is_err());
-        health.attempts(0, fine).await.unwrap();
-        assert!(fails());
+        assert!(health.retry(10, is_final).await.is_err() && health.retry(0, is_final).await.is_err());
+        health.retry(0, fine).await.unwrap();
+        assert!(failure());
     }
 }

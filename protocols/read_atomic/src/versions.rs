@@ -15,7 +15,7 @@
 
 use crate::error::with_source;
 use crate::storage::{OWN, Storage};
-use crate::{ASTRAY, Version, micros};
+use crate::{STORAGE_CHANGED, Version, micros};
 use anabranch::calls::{Function, equip};
 use anabranch::core::node::Protocol;
 use anabranch::{Bytes, Data};
@@ -34,7 +34,7 @@ pub type Records = Vec<(Version, Vec<String>)>;
 /// Number of records read per page.
 const PAGE: usize = 1000;
 /// An export halves its batch size when a batch of values exceeds this many bytes.
-const PORTION: usize = 4 << 20;
+const EXPORT_BATCH_BYTES: usize = 4 << 20;
 
 /// See [`Versions::survey`].
 fn alive() -> String {
@@ -47,7 +47,7 @@ fn name() -> String {
 }
 
 /// Parses the storage's identifier.
-fn named(value: Option<Bytes>) -> io::Result<Option<u128>> {
+fn parse_storage_id(value: Option<Bytes>) -> io::Result<Option<u128>> {
     let Some(text) = value else { return Ok(None) };
     let number = std::str::from_utf8(&text).ok().and_then(|text| u128::from_str_radix(text, 16).ok());
     let wrong =
@@ -61,26 +61,26 @@ fn void() -> String {
 }
 
 /// The names of the heartbeats that the collector and the shims write.
-fn signs() -> [String; 2] {
+fn heartbeat_names() -> [String; 2] {
     [alive(), format!("{OWN}shims")]
 }
 
 /// The collector writes its heartbeat once per this many surveys, because it starts two surveys at a time.
-const REFRESH: u64 = 2;
+const SURVEYS_PER_HEARTBEAT: u64 = 2;
 
 /// After this time, a commit without a record is no longer in flight. It matches the nodes' default `orphan_age`.
 const SETTLED: Duration = Duration::from_secs(86400);
 
 /// See [`Versions::shared`]. Two collectors overwrite each other's heartbeat, so not every survey sees the other's.
-const GONE: u64 = 3 * REFRESH;
+const SURVEYS_UNTIL_GONE: u64 = 3 * SURVEYS_PER_HEARTBEAT;
 
 /// A running node renews its heartbeat within this time.
-const SIGNS: Duration = Duration::from_secs(5);
+const HEARTBEAT_TTL: Duration = Duration::from_secs(5);
 
 const SHARED: &str = "another service, or another deployment, uses this storage, and each deletes what the other still reads: stop one of them";
 
 /// Maximum number of commit records whose existence one survey checks.
-const AWAITED: usize = 100;
+const MAX_AWAITED: usize = 100;
 
 fn commits() -> String {
     format!("{OWN}commit/")
@@ -90,13 +90,13 @@ fn data() -> String {
     format!("{OWN}data/")
 }
 
-/// Concatenates `OWN`, `folder`, the version and `rest`. Every commit needs such names, and `format!` is several times
+/// Concatenates `OWN`, `directory`, the version and `rest`. Every commit needs such names, and `format!` is several times
 /// slower.
-fn versioned(folder: &str, (at, txn): Version, rest: [&str; 2]) -> String {
+fn versioned(directory: &str, (at, txn): Version, rest: [&str; 2]) -> String {
     let mut text = [b'-'; 49];
     hex::encode_to_slice(at.to_be_bytes(), &mut text[..16]).expect("8 bytes have 16 digits");
     hex::encode_to_slice(txn.to_be_bytes(), &mut text[17..]).expect("16 bytes have 32 digits");
-    [OWN, folder, str::from_utf8(&text).expect("they are digits"), rest[0], rest[1]].concat()
+    [OWN, directory, str::from_utf8(&text).expect("they are digits"), rest[0], rest[1]].concat()
 }
 
 fn version(text: &str) -> Option<Version> {
@@ -123,11 +123,11 @@ pub struct Versions {
     /// The ID that the collector writes under [`alive`].
     me: Bytes,
     /// The storage identifier at a shim's last successful heartbeat, and when that heartbeat began.
-    signed: Mutex<Option<(u128, Instant)>>,
+    heartbeat: Mutex<Option<(u128, Instant)>>,
     /// Whether an acknowledged commit was found missing.
-    forgot: AtomicBool,
+    commit_missing: AtomicBool,
     /// Whether another service has ever been seen on this storage.
-    met: AtomicBool,
+    saw_other_service: AtomicBool,
     /// Whether data loss has been logged.
     lost: AtomicBool,
     /// Number of further surveys without another service's heartbeat until that service counts as gone.
@@ -151,8 +151,8 @@ impl Drop for InFlight<'_> {
 }
 
 /// Returns `why` as an error, and logs it only the first time.
-fn told_once(said: &AtomicBool, why: String) -> io::Error {
-    if !said.swap(true, Ordering::Relaxed) {
+fn log_once(logged: &AtomicBool, why: String) -> io::Error {
+    if !logged.swap(true, Ordering::Relaxed) {
         tracing::error!("{why}");
     }
     io::Error::other(why)
@@ -174,9 +174,9 @@ pub struct Counts {
 struct Cache {
     young: HashMap<String, Bytes>,
     old: HashMap<String, Bytes>,
-    /// The size of the young generation in bytes. `room` is its limit.
+    /// The size of the young generation in bytes. `capacity` is its limit.
     size: usize,
-    room: usize,
+    capacity: usize,
 }
 
 impl Cache {
@@ -191,10 +191,10 @@ impl Cache {
 
     fn put(&mut self, name: String, value: Bytes) {
         let size = name.len() + value.len();
-        if size > self.room {
+        if size > self.capacity {
             return;
         }
-        if self.size + size > self.room {
+        if self.size + size > self.capacity {
             self.old = std::mem::take(&mut self.young);
             self.size = 0;
         }
@@ -214,7 +214,7 @@ impl Cache {
 impl Versions {
     /// Wraps `storage`, with a cache of `cache` bytes for values that are read or written.
     pub fn new(storage: Arc<dyn Storage>, cache: usize) -> Versions {
-        let cache = Cache { young: HashMap::new(), old: HashMap::new(), size: 0, room: cache / 2 };
+        let cache = Cache { young: HashMap::new(), old: HashMap::new(), size: 0, capacity: cache / 2 };
         Versions {
             storage,
             cache: Mutex::new(cache),
@@ -222,21 +222,21 @@ impl Versions {
             writes: AtomicU64::new(0),
             surveys: AtomicU64::new(0),
             me: format!("{:016x}", RandomState::new().hash_one(0)).into(),
-            signed: Mutex::default(),
-            forgot: AtomicBool::new(false),
-            met: AtomicBool::new(false),
+            heartbeat: Mutex::default(),
+            commit_missing: AtomicBool::new(false),
+            saw_other_service: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             shared: AtomicU64::new(0),
         }
     }
 
     /// Returns the error for data loss in the storage. It is logged only once, because only a restart helps.
-    fn has_lost(&self, what: &str) -> io::Error {
+    fn data_loss(&self, what: &str) -> io::Error {
         let why = format!(
             "storage has lost {what}: if all nodes use the right storage, restart them, so that they \
              read its present contents"
         );
-        told_once(&self.lost, why)
+        log_once(&self.lost, why)
     }
 
     /// The error with which the storage currently rejects some commits, if any.
@@ -256,27 +256,27 @@ impl Versions {
 
     /// Reads commit records through the cache, because the collector scans all of them repeatedly.
     async fn records(&self, names: &[String]) -> io::Result<Vec<Option<Bytes>>> {
-        let kept: Vec<_> = {
+        let cached: Vec<_> = {
             let mut cache = self.cache();
             names.iter().map(|name| cache.get(name)).collect()
         };
-        let missing = names.iter().zip(&kept).filter(|(_, value)| value.is_none());
+        let missing = names.iter().zip(&cached).filter(|(_, value)| value.is_none());
         let missing: Vec<String> = missing.map(|(name, _)| name.clone()).collect();
         let read = if missing.is_empty() { Vec::new() } else { self.storage.read(missing).await? };
         let (mut read, mut cache) = (read.into_iter(), self.cache());
-        let value = |(name, kept): (&String, Option<Bytes>)| {
-            kept.or_else(|| {
+        let value = |(name, cached): (&String, Option<Bytes>)| {
+            cached.or_else(|| {
                 let value = read.next().flatten()?;
                 cache.put(name.clone(), value.clone());
                 Some(value)
             })
         };
-        Ok(names.iter().zip(kept).map(value).collect())
+        Ok(names.iter().zip(cached).map(value).collect())
     }
 
     /// Reads the storage's identifier, if it has one.
     pub async fn name(&self) -> io::Result<Option<u128>> {
-        named(self.storage.read(vec![name()]).await?.pop().flatten())
+        parse_storage_id(self.storage.read(vec![name()]).await?.pop().flatten())
     }
 
     /// Reads the identifier for the collector. If there is none and `first` is set, creates one.
@@ -292,21 +292,22 @@ impl Versions {
     /// Reads the identifier for a shim, and writes the shim's heartbeat. Also returns the error of that write, if any:
     /// a full storage, for example, can still be read.
     pub async fn attend(&self) -> io::Result<(Option<u128>, Option<String>)> {
-        let (began, [_, shims]) = (Instant::now(), signs());
+        let (began, [_, shims]) = (Instant::now(), heartbeat_names());
         let Some(name) = self.name().await? else { return Ok((None, None)) };
-        let signed = self.storage.write(vec![(shims, Bytes::default())]).await;
-        if signed.is_ok() {
-            *self.signed.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, began));
+        let heartbeat = self.storage.write(vec![(shims, Bytes::default())]).await;
+        if heartbeat.is_ok() {
+            *self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, began));
         }
-        Ok((Some(name), signed.err().map(|error| error.to_string())))
+        Ok((Some(name), heartbeat.err().map(|error| error.to_string())))
     }
 
     /// Fails unless the storage has the identifier `home`: it may have been exported while this process was paused or
     /// partitioned. Skips the read after a recent heartbeat, because an export waits for heartbeats to expire.
-    async fn is_at(&self, home: Option<u128>) -> io::Result<()> {
-        let signed = *self.signed.lock().unwrap_or_else(PoisonError::into_inner);
-        let lately = signed.is_some_and(|(name, at)| Some(name) == home && at.elapsed() < SIGNS);
-        if lately || self.name().await? == home { Ok(()) } else { Err(io::Error::other(ASTRAY)) }
+    async fn check_identity(&self, home: Option<u128>) -> io::Result<()> {
+        let heartbeat = *self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent =
+            heartbeat.is_some_and(|(name, at)| Some(name) == home && at.elapsed() < HEARTBEAT_TTL);
+        if is_recent || self.name().await? == home { Ok(()) } else { Err(io::Error::other(STORAGE_CHANGED)) }
     }
 
     /// Reads the commits that an export has invalidated. Their records are ignored.
@@ -324,8 +325,8 @@ impl Versions {
     pub async fn fetch(&self, key: String, version: Version) -> io::Result<Option<Bytes>> {
         let name = data_name(&key, version);
         self.reads[1].fetch_add(1, Ordering::Relaxed);
-        let kept = if version.0 > 0 { self.cache().get(&name) } else { None };
-        if let Some(value) = kept {
+        let cached = if version.0 > 0 { self.cache().get(&name) } else { None };
+        if let Some(value) = cached {
             self.reads[0].fetch_add(1, Ordering::Relaxed);
             return Ok(Some(value));
         }
@@ -345,13 +346,14 @@ impl Versions {
         pairs: Vec<(String, Bytes)>,
     ) -> io::Result<()> {
         let _in_flight = InFlight::new(&self.writes);
-        self.is_at(home).await?;
-        let named: Vec<_> = pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
+        self.check_identity(home).await?;
+        let entries: Vec<_> =
+            pairs.into_iter().map(|(key, value)| (data_name(&key, version), value)).collect();
         self.storage
-            .change(named.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect())
+            .change(entries.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect())
             .await?;
         let mut cache = self.cache();
-        named.into_iter().for_each(|(name, value)| cache.put(name, value));
+        entries.into_iter().for_each(|(name, value)| cache.put(name, value));
         Ok(())
     }
 
@@ -361,10 +363,10 @@ impl Versions {
         let mut value = Vec::new();
         keys.encode(&mut value);
         let (name, value) = (record_name(version), Bytes::from(value));
-        self.is_at(home).await?;
+        self.check_identity(home).await?;
         self.storage.change(vec![(name.clone(), Some(value.clone()))]).await?;
         // Checks again: an export that did not see this record has invalidated the commit.
-        self.is_at(home).await?;
+        self.check_identity(home).await?;
         self.cache().put(name, value);
         if self.storage.faltered() { self.rewrite_missing(version, &keys).await } else { Ok(()) }
     }
@@ -414,24 +416,24 @@ impl Versions {
         after: Version,
         awaited: Vec<Version>,
     ) -> io::Result<(Records, Option<String>)> {
-        let awaited = awaited.into_iter().take(AWAITED).map(record_name);
+        let awaited = awaited.into_iter().take(MAX_AWAITED).map(record_name);
         let mut found = self.storage.read(awaited.chain([alive(), name()]).collect()).await?;
         // Records missing from a different storage are not a loss: the right storage may come back.
-        if named(found.pop().flatten())? != Some(home) {
-            return Err(io::Error::other(ASTRAY));
+        if parse_storage_id(found.pop().flatten())? != Some(home) {
+            return Err(io::Error::other(STORAGE_CHANGED));
         }
         let last = found.pop().flatten();
         // A storage that restarts empty, or from an older copy, does not report that, and nodes would keep using their
         // indexes. The flag is never cleared, because later commits do not restore the lost ones.
-        self.forgot.fetch_or(found.contains(&None), Ordering::Relaxed);
-        let forgot = self.forgot.load(Ordering::Relaxed);
+        self.commit_missing.fetch_or(found.contains(&None), Ordering::Relaxed);
+        let commit_missing = self.commit_missing.load(Ordering::Relaxed);
         // The counter advances only after the heartbeat is written, so every survey retries a failed heartbeat.
         let surveys = self.surveys.load(Ordering::Relaxed);
         // After a loss, heartbeats continue only if another service was seen. It is the likely cause, and is reported
         // while it runs.
-        let signs = !forgot || self.met.load(Ordering::Relaxed);
-        if surveys.is_multiple_of(REFRESH)
-            && signs
+        let writes_heartbeat = !commit_missing || self.saw_other_service.load(Ordering::Relaxed);
+        if surveys.is_multiple_of(SURVEYS_PER_HEARTBEAT)
+            && writes_heartbeat
             && let Err(error) = self.storage.write(vec![(alive(), self.me.clone())]).await
         {
             return Ok((self.list(after).await?, Some(error.to_string())));
@@ -439,10 +441,11 @@ impl Versions {
         self.surveys.fetch_add(1, Ordering::Relaxed);
         // The first surveys are exempt, because an older copy of the storage holds the heartbeat of an earlier
         // collector.
-        let others = surveys > REFRESH && signs && last.is_some_and(|last| last != self.me);
-        self.met.fetch_or(others, Ordering::Relaxed);
+        let others =
+            surveys > SURVEYS_PER_HEARTBEAT && writes_heartbeat && last.is_some_and(|last| last != self.me);
+        self.saw_other_service.fetch_or(others, Ordering::Relaxed);
         let before = self.shared.load(Ordering::Relaxed);
-        let left = if others { GONE } else { before.saturating_sub(1) };
+        let left = if others { SURVEYS_UNTIL_GONE } else { before.saturating_sub(1) };
         self.shared.store(left, Ordering::Relaxed);
         match (before, left) {
             (0, 0) => {}
@@ -454,14 +457,14 @@ impl Versions {
                 return Err(io::Error::other(SHARED));
             }
         }
-        match (forgot, signs) {
+        match (commit_missing, writes_heartbeat) {
             (false, _) => Ok((self.list(after).await?, None)),
             (true, true) => {
-                Err(self.has_lost("transactions, which another service that used it may have deleted"))
+                Err(self.data_loss("transactions, which another service that used it may have deleted"))
             }
             (true, false) => {
                 Err(self
-                    .has_lost("transactions that it had acknowledged, or a node uses a copy of the storage"))
+                    .data_loss("transactions that it had acknowledged, or a node uses a copy of the storage"))
             }
         }
     }
@@ -482,7 +485,7 @@ impl Versions {
             let mut versions = names.iter().filter_map(|name| version(name.strip_prefix(&commits())?));
             if let Some(found) = versions.rfind(|version| version.1 == txn) {
                 // The order matters: an export deletes the identifier before it decides which commits to invalidate.
-                self.name().await?.ok_or_else(|| io::Error::other(ASTRAY))?;
+                self.name().await?.ok_or_else(|| io::Error::other(STORAGE_CHANGED))?;
                 if !self.void().await?.contains(&found) {
                     return Ok(Some(found));
                 }
@@ -498,9 +501,9 @@ impl Versions {
     /// If a record of `by` is missing. A storage that lost acknowledged writes in a crash or failover may have only
     /// this transaction, and deleting it would leave its keys without a value.
     pub async fn erase(&self, version: Version, keys: Vec<String>, by: Vec<Version>) -> io::Result<()> {
-        let heirs: BTreeSet<String> = by.into_iter().map(record_name).collect();
-        if self.storage.read(heirs.into_iter().collect()).await?.contains(&None) {
-            return Err(self.has_lost("transactions that it had acknowledged"));
+        let successors: BTreeSet<String> = by.into_iter().map(record_name).collect();
+        if self.storage.read(successors.into_iter().collect()).await?.contains(&None) {
+            return Err(self.data_loss("transactions that it had acknowledged"));
         }
         let record = record_name(version);
         let names: Vec<String> = keys.iter().map(|key| data_name(key, version)).collect();
@@ -545,8 +548,8 @@ impl Versions {
     /// # Errors
     /// If nodes still use this storage.
     pub async fn export(&self) -> io::Result<u64> {
-        let used = self.is_signed().await?;
-        self.storage.remove(signs().into()).await?;
+        let used = self.has_heartbeats().await?;
+        self.storage.remove(heartbeat_names().into()).await?;
         let began = Instant::now();
         let (mut newest, mut records) = (BTreeMap::<String, Version>::new(), Vec::new());
         loop {
@@ -566,10 +569,10 @@ impl Versions {
             records.into_iter().partition(|(version, keys)| keys.iter().any(|key| newest[key] == *version));
         let keys: Vec<(String, Version)> =
             newest.into_iter().filter(|(key, _)| !key.starts_with(OWN)).collect();
-        self.are_free(&keys).await?;
-        let (mut rest, mut portion, mut lost) = (&keys[..], 1, Vec::new());
+        self.check_readable(&keys).await?;
+        let (mut rest, mut batch_size, mut lost) = (&keys[..], 1, Vec::new());
         while !rest.is_empty() {
-            let (some, others) = rest.split_at(portion.min(rest.len()));
+            let (some, others) = rest.split_at(batch_size.min(rest.len()));
             rest = others;
             let names = some.iter().map(|(key, version)| data_name(key, *version)).collect();
             let values = self.storage.read(names).await?;
@@ -579,7 +582,8 @@ impl Versions {
             lost.extend(missing.into_iter().map(|(key, _)| key));
             self.storage.change(there).await?;
             // Adapts the batch size, because values may be large but rarely are.
-            portion = if bytes > PORTION { 1.max(portion / 2) } else { PAGE.min(portion * 2) };
+            batch_size =
+                if bytes > EXPORT_BATCH_BYTES { 1.max(batch_size / 2) } else { PAGE.min(batch_size * 2) };
         }
         if let Some(first) = lost.first() {
             return Err(io::Error::other(format!(
@@ -589,11 +593,11 @@ impl Versions {
             )));
         }
         if used {
-            tokio::time::sleep(SIGNS.saturating_sub(began.elapsed())).await;
+            tokio::time::sleep(HEARTBEAT_TTL.saturating_sub(began.elapsed())).await;
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let settled = micros(now.saturating_sub(SETTLED));
-        if self.is_signed().await? || !self.close(&seen, settled).await? {
+        if self.has_heartbeats().await? || !self.close(&seen, settled).await? {
             return Err(io::Error::other(
                 "nodes still use this storage, and nothing was deleted\n  help: stop them",
             ));
@@ -617,7 +621,7 @@ impl Versions {
     }
 
     /// Fails if a plain key holds something unreadable, such as a Redis list, which an export must not overwrite.
-    async fn are_free(&self, keys: &[(String, Version)]) -> io::Result<()> {
+    async fn check_readable(&self, keys: &[(String, Version)]) -> io::Result<()> {
         let unread = async |keys: &[(String, Version)]| match self
             .storage
             .read(keys.iter().map(|(key, _)| key.clone()).collect())
@@ -672,8 +676,8 @@ impl Versions {
         Ok(true)
     }
 
-    async fn is_signed(&self) -> io::Result<bool> {
-        Ok(self.storage.read(signs().into()).await?.iter().any(Option::is_some))
+    async fn has_heartbeats(&self) -> io::Result<bool> {
+        Ok(self.storage.read(heartbeat_names().into()).await?.iter().any(Option::is_some))
     }
 
     /// Deletes transactions whose values are exported or superseded. Records go first, so none refers to a deleted
@@ -699,14 +703,14 @@ pub fn read_record(name: &str, value: &[u8]) -> io::Result<(Version, Vec<String>
     Ok((version, keys))
 }
 
-type Called<R> = Pin<Box<dyn Future<Output = io::Result<R>> + Send>>;
+type CallFuture<R> = Pin<Box<dyn Future<Output = io::Result<R>> + Send>>;
 
 /// Defines the function for the rules' call `name`. The simulator runs the same code, but cannot wait, so it needs a
 /// storage that responds at once, such as [`crate::storage::Memory`].
 fn function<A: Data, R: Data>(
     name: &str,
     versions: &Arc<Versions>,
-    run: impl Fn(Arc<Versions>, A) -> Called<R> + Copy + Send + Sync + 'static,
+    run: impl Fn(Arc<Versions>, A) -> CallFuture<R> + Copy + Send + Sync + 'static,
 ) -> Function {
     let (served, simulated) = (versions.clone(), versions.clone());
     Function::new(name, move |_, args: A| run(served.clone(), args))

@@ -14,7 +14,7 @@ use anabranch_read_atomic::http;
 use anabranch_read_atomic::service::{Service, connect};
 use anabranch_read_atomic::storage::{Answer, Change, Memory, OWN, Retrying, Storage, Warning};
 use anabranch_read_atomic::versions::Versions;
-use anabranch_read_atomic::{APART, ASTRAY, SEEKS, State, read_atomic};
+use anabranch_read_atomic::{STORAGE_CHANGED, STORAGE_DIFFERS, STORAGE_NOT_FOUND, State, read_atomic};
 use anabranch_test_support::TempDir;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +64,7 @@ fn assert_connects(url: &str, refusal: Option<&str>) {
 }
 
 /// Checks the contract of [`Storage`].
-async fn keeps_its_promise(storage: &dyn Storage) {
+async fn check_storage_contract(storage: &dyn Storage) {
     let name = |n: u32| format!("{OWN}t/{n:02}");
     let names = |all: &[u32]| -> Vec<String> { all.iter().map(|&n| name(n)).collect() };
     let pairs = (0..10).map(|n| (name(n), Bytes::from(vec![n as u8, 0, b'\r', b'\n', 255]))).collect();
@@ -94,7 +94,7 @@ async fn put(transaction: &Transaction, pairs: &[(&str, &str)]) {
 }
 
 /// Checks what transactions see of each other, with two shims.
-async fn is_read_atomic(service: &Service) {
+async fn check_read_atomicity(service: &Service) {
     let client = service.client().await.expect("connect");
     let first = client.begin().await.expect("begin");
     assert_eq!(first.get("before").await, Ok(bytes("there")), "keys that were there before");
@@ -142,7 +142,7 @@ async fn request(address: std::net::SocketAddr, line: &str, body: &str) -> (u16,
     (status, body.to_string())
 }
 
-async fn speaks_http(service: &Service) {
+async fn check_http_api(service: &Service) {
     let client = service.client().await.expect("connect");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -165,16 +165,16 @@ async fn speaks_http(service: &Service) {
 }
 
 fn all(url: &str) {
-    all_over(connect(url).unwrap_or_else(|error| panic!("{url}: {error}")));
+    check_storage(connect(url).unwrap_or_else(|error| panic!("{url}: {error}")));
 }
 
-fn all_over(storage: Arc<dyn Storage>) {
+fn check_storage(storage: Arc<dyn Storage>) {
     let runtime = runtime();
-    runtime.block_on(keeps_its_promise(storage.as_ref()));
+    runtime.block_on(check_storage_contract(storage.as_ref()));
     runtime.block_on(storage.write(vec![("before".into(), Bytes::from("there"))])).expect("written");
     let service = Service::start(storage.clone(), 2, 1 << 20).expect("start");
-    runtime.block_on(is_read_atomic(&service));
-    runtime.block_on(speaks_http(&service));
+    runtime.block_on(check_read_atomicity(&service));
+    runtime.block_on(check_http_api(&service));
     drop(service);
     // All nodes have stopped, and the commits must be in the storage.
     let service = Service::start(storage.clone(), 1, 0).expect("start");
@@ -216,21 +216,21 @@ fn memory() {
 
 #[test]
 fn one_file() {
-    let folder = TempDir::create("file");
-    all(&format!("file:{}", folder.path().join("all.redb").display()));
+    let directory = TempDir::create("file");
+    all(&format!("file:{}", directory.path().join("all.redb").display()));
 }
 
 /// After a backup replaces the file, all further acknowledged writes would be lost.
 #[cfg(unix)]
 #[test]
 fn a_replaced_file_rejects_writes() {
-    let folder = TempDir::create("replaced");
-    let path = folder.path().join("all.redb");
+    let directory = TempDir::create("replaced");
+    let path = directory.path().join("all.redb");
     let storage = connect(&format!("file:{}", path.display())).expect("opened");
     let write = || runtime().block_on(storage.write(vec![("a".into(), Bytes::from("1"))]));
     write().expect("it is there");
-    std::fs::copy(&path, folder.path().join("backup")).expect("copied");
-    std::fs::rename(folder.path().join("backup"), &path).expect("renamed");
+    std::fs::copy(&path, directory.path().join("backup")).expect("copied");
+    std::fs::rename(directory.path().join("backup"), &path).expect("renamed");
     assert!(write().is_err_and(|why| why.to_string().contains("replaced by another file")));
 }
 
@@ -246,7 +246,7 @@ fn service(params: &[(&str, i128)]) -> Service {
 }
 
 /// Waits until both shims return `value`. Each read goes to a random shim.
-async fn all_know(client: &Client, key: &str, value: &str) {
+async fn wait_until_visible(client: &Client, key: &str, value: &str) {
     let (began, mut right) = (Instant::now(), 0);
     while right < 20 {
         let reader = client.begin().await.expect("begin");
@@ -267,7 +267,7 @@ fn a_late_commit_record_is_found() {
         let newer = client.begin().await.expect("begin");
         put(&newer, &[("k", "1")]).await;
         let at = newer.commit().await.expect("commit");
-        all_know(&client, "k", "1").await;
+        wait_until_visible(&client, "k", "1").await;
         let late = (at - 3_600_000_000, 77);
         let versions = service.versions();
         versions
@@ -278,7 +278,7 @@ fn a_late_commit_record_is_found() {
             .record(late, versions.name().await.expect("named"), vec!["late".into()])
             .await
             .expect("recorded");
-        all_know(&client, "late", "there").await;
+        wait_until_visible(&client, "late", "there").await;
     });
 }
 
@@ -304,7 +304,7 @@ fn an_isolated_shim_polls_the_storage() {
             .record((7, 7), versions.name().await.expect("named"), vec!["untold".into()])
             .await
             .expect("recorded");
-        all_know(&client, "untold", "there").await;
+        wait_until_visible(&client, "untold", "there").await;
     });
 }
 
@@ -352,7 +352,10 @@ fn exceeded_limits_are_reported() {
         assert_eq!(transaction.put("a", long.clone()).await, Ok(()));
         for (key, word) in [("b", "100 bytes"), ("", "character"), ("a\0", "zero byte"), ("a/../b", "`..`")] {
             let refused = transaction.put(key, long.clone()).await;
-            assert!(matches!(&refused, Err(Error::Unfit(why)) if why.contains(word)), "{key:?}: {refused:?}");
+            assert!(
+                matches!(&refused, Err(Error::Invalid(why)) if why.contains(word)),
+                "{key:?}: {refused:?}"
+            );
         }
         assert!(transaction.commit().await.is_ok(), "what was refused is not part of it");
 
@@ -460,7 +463,7 @@ fn an_acknowledged_commit_survives_its_shim() {
                 match &seen {
                     (Ok(k), Ok(l)) if k == l => right = if *k == bytes(&value) { right + 1 } else { 0 },
                     (Ok(_), Err(Error::Again | Error::Ended))
-                    | (Err(Error::Ended | Error::Unclear(_)), _) => {}
+                    | (Err(Error::Ended | Error::OutcomeUnknown(_)), _) => {}
                     _ => panic!("round {round}: {seen:?}"),
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -489,12 +492,12 @@ fn a_dead_shim_blocks_no_client() {
     });
     service.nodes().crash(shim(&done));
     runtime.block_on(async {
-        let mut told = open.put("k", "2").await;
+        let mut result = open.put("k", "2").await;
         // The request was in flight when the connection broke.
-        while matches!(told, Err(Error::Unclear(_))) {
-            told = open.put("k", "2").await;
+        while matches!(result, Err(Error::OutcomeUnknown(_))) {
+            result = open.put("k", "2").await;
         }
-        assert_eq!(told, Err(Error::Ended));
+        assert_eq!(result, Err(Error::Ended));
         assert_eq!(done.commit().await, Ok(at));
         for _ in 0..50 {
             let other = client.begin().await.expect("begin");
@@ -510,9 +513,9 @@ fn redis() {
     all(&url);
     let cli = |words: &[&str]| {
         let port = server.port.to_string();
-        let said =
+        let output =
             std::process::Command::new("redis-cli").args(["-p", &port, "-n", "2"]).args(words).output();
-        said.is_ok_and(|said| said.status.success())
+        output.is_ok_and(|output| output.status.success())
     };
     if cli(&["rpush", "basket", "apple"]) {
         let storage = connect(&url).expect("connected");
@@ -525,7 +528,7 @@ fn redis() {
         });
         let service = Service::start(storage, 1, 0).expect("start");
         let read = runtime().block_on(async { service.client().await?.begin().await?.get("basket").await });
-        assert!(matches!(read, Err(Error::Unfit(_))), "{read:?}");
+        assert!(matches!(read, Err(Error::Invalid(_))), "{read:?}");
     }
     // A Redis that is full of superseded versions recovers only through deletions, while commits keep retrying.
     let storage = connect(&url).expect("connected");
@@ -564,9 +567,9 @@ fn postgres() {
     all(&url);
     // A connection that was opened while the database was read-only stays read-only.
     let (admin, repairs) = (runtime(), "alter database postgres reset default_transaction_read_only");
-    let (client, talk) =
+    let (client, connection) =
         admin.block_on(tokio_postgres::connect(&url, tokio_postgres::NoTls)).expect("it is there");
-    admin.spawn(talk);
+    admin.spawn(connection);
     let breaks = "alter database postgres set default_transaction_read_only = on";
     admin.block_on(client.batch_execute(breaks)).expect("it takes it");
     let storage = connect(&url).expect("it can be read");
@@ -581,9 +584,9 @@ fn postgres() {
         ("(name text, value bytea)", "has no key"),
     ] {
         runtime().block_on(async {
-            let (client, talk) =
+            let (client, connection) =
                 tokio_postgres::connect(&url, tokio_postgres::NoTls).await.expect("it is there");
-            tokio::spawn(talk);
+            tokio::spawn(connection);
             let made = format!("drop table anabranch; create table anabranch {columns}");
             client.batch_execute(&made).await.expect("it takes it");
         });
@@ -629,7 +632,7 @@ fn a_lost_value_raises_an_alarm_until_it_is_rewritten() {
     runtime.block_on(write());
     storage.all().retain(|name, _| !name.ends_with("/a"));
     let read = runtime.block_on(async { client.begin().await?.get("a").await });
-    let lost = anabranch_read_atomic::lost("a");
+    let lost = anabranch_read_atomic::lost_value_message("a");
     assert_eq!(read, Err(Error::Storage(lost.clone())));
     alarms(&service, 0, &[&lost]);
     runtime.block_on(write());
@@ -642,9 +645,9 @@ fn the_collector_names_the_shim_that_blocks_deletion() {
     service.nodes().crash(NodeIndex(1));
     let waits = "nothing is deleted from storage until shim.1 is back: to do without it, or without empty member slots, change `instances`";
     // An empty member slot is missing forever, and must not keep the collector from being ready.
-    says(&service, 2, &[], &[waits]);
+    alarms_and_warnings(&service, 2, &[], &[waits]);
     service.nodes().restart(NodeIndex(1)).expect("restart");
-    says(&service, 2, &[], &[]);
+    alarms_and_warnings(&service, 2, &[], &[]);
 }
 
 /// The storage crashes between a commit's versions and its record, and restarts without the versions.
@@ -696,7 +699,7 @@ fn lost_commits_are_detected() {
             };
             let at = commit("lost").await;
             let records = service.versions().list((0, 0)).await.expect("listed");
-            all_know(&client, "lost", "1").await;
+            wait_until_visible(&client, "lost", "1").await;
             assert!(client.stats().await.is_ok());
             for (version, _) in records {
                 assert_eq!(version.0, at);
@@ -749,10 +752,10 @@ fn a_shim_with_other_storage_is_outvoted() {
         3,
         &["shim.2 has other storage than the collector: see which is right before you restart any"],
     );
-    alarms(&service, 2, &[SEEKS]);
+    alarms(&service, 2, &[STORAGE_NOT_FOUND]);
     (2..4).for_each(|node| drop(service.nodes().crash(NodeIndex(node))));
     service.nodes().restart(NodeIndex(2)).expect("restart");
-    alarms(&service, 2, &[&format!("it takes no transactions: {APART}")]);
+    alarms(&service, 2, &[&format!("it takes no transactions: {STORAGE_DIFFERS}")]);
     (0..2).for_each(|node| alarms(&service, node, &[]));
 }
 
@@ -764,7 +767,7 @@ fn alarms(service: &Service, node: u32, expected: &[&str]) {
 
 /// Waits until a node has exactly these alarms and warnings.
 #[track_caller]
-fn says(service: &Service, node: u32, alarms: &[&str], warnings: &[&str]) {
+fn alarms_and_warnings(service: &Service, node: u32, alarms: &[&str], warnings: &[&str]) {
     until(service, node, |stats| stats.alarms == alarms && stats.warnings == warnings);
 }
 
@@ -774,11 +777,11 @@ fn until(service: &Service, node: u32, holds: impl Fn(&NodeStats) -> bool) {
         Control::connect(read_atomic::protocol(), service.deployment(), NodeIndex(node)).expect("connect");
     let began = Instant::now();
     loop {
-        let said = control.stats().expect("stats");
-        if holds(&said) {
+        let stats = control.stats().expect("stats");
+        if holds(&stats) {
             return;
         }
-        assert!(began.elapsed() < Duration::from_secs(30), "{said:?}");
+        assert!(began.elapsed() < Duration::from_secs(30), "{stats:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -796,13 +799,13 @@ fn nodes_stop_serving_if_the_storage_identity_changes() {
         alarms(&service, 0, &[]);
         let right = storage.all().get(&name).cloned();
         runtime.block_on(storage.change(vec![(name.clone(), other.clone())])).expect("changed");
-        alarms(&service, 0, &[&format!("it takes no transactions: {ASTRAY}")]);
-        alarms(&service, 1, &[ASTRAY]);
-        assert_eq!(begin(), Err(Error::Storage(ASTRAY.into())));
+        alarms(&service, 0, &[&format!("it takes no transactions: {STORAGE_CHANGED}")]);
+        alarms(&service, 1, &[STORAGE_CHANGED]);
+        assert_eq!(begin(), Err(Error::Storage(STORAGE_CHANGED.into())));
         if other.is_none() {
             service.nodes().crash(NodeIndex(0));
             service.nodes().restart(NodeIndex(0)).expect("restart");
-            alarms(&service, 0, &[SEEKS]);
+            alarms(&service, 0, &[STORAGE_NOT_FOUND]);
             assert!(begin().is_err());
         }
         runtime.block_on(storage.change(vec![(name, right)])).expect("changed");

@@ -69,7 +69,7 @@ struct Known {
     /// The time of each writer's newest acknowledged commit.
     newest: [AtomicU64; WRITERS],
     committed: AtomicU64,
-    unclear: AtomicU64,
+    unknown: AtomicU64,
     read: AtomicU64,
     wrong: Mutex<Option<String>>,
     over: AtomicBool,
@@ -125,8 +125,8 @@ async fn write(client: Client, known: Arc<Known>, writer: usize) {
                 known.newest[writer].fetch_max(at, Ordering::Relaxed);
                 known.committed.fetch_add(1, Ordering::Relaxed);
             }
-            Err(Error::Unclear(_)) => {
-                known.unclear.fetch_add(1, Ordering::Relaxed);
+            Err(Error::OutcomeUnknown(_)) => {
+                known.unknown.fetch_add(1, Ordering::Relaxed);
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
@@ -156,7 +156,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Waits until every shim returns the acknowledged versions, or newer ones.
-fn settle(deployment: &Deployment, known: &Known, round: u64) {
+fn wait_until_visible(deployment: &Deployment, known: &Known, round: u64) {
     runtime().block_on(async {
         let client = Client::connect(deployment).await.expect("connect");
         let mut writers = tokio::task::JoinSet::new();
@@ -230,16 +230,16 @@ fn run(mut server: impl Durable, rounds: u64, mut random: Rng) {
         assert!(ended.is_empty(), "round {round}: nodes ended by themselves: {ended:?}");
         known.check();
         if round % 10 == 0 || round == rounds {
-            settle(cluster.deployment(), &known, round);
+            wait_until_visible(cluster.deployment(), &known, round);
         }
     }
     known.over.store(true, Ordering::Relaxed);
     clients.join().expect("no panic");
     known.check();
-    let [committed, unclear, read] =
-        [&known.committed, &known.unclear, &known.read].map(|n| n.load(Ordering::Relaxed));
+    let [committed, unknown, read] =
+        [&known.committed, &known.unknown, &known.read].map(|n| n.load(Ordering::Relaxed));
     println!(
-        "{rounds} rounds in {:.1} s: {committed} commits, {unclear} unclear to their client; {read} reads saw no half",
+        "{rounds} rounds in {:.1} s: {committed} commits, {unknown} unclear to their client; {read} reads saw no half",
         began.elapsed().as_secs_f64()
     );
     assert!(committed > 0 && read > 0, "nothing was done");

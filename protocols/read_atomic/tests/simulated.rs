@@ -22,15 +22,15 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The workload: each client runs one transaction after another.
 fn workload(protocol: &'static dyn Protocol, layout: Arc<Layout>) -> Workload {
-    let generator = |dice: &mut Rng, number: u32| {
+    let generator = |rng: &mut Rng, number: u32| {
         let (client, n) = (number % CLIENTS, number / CLIENTS);
         let txn = Value::Int(i128::from(1 + client + CLIENTS * (n / STEPS)));
-        let &key = dice.pick(&KEYS);
+        let &key = rng.pick(&KEYS);
         let key = Value::str(key);
         match n % STEPS {
             0 => ("begin".to_string(), vec![txn]),
             3 | 4 => ("put".to_string(), vec![txn, key, Value::Bytes(format!("{number}").into())]),
-            9 => (if dice.percent(10) { "abort" } else { "commit" }.to_string(), vec![txn]),
+            9 => (if rng.percent(10) { "abort" } else { "commit" }.to_string(), vec![txn]),
             _ => ("get".to_string(), vec![txn, key]),
         }
     };
@@ -70,7 +70,7 @@ fn run(bug: Option<&str>, faults: Faults, (each, gossip): Pace, options: Options
 }
 
 /// The failure's description, if there is one.
-fn told(report: &Report) -> String {
+fn failure_text(report: &Report) -> String {
     report.failure.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 
@@ -78,14 +78,14 @@ fn told(report: &Report) -> String {
 fn no_read_is_fractured() {
     let options = Options { seeds: 25, ..Options::default() };
     let report = run(None, Faults::all(), BUSY, options);
-    assert!(report.pass(), "{report}\n{:?}\n{}", report.vacuous, told(&report));
+    assert!(report.pass(), "{report}\n{:?}\n{}", report.vacuous, failure_text(&report));
 }
 
 #[test]
 fn without_faults_every_request_gets_a_response() {
     let options = Options { seeds: 10, ..Options::default() };
     let report = run(None, Faults::none(), BUSY, options);
-    assert!(report.failure.is_none(), "{report}\n{}", told(&report));
+    assert!(report.failure.is_none(), "{report}\n{}", failure_text(&report));
 }
 
 #[track_caller]
@@ -109,7 +109,7 @@ fn a_record_before_its_versions_is_found() {
 
 #[test]
 fn deletion_without_every_shim_is_found() {
-    found("deletes_too_soon", BUSY, "too_soon");
+    found("deletes_too_soon", BUSY, "deleted_while_newest");
 }
 
 #[test]
@@ -121,5 +121,5 @@ fn expiring_a_version_in_use_is_found() {
 /// hide the bug. Gossip is slow, so that a crash hits that window without hundreds of runs.
 #[test]
 fn a_lost_announcement_is_found() {
-    found("tells_nobody_again", (1, 2000), "in_step");
+    found("tells_nobody_again", (1, 2000), "converged");
 }

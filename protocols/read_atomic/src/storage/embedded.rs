@@ -27,7 +27,7 @@ pub struct Embedded {
 struct File {
     path: PathBuf,
     /// The file's inode number when it was opened.
-    number: Option<u64>,
+    inode: Option<u64>,
     /// `None` if reopening failed.
     database: RwLock<Option<Database>>,
 }
@@ -39,8 +39,8 @@ impl File {
     }
 
     /// Fails if the file was deleted or replaced, for example by a backup. Writes to the open file would then be lost.
-    fn is_there(&self) -> io::Result<()> {
-        if number_of(&self.path) == self.number {
+    fn check_not_replaced(&self) -> io::Result<()> {
+        if inode_of(&self.path) == self.inode {
             return Ok(());
         }
         let why = "was deleted, or replaced by another file, while it was in use: start this process again";
@@ -58,7 +58,7 @@ impl File {
 }
 
 /// The inode number, which distinguishes a file from a replacement with the same name.
-fn number_of(path: &Path) -> Option<u64> {
+fn inode_of(path: &Path) -> Option<u64> {
     #[cfg(unix)]
     return std::fs::metadata(path).ok().map(|found| std::os::unix::fs::MetadataExt::ino(&found));
     #[cfg(not(unix))]
@@ -91,25 +91,25 @@ fn failed(error: impl Into<redb::Error>) -> io::Error {
 impl Embedded {
     /// Opens the file at `path`, and creates it if needed.
     pub fn open(path: &Path) -> io::Result<Embedded> {
-        let said =
+        let cannot_open =
             |e: io::Error| with_source(e.kind(), format!("{} cannot be opened: {e}", path.display()), e);
         let database = database_at(path).map_err(|error| {
             let used = matches!(error, DatabaseError::DatabaseAlreadyOpen);
             let help = if used { "\n  help: end the process that uses it: a service, say" } else { "" };
-            let error = said(failed(error));
+            let error = cannot_open(failed(error));
             with_source(error.kind(), format!("{error}{help}"), error)
         })?;
         // Creates the table, because reads fail without it.
-        apply(&database, &[]).map_err(said)?;
+        apply(&database, &[]).map_err(cannot_open)?;
         // `redb` fsyncs the file, but not its directory entry.
-        anabranch::storage::sync_directories(path).map_err(said)?;
-        let number = number_of(path);
-        let file = Arc::new(File { path: path.to_path_buf(), number, database: RwLock::new(Some(database)) });
+        anabranch::storage::sync_directories(path).map_err(cannot_open)?;
+        let inode = inode_of(path);
+        let file = Arc::new(File { path: path.to_path_buf(), inode, database: RwLock::new(Some(database)) });
         let written = file.clone();
         let changes = Queue::new(move |changes: Vec<Change>| {
             let file = written.clone();
             let write = move || {
-                file.is_there()?;
+                file.check_not_replaced()?;
                 let result = file.with(|database| apply(database, &changes));
                 if result.is_err() {
                     file.reopen();
@@ -168,7 +168,7 @@ impl Storage for Embedded {
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         self.changes.change(changes)
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
         let list = |database: &Database| -> io::Result<Vec<String>> {
             let table = database.begin_read().map_err(failed)?.open_table(ALL).map_err(failed)?;
             let start = if after < prefix {
@@ -179,7 +179,7 @@ impl Storage for Embedded {
             let mut found = Vec::new();
             for entry in table.range((start, Bound::Unbounded)).map_err(failed)? {
                 let (name, _) = entry.map_err(failed)?;
-                if found.len() == most || !name.value().starts_with(&prefix) {
+                if found.len() == limit || !name.value().starts_with(&prefix) {
                     break;
                 }
                 found.push(name.value().to_string());

@@ -33,10 +33,10 @@ impl Storage for Memory {
         }
         Box::pin(ready(Ok(())))
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
         let start = if after < prefix { Bound::Included(prefix.clone()) } else { Bound::Excluded(after) };
         let all = self.all();
         let found = all.range((start, Bound::Unbounded)).map(|(name, _)| name);
-        Box::pin(ready(Ok(found.take_while(|name| name.starts_with(&prefix)).take(most).cloned().collect())))
+        Box::pin(ready(Ok(found.take_while(|name| name.starts_with(&prefix)).take(limit).cloned().collect())))
     }
 }

@@ -37,7 +37,7 @@ const LIST: &str = "select name from anabranch where name collate \"C\" > $1 and
 
 /// Returns all columns of the existing table, and then those that matter: `name`, `value`, and any that an insert must
 /// fill.
-const HAS: &str = "select string_agg(has, ', '), coalesce(string_agg(has, ', ' order by has) filter (where counts), '') from \
+const TABLE_COLUMNS: &str = "select string_agg(has, ', '), coalesce(string_agg(has, ', ' order by has) filter (where counts), '') from \
                    (select attname || ' ' || atttypid::regtype as has, \
                    attname in ('name', 'value') or attnotnull and not atthasdef and attidentity = '' as counts \
                    from pg_attribute where attrelid = 'anabranch'::regclass and attnum > 0 and not attisdropped) as columns";
@@ -93,7 +93,7 @@ fn depends_on_tls(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Converts a failure to connect into an error with help.
-fn refused(error: tokio_postgres::Error) -> Error {
+fn connect_error(error: tokio_postgres::Error) -> Error {
     let password = [&SqlState::INVALID_PASSWORD, &SqlState::INVALID_AUTHORIZATION_SPECIFICATION];
     let denied =
         error.code().is_some_and(|code| password.contains(&code)) || why(&error).contains("password");
@@ -119,7 +119,7 @@ fn upper_bound(prefix: &str) -> String {
     char::MAX.to_string()
 }
 
-fn wrong(what: &str) -> Error {
+fn table_error(what: &str) -> Error {
     let text = format!("the table `anabranch` has {what}\n  help: it must be {COLUMNS}");
     Error::new(ErrorKind::InvalidInput, text)
 }
@@ -149,14 +149,14 @@ impl Postgres {
         if let Err(error) = postgres.try_change(&[]).await?
             && error.code() == Some(&SqlState::INVALID_COLUMN_REFERENCE)
         {
-            return Err(postgres.named(wrong("no key")));
+            return Err(postgres.with_address(table_error("no key")));
         }
         Ok(postgres)
     }
 
     /// The settings of the server and the table that can lose acknowledged commits, or why they cannot be read.
     pub async fn warnings(&self) -> Vec<Warning> {
-        let rows = match self.ask(DURABILITY, &[]).await {
+        let rows = match self.query(DURABILITY, &[]).await {
             Ok(rows) => rows,
             Err(error) => {
                 return vec![Warning::Unreadable(format!(
@@ -183,11 +183,11 @@ impl Postgres {
         }
         warnings
             .into_iter()
-            .map(|warning| Warning::Lossy(self.named(Error::other(warning)).to_string()))
+            .map(|warning| Warning::Lossy(self.with_address(Error::other(warning)).to_string()))
             .collect()
     }
 
-    fn named(&self, error: Error) -> Error {
+    fn with_address(&self, error: Error) -> Error {
         let hosts = self.target.config.get_hosts().iter().map(|host| match host {
             Host::Tcp(name) => name.clone(),
             #[cfg(unix)]
@@ -224,17 +224,17 @@ impl Postgres {
                     "TLS failed, so the connection is not encrypted; `sslmode=require` forbids that: {}",
                     why(error)
                 );
-                tracing::warn!("{}", self.named(Error::other(why)));
+                tracing::warn!("{}", self.with_address(Error::other(why)));
             }
             // Keeps the first error, unless the second attempt got further.
             if !second.as_ref().is_err_and(depends_on_tls) {
                 connected = second;
             }
         }
-        let (client, talk) = connected.map_err(refused)?;
+        let (client, work) = connected.map_err(connect_error)?;
         let progress = self.progress.clone();
         let task = tokio::spawn(async move {
-            if let Err(error) = progress.noted(talk).await {
+            if let Err(error) = progress.track(work).await {
                 tracing::warn!("the connection to PostgreSQL has ended: {}", failed(error));
             }
         });
@@ -250,13 +250,13 @@ impl Postgres {
             self.transact(&client, &table, &[]).await.map_err(failed)?;
             self.begun.store(true, Ordering::Relaxed);
         }
-        for has in self.transact(&client, HAS, &[]).await.map_err(failed)? {
+        for has in self.transact(&client, TABLE_COLUMNS, &[]).await.map_err(failed)? {
             if !matches!(
                 has.get::<_, &str>(1),
                 "name text, value bytea" | "name character varying, value bytea"
             ) {
                 let all: Option<&str> = has.get(0);
-                return Err(wrong(&format!("the columns ({})", all.unwrap_or_default())));
+                return Err(table_error(&format!("the columns ({})", all.unwrap_or_default())));
             }
         }
         Ok(client)
@@ -277,10 +277,10 @@ impl Postgres {
     }
 
     /// The server's response to a statement. The outer error is a failure to connect, or a timeout.
-    async fn try_ask(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Rows> {
+    async fn try_query(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Rows> {
         let mut connection = self.connection.lock().await;
         let kept = connection.take().filter(|client| !client.is_closed());
-        let talk = async {
+        let work = async {
             let open = match kept {
                 Some(open) => open,
                 None => self.dial().await?,
@@ -288,18 +288,18 @@ impl Postgres {
             let result = self.transact(&open, statement, parameters).await;
             Ok::<_, Error>((open, result))
         };
-        let talked = self.progress.wait(talk).await;
-        if talked.is_err() {
+        let finished = self.progress.wait(work).await;
+        if finished.is_err() {
             self.abandon().await;
         }
-        let (open, result) = talked.map_err(|e| self.named(e))?;
+        let (open, result) = finished.map_err(|e| self.with_address(e))?;
         // Drops the connection after an error, which may be specific to it: it may be read-only, or lead to a standby.
         *connection = result.is_ok().then_some(open);
         Ok(result)
     }
 
-    async fn ask(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Vec<Row>> {
-        self.try_ask(statement, parameters).await?.map_err(|e| self.named(failed(e)))
+    async fn query(&self, statement: &str, parameters: &[Parameter<'_>]) -> io::Result<Vec<Row>> {
+        self.try_query(statement, parameters).await?.map_err(|e| self.with_address(failed(e)))
     }
 
     async fn try_change(&self, changes: &[Change]) -> io::Result<Rows> {
@@ -318,7 +318,7 @@ impl Postgres {
             typed(&values, Type::BYTEA_ARRAY),
             typed(&removed, Type::TEXT_ARRAY),
         ];
-        self.try_ask(CHANGE, &parameters).await
+        self.try_query(CHANGE, &parameters).await
     }
 }
 
@@ -329,7 +329,7 @@ fn typed(value: &(dyn ToSql + Sync), kind: Type) -> Parameter<'_> {
 impl Storage for Postgres {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
         Box::pin(async move {
-            let rows = self.ask(READ, &[typed(&names, Type::TEXT_ARRAY)]).await?;
+            let rows = self.query(READ, &[typed(&names, Type::TEXT_ARRAY)]).await?;
             let mut found = HashMap::new();
             for row in &rows {
                 found.insert(row.get::<_, String>(0), Bytes::from(row.get::<_, Vec<u8>>(1)));
@@ -338,16 +338,18 @@ impl Storage for Postgres {
         })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        Box::pin(async move { self.try_change(&changes).await?.map(drop).map_err(|e| self.named(failed(e))) })
+        Box::pin(async move {
+            self.try_change(&changes).await?.map(drop).map_err(|e| self.with_address(failed(e)))
+        })
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
         Box::pin(async move {
             // No name equals the prefix, which ends in `/`, so an exclusive lower bound skips nothing.
             let from = if after < prefix { &prefix } else { &after };
-            let most = i64::try_from(most).unwrap_or(i64::MAX);
+            let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             let to = upper_bound(&prefix);
-            let parameters = [typed(from, Type::TEXT), typed(&to, Type::TEXT), typed(&most, Type::INT8)];
-            let rows = self.ask(LIST, &parameters).await?;
+            let parameters = [typed(from, Type::TEXT), typed(&to, Type::TEXT), typed(&limit, Type::INT8)];
+            let rows = self.query(LIST, &parameters).await?;
             Ok(rows.iter().map(|row| row.get(0)).collect())
         })
     }

@@ -10,45 +10,45 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// Limits on a batch: its size in bytes, and its number of requests.
-const BYTES: usize = 16 << 20;
-const REQUESTS: usize = 4096;
+const MAX_BYTES: usize = 16 << 20;
+const MAX_REQUESTS: usize = 4096;
 
 /// A request: its items, their size, and the channel that receives one result per item.
-struct Asked<T, R> {
+struct Request<T, R> {
     items: Vec<T>,
     bytes: usize,
     done: oneshot::Sender<io::Result<Vec<R>>>,
 }
 
-type Done<R> = Pin<Box<dyn Future<Output = io::Result<Vec<R>>> + Send>>;
+type BatchFuture<R> = Pin<Box<dyn Future<Output = io::Result<Vec<R>>> + Send>>;
 
 /// A queue of requests of one kind.
-pub(super) struct Queue<T, R>(mpsc::UnboundedSender<Asked<T, R>>);
+pub(super) struct Queue<T, R>(mpsc::UnboundedSender<Request<T, R>>);
 
 impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
     /// Creates a queue. `run` executes a batch, and returns one result per item, in order. It runs in its own task, so
     /// that it does not depend on any caller.
-    pub fn new(run: impl Fn(Vec<T>) -> Done<R> + Send + 'static) -> Queue<T, R> {
-        let (ask, mut asked) = mpsc::unbounded_channel::<Asked<T, R>>();
+    pub fn new(run: impl Fn(Vec<T>) -> BatchFuture<R> + Send + 'static) -> Queue<T, R> {
+        let (sender, mut receiver) = mpsc::unbounded_channel::<Request<T, R>>();
         tokio::spawn(async move {
-            while let Some(first) = asked.recv().await {
+            while let Some(first) = receiver.recv().await {
                 let (mut bytes, mut batch) = (first.bytes, vec![first]);
-                while bytes < BYTES
-                    && batch.len() < REQUESTS
-                    && let Ok(next) = asked.try_recv()
+                while bytes < MAX_BYTES
+                    && batch.len() < MAX_REQUESTS
+                    && let Ok(next) = receiver.try_recv()
                 {
                     bytes += next.bytes;
                     batch.push(next);
                 }
                 // Drops abandoned requests. Otherwise a storage that returns after minutes would receive stale writes.
-                batch.retain(|asked| !asked.done.is_closed());
+                batch.retain(|request| !request.done.is_closed());
                 if batch.is_empty() {
                     continue;
                 }
                 let (mut items, mut waiting) = (Vec::new(), Vec::new());
-                for asked in batch {
-                    waiting.push((asked.items.len(), asked.done));
-                    items.extend(asked.items);
+                for request in batch {
+                    waiting.push((request.items.len(), request.done));
+                    items.extend(request.items);
                 }
                 let mut results = run(items).await.map(Vec::into_iter).map_err(Arc::new);
                 for (count, done) in waiting {
@@ -60,13 +60,13 @@ impl<T: Send + 'static, R: Send + 'static> Queue<T, R> {
                 }
             }
         });
-        Queue(ask)
+        Queue(sender)
     }
 
     /// Submits `items`, whose total size is `bytes`, and waits for their results.
-    pub fn ask(&self, items: Vec<T>, bytes: usize) -> Answer<'_, Vec<R>> {
+    pub fn submit(&self, items: Vec<T>, bytes: usize) -> Answer<'_, Vec<R>> {
         let (done, wait) = oneshot::channel();
-        let sent = self.0.send(Asked { items, bytes, done }).is_ok();
+        let sent = self.0.send(Request { items, bytes, done }).is_ok();
         Box::pin(async move {
             let ended = || Error::other("the connection to storage has ended");
             if !sent {
@@ -82,7 +82,7 @@ impl Queue<Change, ()> {
     pub fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         let bytes =
             changes.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, |v| v.len())).sum();
-        let changed = self.ask(changes, bytes);
+        let changed = self.submit(changes, bytes);
         Box::pin(async { changed.await.map(drop) })
     }
 }
@@ -136,12 +136,12 @@ impl Queued {
         let (lister, writer) = (reader.clone(), Arc::new(writer));
         Queued {
             reads: Queue::new(move |names| Box::pin(read(reader.clone(), names))),
-            lists: Queue::new(move |asked| {
+            lists: Queue::new(move |requests| {
                 let lister = lister.clone();
                 Box::pin(async move {
                     let mut found = Vec::new();
-                    for (prefix, after, most) in asked {
-                        found.push(lister.list(prefix, after, most).await?);
+                    for (prefix, after, limit) in requests {
+                        found.push(lister.list(prefix, after, limit).await?);
                     }
                     Ok(found)
                 })
@@ -154,14 +154,14 @@ impl Queued {
 
 impl Storage for Queued {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
-        let read = self.reads.ask(names, 0);
+        let read = self.reads.submit(names, 0);
         Box::pin(async { read.await?.into_iter().collect::<io::Result<Vec<_>>>() })
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
         if only_removes(&changes) { &self.removals } else { &self.changes }.change(changes)
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
-        let found = self.lists.ask(vec![(prefix, after, most)], 0);
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
+        let found = self.lists.submit(vec![(prefix, after, limit)], 0);
         Box::pin(async { Ok(found.await?.pop().unwrap_or_default()) })
     }
 }

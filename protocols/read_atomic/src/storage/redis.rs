@@ -11,7 +11,7 @@ mod tls;
 
 use super::{Answer, Change, OWN, Progress, Storage, Warning, only_removes};
 use crate::error::with_source;
-use crate::http::decoded;
+use crate::http::percent_decode;
 use anabranch::Bytes;
 use redis::{Cmd, FromRedisValue, InfoDict, Pipeline, RedisError, Value, cmd, pipe};
 use std::io::{self, Error, ErrorKind};
@@ -71,8 +71,9 @@ impl Server {
         let mut handshake = pipe();
         if let Some(account) = account {
             let (user, password) = account.split_once(':').unwrap_or(("", account));
-            let plain =
-                |text| decoded(text).ok_or_else(|| wrong("holds a name or a password that is no text"));
+            let plain = |text| {
+                percent_decode(text).ok_or_else(|| wrong("holds a name or a password that is no text"))
+            };
             let [user, password] =
                 [plain(user)?, plain(password)?].map(|word| (!word.is_empty()).then_some(word));
             handshake.cmd("AUTH").arg(user).arg(password);
@@ -269,7 +270,7 @@ impl Redis {
                 Some(stream) => stream,
                 None => self.server.dial().await?,
             };
-            let replies = self.progress.noted(exchange(&mut stream, commands, |_| ErrorKind::Other)).await?;
+            let replies = self.progress.track(exchange(&mut stream, commands, |_| ErrorKind::Other)).await?;
             Ok::<_, Error>((stream, replies))
         };
         let (stream, replies) =

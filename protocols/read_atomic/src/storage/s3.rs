@@ -30,13 +30,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a signature is valid.
 const VALIDITY: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of concurrent requests for one batch.
-const TOGETHER: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 
 /// A bucket.
 #[derive(Clone)]
-pub struct S3(Arc<Place>);
+pub struct S3(Arc<Location>);
 
-struct Place {
+struct Location {
     bucket: Bucket,
     account: Account,
     /// Prepended to all object names.
@@ -128,8 +128,8 @@ fn agent(proxy: Option<Proxy>, authorities: RootCerts) -> ConfigBuilder<AgentSco
         .http_status_as_error(false)
         // A redirect would address another object or host.
         .max_redirects(0)
-        .max_idle_connections(TOGETHER)
-        .max_idle_connections_per_host(TOGETHER)
+        .max_idle_connections(MAX_CONCURRENT)
+        .max_idle_connections_per_host(MAX_CONCURRENT)
 }
 
 /// Whether a lifecycle rule deletes objects whose names begin with `prefix`.
@@ -144,19 +144,19 @@ fn expires(rule: &str, prefix: &str) -> bool {
 
 impl S3 {
     /// Opens the location `BUCKET[/PREFIX]`, with settings from the environment.
-    pub fn open(place: &str) -> io::Result<S3> {
-        S3::with(place, |name| std::env::var(name).ok())
+    pub fn open(location: &str) -> io::Result<S3> {
+        S3::with(location, |name| std::env::var(name).ok())
     }
 
     /// Like [`open`](Self::open), but reads variables such as `AWS_REGION` through `get` instead of from the
     /// environment.
-    pub fn with(place: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
-        if name.is_empty() || names::is_relative(place) {
+    pub fn with(location: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        if name.is_empty() || names::is_relative(location) {
             let help = "write s3://BUCKET or s3://BUCKET/PREFIX, without segments `.` and `..`";
             return Err(Error::new(
                 ErrorKind::InvalidInput,
-                format!("invalid S3 location {place:?}\n  help: {help}"),
+                format!("invalid S3 location {location:?}\n  help: {help}"),
             ));
         }
         let authorities = authorities(get("AWS_CA_BUNDLE").filter(|path| !path.is_empty()))?;
@@ -176,7 +176,7 @@ impl S3 {
             .map_err(|e| with_source(ErrorKind::InvalidInput, format!("{name:?}: {e}"), e))?;
         let prefix =
             if prefix.is_empty() || prefix.ends_with('/') { prefix.into() } else { format!("{prefix}/") };
-        Ok(S3(Arc::new(Place {
+        Ok(S3(Arc::new(Location {
             bucket,
             account,
             prefix,
@@ -189,7 +189,7 @@ impl S3 {
     /// The bucket's lifecycle rules that delete committed data, or why they cannot be read.
     pub async fn warnings(&self) -> Vec<Warning> {
         let (bucket, own) = (self.0.bucket.name(), self.0.name(OWN));
-        let rules = match self.clone().each(vec![()], |place, ()| place.lifecycle()).await {
+        let rules = match self.clone().each(vec![()], |location, ()| location.lifecycle()).await {
             Ok(rules) => rules.concat(),
             Err(error) => {
                 return vec![Warning::Unreadable(format!(
@@ -208,7 +208,7 @@ impl S3 {
     }
 
     /// Runs `act` on the items concurrently, and returns the results in the order of the items.
-    async fn each<A, R>(self, items: Vec<A>, act: fn(&Place, A) -> io::Result<R>) -> io::Result<Vec<R>>
+    async fn each<A, R>(self, items: Vec<A>, act: fn(&Location, A) -> io::Result<R>) -> io::Result<Vec<R>>
     where
         A: Send + 'static,
         R: Send + 'static,
@@ -217,11 +217,11 @@ impl S3 {
         let mut in_flight = JoinSet::new();
         let mut items = items.into_iter().enumerate();
         loop {
-            while in_flight.len() < TOGETHER
+            while in_flight.len() < MAX_CONCURRENT
                 && let Some((i, item)) = items.next()
             {
-                let place = self.0.clone();
-                in_flight.spawn_blocking(move || act(&place, item).map(|result| (i, result)));
+                let location = self.0.clone();
+                in_flight.spawn_blocking(move || act(&location, item).map(|result| (i, result)));
             }
             let Some(done) = in_flight.join_next().await else { break };
             let (i, result) = done.map_err(failed)??;
@@ -231,7 +231,7 @@ impl S3 {
     }
 }
 
-impl Place {
+impl Location {
     fn name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
@@ -358,13 +358,13 @@ impl Place {
         if value.is_none() && reply.is_absent() { Ok(()) } else { reply.into_body().map(drop) }
     }
 
-    fn list(&self, (prefix, after, most): (String, String, usize)) -> io::Result<Vec<String>> {
+    fn list(&self, (prefix, after, limit): (String, String, usize)) -> io::Result<Vec<String>> {
         let mut token: Option<String> = None;
         loop {
             let reply = self.request(Method::Get, |credentials, now| {
                 let mut action = self.bucket.list_objects_v2(Some(credentials));
                 action.with_prefix(self.name(&prefix));
-                action.with_max_keys(most);
+                action.with_max_keys(limit);
                 if after >= prefix {
                     action.with_start_after(self.name(&after));
                 }
@@ -405,14 +405,14 @@ impl Place {
 
 impl Storage for S3 {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
-        Box::pin(self.clone().each(names, Place::read))
+        Box::pin(self.clone().each(names, Location::read))
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        let changed = self.clone().each(changes, Place::change);
+        let changed = self.clone().each(changes, Location::change);
         Box::pin(async { changed.await.map(drop) })
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
-        let listed = self.clone().each(vec![(prefix, after, most)], Place::list);
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
+        let listed = self.clone().each(vec![(prefix, after, limit)], Location::list);
         Box::pin(async { Ok(listed.await?.into_iter().flatten().collect()) })
     }
 }

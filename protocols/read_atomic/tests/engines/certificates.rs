@@ -1,6 +1,6 @@
 //! Certificates for servers that tests start.
 
-use super::servers::hand_over;
+use super::servers::chown_for_server;
 use anabranch_test_support::TempDir;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::fs::Permissions;
@@ -73,6 +73,6 @@ impl Certificates {
         let path = self.0.path().join(file);
         std::fs::write(&path, text).expect("written");
         std::fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("our file");
-        hand_over(&path);
+        chown_for_server(&path);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::s3::{self, awkward_keys, commit_awkward_keys};
 use super::servers::Minio;
-use super::{all_over, assert_warnings, bytes, runtime};
+use super::{assert_warnings, bytes, check_storage, runtime};
 use anabranch::Bytes;
 use anabranch_read_atomic::storage::{OWN, S3, Storage};
 use anabranch_read_atomic::versions::Versions;
@@ -17,7 +17,7 @@ fn open(server: &Minio, place: &str) -> Arc<S3> {
 #[test]
 fn transactions_work_under_a_prefix_with_spaces() {
     let Some(server) = Minio::start("minio-all") else { return };
-    all_over(open(&server, "bucket/a b+c/d"));
+    check_storage(open(&server, "bucket/a b+c/d"));
 }
 
 #[test]

@@ -131,7 +131,7 @@ fn tls_checks_what_the_url_asks_for() {
     let (by_address, by_name) = ("encrypted:p?w@127.0.0.1", "encrypted:p?w@localhost");
     let full = format!("sslmode=verify-full&sslrootcert={ca}");
     let storage = connect(&url(by_address, &full)).expect("connected");
-    runtime().block_on(super::keeps_its_promise(storage.as_ref()));
+    runtime().block_on(super::check_storage_contract(storage.as_ref()));
 
     let identity = format!("{full}&sslcert={}&sslkey={}", files.path("holder.pem"), files.path("holder.key"));
     for (account, query, refusal) in [

@@ -98,7 +98,7 @@ fn tls_checks_what_the_url_asks_for() {
     let (storage, large) =
         (connect(&url("127.0.0.1", &trusting)).expect("connected"), Bytes::from(vec![7u8; 4 << 20]));
     runtime().block_on(async {
-        super::keeps_its_promise(storage.as_ref()).await;
+        super::check_storage_contract(storage.as_ref()).await;
         storage.write(vec![("large".into(), large.clone())]).await.expect("written");
         assert!(storage.read(vec!["large".into()]).await.expect("read") == [Some(large.clone())]);
     });

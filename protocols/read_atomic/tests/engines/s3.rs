@@ -1,8 +1,8 @@
 //! Tests the S3 engine against a mock, for what MinIO cannot show: Amazon's names, clock skew, and credentials for
 //! roles.
 
-use super::{all_over, bytes, runtime};
-use anabranch_read_atomic::http::decoded;
+use super::{bytes, check_storage, runtime};
+use anabranch_read_atomic::http::percent_decode;
 use anabranch_read_atomic::storage::{Memory, OWN, S3, Storage};
 use anabranch_read_atomic::versions::Versions;
 use anabranch_test_support::TempDir;
@@ -74,7 +74,7 @@ pub async fn commit_awkward_keys(versions: &Versions, storage: &dyn Storage) -> 
 #[test]
 fn transactions_work() {
     let (url, _) = start(Store::default());
-    all_over(Arc::new(open(&url, "bucket/some/folder", &KEYS).expect("opened")));
+    check_storage(Arc::new(open(&url, "bucket/some/folder", &KEYS).expect("opened")));
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn a_wrong_clock_does_not_matter() {
 
 #[test]
 fn credentials_of_roles_are_found_and_renewed() {
-    let folder = TempDir::create("web-identity");
-    let token = folder.path().join("token");
+    let directory = TempDir::create("web-identity");
+    let token = directory.path().join("token");
     std::fs::write(&token, "signed").expect("written");
     for source in ["instance", "container", "web"] {
         let (url, store) = start(Store::default());
@@ -147,17 +147,17 @@ fn bad_settings_are_refused_at_the_start() {
 }
 
 /// Writes a shared configuration file, and returns its path.
-fn config(folder: &TempDir, text: &str) -> String {
-    let path = folder.path().join("config");
+fn config(directory: &TempDir, text: &str) -> String {
+    let path = directory.path().join("config");
     std::fs::write(&path, text).expect("written");
     path.display().to_string()
 }
 
 #[test]
 fn no_role_takes_the_place_of_a_profile_that_fails() {
-    let (folder, (url, store)) = (TempDir::create("profiles"), start(Store::default()));
+    let (directory, (url, store)) = (TempDir::create("profiles"), start(Store::default()));
     let file = config(
-        &folder,
+        &directory,
         "[profile broken]\ncredential_process = /bin/false\n[profile regional]\nregion = eu-west-1\n",
     );
     let role = format!("{url}/container");
@@ -177,10 +177,10 @@ fn no_role_takes_the_place_of_a_profile_that_fails() {
 
 #[test]
 fn the_endpoint_for_s3_comes_before_the_general_one() {
-    let (folder, (general, _), (url, store)) =
+    let (directory, (general, _), (url, store)) =
         (TempDir::create("endpoints"), start(Store::default()), start(Store::default()));
     let file = config(
-        &folder,
+        &directory,
         &format!(
             "[default]\naws_access_key_id = key\naws_secret_access_key = secret\nendpoint_url = {general}\nservices = own\n\
              [services own]\nsts =\n  endpoint_url = {general}\ns3 =\n  # a comment\n  endpoint_url = {url}\n"
@@ -272,13 +272,13 @@ impl Store {
 
 fn parameter(query: Option<&str>, name: &str) -> Option<String> {
     let mut pairs = query.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    pairs.find(|(key, _)| *key == name).map(|(_, value)| decoded(value).expect("text"))
+    pairs.find(|(key, _)| *key == name).map(|(_, value)| percent_decode(value).expect("text"))
 }
 
 async fn answer(store: &Store, request: Request<Incoming>) -> (StatusCode, Bytes) {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.expect("a body").to_bytes();
-    let mut path = decoded(parts.uri.path()).expect("text");
+    let mut path = percent_decode(parts.uri.path()).expect("text");
     while store.drops_empty_segments && path.contains("//") {
         path = path.replace("//", "/");
     }

@@ -70,7 +70,7 @@ pub struct Redis {
     pub port: u16,
     options: Vec<String>,
     running: Option<Server>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Redis {
@@ -84,7 +84,7 @@ impl Redis {
         let options = options.iter().map(ToString::to_string).collect();
         let program = program(&["/usr/bin/redis-server".into(), "/usr/local/bin/redis-server".into()])?;
         let mut redis =
-            Redis { program, port: free_port(), options, running: None, folder: TempDir::create(name) };
+            Redis { program, port: free_port(), options, running: None, directory: TempDir::create(name) };
         redis.restart();
         Some(redis)
     }
@@ -109,7 +109,7 @@ impl Durable for Redis {
     fn restart(&mut self) {
         let mut command = Command::new(&self.program);
         command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
-        command.args(["--port", &self.port.to_string(), "--dir"]).arg(self.folder.path());
+        command.args(["--port", &self.port.to_string(), "--dir"]).arg(self.directory.path());
         command.args(["--bind", "127.0.0.1"]).args(&self.options);
         self.running = Some(Server::start(&mut command, self.port));
     }
@@ -121,7 +121,7 @@ pub struct Postgres {
     pub port: u16,
     settings: Vec<String>,
     running: Option<Server>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// A command that runs as an unprivileged user, because the server refuses to run as root.
@@ -139,7 +139,7 @@ fn is_root() -> bool {
 }
 
 /// Gives a file to the user that `as_other` runs programs as.
-pub fn hand_over(path: &Path) {
+pub fn chown_for_server(path: &Path) {
     if is_root() {
         std::os::unix::fs::chown(path, Some(65534), Some(65534)).expect("root may");
     }
@@ -168,14 +168,14 @@ impl Postgres {
 
     fn start_from(name: &str, places: &[PathBuf]) -> Option<Postgres> {
         let initdb = program(places)?;
-        let folder = TempDir::create(name);
-        hand_over(folder.path());
+        let directory = TempDir::create(name);
+        chown_for_server(directory.path());
         let mut command = as_other(&initdb);
-        command.args(["-A", "trust", "-U", "postgres", "-D"]).arg(folder.path().join("data"));
+        command.args(["-A", "trust", "-U", "postgres", "-D"]).arg(directory.path().join("data"));
         assert!(command.stdout(Stdio::null()).status().expect("initdb").success());
         let program = initdb.with_file_name("postgres");
         let mut postgres =
-            Postgres { program, port: free_port(), settings: Vec::new(), running: None, folder };
+            Postgres { program, port: free_port(), settings: Vec::new(), running: None, directory };
         postgres.restart();
         Some(postgres)
     }
@@ -199,7 +199,7 @@ impl Durable for Postgres {
     fn restart(&mut self) {
         let mut command = as_other(&self.program);
         command.args(["-p", &self.port.to_string(), "-k", "", "-h", "127.0.0.1", "-D"]);
-        command.arg(self.folder.path().join("data"));
+        command.arg(self.directory.path().join("data"));
         command.args(self.settings.iter().map(|setting| format!("--{setting}")));
         self.running = Some(Server::start(&mut command, self.port));
     }
@@ -209,22 +209,22 @@ impl Durable for Postgres {
 pub struct PgBouncer {
     port: u16,
     running: Server,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl PgBouncer {
     /// `None` if it is not installed.
     pub fn start(name: &str, server: &Postgres) -> Option<PgBouncer> {
         let program = program(&["/usr/sbin/pgbouncer".into(), "/usr/local/bin/pgbouncer".into()])?;
-        let (folder, port) = (TempDir::create(name), free_port());
-        let file = folder.path().join("pgbouncer.ini");
+        let (directory, port) = (TempDir::create(name), free_port());
+        let file = directory.path().join("pgbouncer.ini");
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n",
             server.port
         );
         std::fs::write(&file, settings).expect("written");
-        Some(PgBouncer { port, running: Server::start(as_other(&program).arg(file), port), folder })
+        Some(PgBouncer { port, running: Server::start(as_other(&program).arg(file), port), directory })
     }
 
     pub fn url(&self) -> String {
@@ -236,7 +236,7 @@ impl PgBouncer {
 pub struct Minio {
     port: u16,
     running: Server,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Minio {
@@ -247,16 +247,16 @@ impl Minio {
     pub fn start(name: &str) -> Option<Minio> {
         program(&["/usr/bin/curl".into()])?;
         let mut command = Command::new(program(&[in_conda("minio"), "/usr/local/bin/minio".into()])?);
-        let (folder, port) = (TempDir::create(name), free_port());
-        let data = folder.path().join("data");
+        let (directory, port) = (TempDir::create(name), free_port());
+        let data = directory.path().join("data");
         for bucket in ["bucket", "other"] {
             std::fs::create_dir_all(data.join(bucket)).expect("created");
         }
         command.envs([("MINIO_ROOT_USER", Minio::USER), ("MINIO_ROOT_PASSWORD", Minio::PASSWORD)]);
         command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
         command.args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}"), "--certs-dir"]);
-        command.arg(folder.path().join("certs")).arg(data);
-        let minio = Minio { port, running: Server::start(&mut command, port), folder };
+        command.arg(directory.path().join("certs")).arg(data);
+        let minio = Minio { port, running: Server::start(&mut command, port), directory };
         // MinIO listens before it is ready.
         let began = Instant::now();
         while !minio

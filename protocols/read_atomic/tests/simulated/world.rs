@@ -3,7 +3,7 @@
 use anabranch::Bytes;
 use anabranch::core::value::Value;
 use anabranch_read_atomic::Version;
-use anabranch_read_atomic::check::{Seen, fracture};
+use anabranch_read_atomic::check::{ReadVersion, fracture};
 use anabranch_read_atomic::storage::{Answer, Change, Memory, Storage};
 use anabranch_read_atomic::versions::read_record;
 use anabranch_verifier::sim::{Check, RunEnd};
@@ -75,7 +75,7 @@ pub struct Transactions(pub Arc<World>);
 struct Transaction {
     /// The keys that it tried to write, each with whether the write was acknowledged.
     written: BTreeMap<String, bool>,
-    seen: Vec<Seen>,
+    seen: Vec<ReadVersion>,
 }
 
 fn version(value: &Value) -> Version {
@@ -112,16 +112,16 @@ impl Check for Transactions {
             let reply = end.reply(call);
             match (end.shapes.request(call.tag).name, &args[1..], reply.as_deref()) {
                 ("put", [Value::Str(key), _], reply) => {
-                    let sure = transaction.written.entry(key.to_string()).or_default();
-                    *sure |= reply.is_some();
+                    let acknowledged = transaction.written.entry(key.to_string()).or_default();
+                    *acknowledged |= reply.is_some();
                 }
                 ("get", [Value::Str(key)], Some([_, seen])) => {
                     transaction.read(*txn, key, version(seen), &notes.records)?;
                 }
                 ("commit", [], Some([Value::Int(at)])) => {
-                    let sure = transaction.written.iter().find(|(_, sure)| **sure);
+                    let acknowledged = transaction.written.iter().find(|(_, acknowledged)| **acknowledged);
                     let recorded = notes.records.get(&(*at as u64, *txn as u128));
-                    if let Some((key, _)) = sure
+                    if let Some((key, _)) = acknowledged
                         && !recorded.is_some_and(|keys| keys.contains(key))
                     {
                         return Err(format!(
@@ -151,7 +151,7 @@ impl Transaction {
             _ if own => return Ok(()),
             _ => {}
         }
-        let beside = match records.get(&version) {
+        let write_set = match records.get(&version) {
             Some(keys) => keys.clone(),
             None if version == (0, 0) => Vec::new(),
             None => return Err(format!("{txn} read {key:?} at {version:?}, which was never committed")),
@@ -159,7 +159,7 @@ impl Transaction {
         if let Some(before) = self.seen.iter().find(|seen| seen.key == key && seen.version != version) {
             return Err(format!("{txn} read {key:?} at {:?}, and then at {version:?}", before.version));
         }
-        self.seen.push(Seen { key: key.to_string(), version, beside });
+        self.seen.push(ReadVersion { key: key.to_string(), version, write_set });
         fracture(&self.seen).map_or(Ok(()), |fracture| Err(format!("{txn}: {fracture}")))
     }
 }

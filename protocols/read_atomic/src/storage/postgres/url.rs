@@ -1,7 +1,7 @@
 //! Parses PostgreSQL URLs. This module handles libpq's TLS parameters, which the driver knows only in part.
 
 use super::why;
-use crate::http::decoded;
+use crate::http::percent_decode;
 use crate::storage::tls::{Options, Verify};
 use std::io::{self, Error, ErrorKind};
 use tokio_postgres::Config;
@@ -30,9 +30,9 @@ pub(super) fn parse(url: &str) -> io::Result<Target> {
         match parameter.split_once('=') {
             Some(("sslmode", value)) => mode = Some(value),
             Some(("ssl", "true")) => mode = Some("require"),
-            Some(("sslrootcert", value)) => options.authorities = decoded(value),
-            Some(("sslcert", value)) => options.certificate = decoded(value),
-            Some(("sslkey", value)) => options.key = decoded(value),
+            Some(("sslrootcert", value)) => options.authorities = percent_decode(value),
+            Some(("sslcert", value)) => options.certificate = percent_decode(value),
+            Some(("sslkey", value)) => options.key = percent_decode(value),
             _ => others.push(parameter),
         }
     }

@@ -1,7 +1,7 @@
 //! TLS to Redis. The parameters of the URL have the names that redis-py gives them.
 
 use crate::error::with_source;
-use crate::http::decoded;
+use crate::http::percent_decode;
 use crate::storage::tls::{Options, Verify};
 use rustls::pki_types::ServerName;
 use std::io::{self, Error, ErrorKind};
@@ -24,7 +24,7 @@ impl Tls {
         let (mut options, mut check_authority, mut check_host) = (Options::default(), true, true);
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-            let value = decoded(value).unwrap_or_default();
+            let value = percent_decode(value).unwrap_or_default();
             match (name, value.to_ascii_lowercase().as_str()) {
                 ("ssl_ca_certs", _) => options.authorities = Some(value),
                 ("ssl_certfile", _) => options.certificate = Some(value),

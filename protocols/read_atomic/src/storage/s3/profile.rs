@@ -50,9 +50,9 @@ fn section<'t>(text: &'t str, words: &[&str]) -> Option<impl Iterator<Item = &'t
     };
     let mut lines =
         text.lines().filter(|line| !line.trim().is_empty() && !line.trim().starts_with(['#', ';']));
-    let wanted = words.join(" ");
+    let expected = words.join(" ");
     let is_wanted =
-        |header: &str| header.replace(['"', '\''], "").split_whitespace().eq(wanted.split_whitespace());
+        |header: &str| header.replace(['"', '\''], "").split_whitespace().eq(expected.split_whitespace());
     lines.find(|line| header(line).is_some_and(is_wanted))?;
     Some(lines.take_while(move |line| header(line).is_none()))
 }

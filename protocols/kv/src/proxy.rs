@@ -41,7 +41,7 @@ const LONG_BYTES: usize = LANES * BATCH_BYTES;
 /// The smallest `frame_bytes` that fits every batch.
 pub const FRAME_BYTES: usize = REQUEST_BYTES + 4 * BATCH_BYTES;
 /// The longest time that a unit waits for its batch to fill. A dead node may be blocking one of the lanes.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// When a batch fails, the queued units fail too if they have waited this long for a lane.
 const BACKLOG: Duration = Duration::from_secs(1);
 /// Minimum free buffer space for a socket read.
@@ -54,7 +54,7 @@ const SHORT_BYTES: usize = 4 << 10;
 /// share are disconnected, so the total stays below twice the budget.
 const ALL_BYTES: usize = 1 << 30;
 /// Timeout for asking another replica whether it has a backup's snapshot.
-const OTHER_REPLICA: Duration = Duration::from_secs(1);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent clients.
 const CLIENTS: usize = 10_000;
 
@@ -88,23 +88,25 @@ pub struct Remote {
     /// The place that the shard must have.
     pub(crate) placement: Option<Placement>,
     /// The nodes' incarnations now, and when the placement was last verified. A shard may come back empty.
-    boots: u64,
-    verified_boots: Option<u64>,
+    incarnations: u64,
+    verified_incarnations: Option<u64>,
 }
 
 impl Lane for Remote {
     async fn submit(&mut self, command: Bytes) -> Result<Outcome, CallError<Bytes>> {
-        if let Some(placement) = self.placement.filter(|_| self.verified_boots != Some(self.boots)) {
+        if let Some(placement) =
+            self.placement.filter(|_| self.verified_incarnations != Some(self.incarnations))
+        {
             placement.verify(self).await?;
-            self.verified_boots = Some(self.boots);
+            self.verified_incarnations = Some(self.incarnations);
         }
         self.send(command).await
     }
 
     async fn now(&mut self) -> Result<u64, CallError<Bytes>> {
         for _ in 0..500 {
-            if let Some((now, boots)) = self.client.agreed_time_ms().await {
-                self.boots = boots;
+            if let Some((now, incarnations)) = self.client.agreed_time_ms().await {
+                self.incarnations = incarnations;
                 return Ok(now);
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -126,7 +128,7 @@ impl Remote {
             && let Some(replica) = replicas.next()
         {
             outcome =
-                ask(&self.client.clone().at(replica).with_timeout(OTHER_REPLICA)).await.unwrap_or(outcome);
+                ask(&self.client.clone().at(replica).with_timeout(REPLICA_TIMEOUT)).await.unwrap_or(outcome);
         }
         Ok(outcome)
     }
@@ -158,8 +160,8 @@ pub async fn connect(
                         request,
                         replicas,
                         placement: None,
-                        boots: 0,
-                        verified_boots: None,
+                        incarnations: 0,
+                        verified_incarnations: None,
                     });
                 }
             }
@@ -197,14 +199,15 @@ pub async fn serve_in_order(
 ) {
     let several = shards.len() > 1;
     let store = |(number, lanes)| {
-        Store::new(lanes, if several { format!(" in group {number}") } else { String::new() })
+        Shard::new(lanes, if several { format!(" in group {number}") } else { String::new() })
     };
-    let stores: Arc<[Store]> = shards.into_iter().enumerate().map(store).collect();
-    let (mut clients, room) = (0, Arc::new(Room { most: most_clients(stores.len()), ..Room::default() }));
+    let shard_queues: Arc<[Shard]> = shards.into_iter().enumerate().map(store).collect();
+    let (mut clients, usage) =
+        (0, Arc::new(Usage { max_clients: max_clients(shard_queues.len()), ..Usage::default() }));
     loop {
         match listener.accept().await {
             Ok((socket, _)) => {
-                let Some(share) = Share::of(&room) else {
+                let Some(share) = Share::of(&usage) else {
                     // Best effort: the write does not block.
                     let full = b"-ERR max number of clients reached\r\n";
                     let _ = socket.into_std().and_then(|mut socket| io::Write::write(&mut socket, full));
@@ -212,9 +215,10 @@ pub async fn serve_in_order(
                 };
                 clients += 1;
                 let session = Session::new(clients, durable).with_password(password.clone());
-                let (session, stores) = (session.with_shards(stores.len()).with_order(order), stores.clone());
+                let (session, shard_queues) =
+                    (session.with_shards(shard_queues.len()).with_order(order), shard_queues.clone());
                 tokio::spawn(async move {
-                    if let Err(error) = converse(socket, session, &stores, share).await {
+                    if let Err(error) = serve_client(socket, session, &shard_queues, share).await {
                         tracing::debug!("a client's connection broke: {error}");
                     }
                 });
@@ -230,51 +234,54 @@ pub async fn serve_in_order(
 
 /// Raises the limit on open files as far as allowed, and derives the maximum number of clients from it. Some
 /// descriptors are reserved, to reject further clients with an error and to reconnect to restarted nodes.
-fn most_clients(stores: usize) -> usize {
+fn max_clients(shards: usize) -> usize {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return CLIENTS };
     let files = match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
         Ok(()) => hard,
         Err(_) => soft,
     };
     // Each lane has a connection to each node, and a shard has few nodes.
-    let others = 128 * stores + 64;
+    let others = 128 * shards + 64;
     CLIENTS.min(usize::try_from(files).unwrap_or(CLIENTS).saturating_sub(others).max(16))
 }
 
 /// Tracks the number of clients and their total memory use.
 #[derive(Default)]
-struct Room {
+struct Usage {
     /// Maximum number of clients.
-    most: usize,
+    max_clients: usize,
     clients: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 /// One client's part of the memory budget.
 struct Share {
-    room: Arc<Room>,
+    usage: Arc<Usage>,
     bytes: usize,
 }
 
 impl Share {
     /// Admits a new client, or returns `None` if there are too many.
-    fn of(room: &Arc<Room>) -> Option<Share> {
-        if room.clients.load(Relaxed) >= room.most {
+    fn of(usage: &Arc<Usage>) -> Option<Share> {
+        if usage.clients.load(Relaxed) >= usage.max_clients {
             return None;
         }
-        room.clients.fetch_add(1, Relaxed);
-        Some(Share { room: room.clone(), bytes: 0 })
+        usage.clients.fetch_add(1, Relaxed);
+        Some(Share { usage: usage.clone(), bytes: 0 })
     }
 
     /// Records the client's current memory use. Returns an error if the client must be disconnected.
     fn hold(&mut self, bytes: usize) -> io::Result<()> {
-        self.room.bytes.fetch_add(bytes, Relaxed);
-        let all = self.room.bytes.fetch_sub(self.bytes, Relaxed) - self.bytes;
+        self.usage.bytes.fetch_add(bytes, Relaxed);
+        let all = self.usage.bytes.fetch_sub(self.bytes, Relaxed) - self.bytes;
         self.bytes = bytes;
         // Idle clients keep the larger shares that they got when there were fewer clients. So above 1.5 times the
         // budget, the remaining half is divided by the maximum number of clients.
-        let shares =
-            if all > ALL_BYTES / 2 * 3 { 2 * self.room.most } else { self.room.clients.load(Relaxed) };
+        let shares = if all > ALL_BYTES / 2 * 3 {
+            2 * self.usage.max_clients
+        } else {
+            self.usage.clients.load(Relaxed)
+        };
         if all > ALL_BYTES && bytes >= ALL_BYTES / shares.max(1) {
             let why = "clients have too much data in flight here, and this one more than its share";
             tracing::warn!("a client's connection is closed: {why}");
@@ -286,40 +293,40 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.room.bytes.fetch_sub(self.bytes, Relaxed);
-        self.room.clients.fetch_sub(1, Relaxed);
+        self.usage.bytes.fetch_sub(self.bytes, Relaxed);
+        self.usage.clients.fetch_sub(1, Relaxed);
     }
 }
 
 /// The queues of one shard.
-struct Store {
+struct Shard {
     /// Names the shard in messages if there are several, because node names are the same in all shards.
-    place: String,
+    label: String,
     log: Arc<Queue>,
     reads: Option<Arc<Queue>>,
     /// The unused part of [`LONG_BYTES`].
-    room: Semaphore,
+    long_budget: Semaphore,
     /// Limits backups to one lane at a time, because the search for a snapshot waits for each replica that is down.
     backups: Semaphore,
     /// Number of long units that have failed.
     failed: AtomicUsize,
 }
 
-impl Store {
-    fn new(lanes: Lanes<impl Lane>, place: String) -> Store {
-        let store = Store {
-            place,
+impl Shard {
+    fn new(lanes: Lanes<impl Lane>, label: String) -> Shard {
+        let store = Shard {
+            label,
             reads: (!lanes.reads.is_empty()).then(Arc::default),
             log: Arc::default(),
-            room: Semaphore::new(LONG_BYTES),
+            long_budget: Semaphore::new(LONG_BYTES),
             backups: Semaphore::new(1),
             failed: AtomicUsize::new(0),
         };
         for lane in lanes.log {
-            tokio::spawn(work(store.log.clone(), lane, store.place.clone()));
+            tokio::spawn(run_lane(store.log.clone(), lane, store.label.clone()));
         }
         for (queue, lane) in store.reads.iter().cycle().zip(lanes.reads) {
-            tokio::spawn(work(queue.clone(), lane, store.place.clone()));
+            tokio::spawn(run_lane(queue.clone(), lane, store.label.clone()));
         }
         store
     }
@@ -343,7 +350,7 @@ impl Store {
             return self.log.submit(unit).await;
         }
         let failed = self.failed.load(Relaxed);
-        let _room = self.room.acquire_many(unit.commands.len().min(LONG_BYTES) as u32).await;
+        let _permit = self.long_budget.acquire_many(unit.commands.len().min(LONG_BYTES) as u32).await;
         // Fails fast. Otherwise the waiting units would time out one after another.
         if self.failed.load(Relaxed) > failed {
             return Err(CallError::NotSent(
@@ -358,9 +365,9 @@ impl Store {
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
-    news: Notify,
+    wakeup: Notify,
     /// Whether the last batch got no response.
-    fails: AtomicBool,
+    is_failing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -382,7 +389,7 @@ struct Job {
 impl Waiting {
     /// Whether to send a batch now. Even a small batch costs a dozen messages and three fsyncs, so it waits until it
     /// has as many units as are in flight. With nothing in flight, it is sent at once.
-    fn are_enough(&self) -> bool {
+    fn is_batch_ready(&self) -> bool {
         self.jobs.len() >= self.in_flight || self.bytes >= BATCH_BYTES
     }
 
@@ -412,9 +419,9 @@ impl Queue {
             let mut waiting = self.waiting();
             waiting.bytes += unit.commands.len();
             waiting.jobs.push(Job { unit, answer });
-            if waiting.until.is_none() || waiting.are_enough() {
-                waiting.until.get_or_insert_with(|| Instant::now() + GATHER);
-                self.news.notify_one();
+            if waiting.until.is_none() || waiting.is_batch_ready() {
+                waiting.until.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
+                self.wakeup.notify_one();
             }
         }
         answered.await.unwrap_or_else(|_| Err(CallError::Unknown("no answer came".into())))
@@ -439,25 +446,25 @@ impl Queue {
         loop {
             let until = {
                 let mut waiting = self.waiting();
-                if waiting.until.is_some_and(|until| waiting.are_enough() || until <= Instant::now()) {
+                if waiting.until.is_some_and(|until| waiting.is_batch_ready() || until <= Instant::now()) {
                     let jobs = waiting.take();
                     if waiting.until.is_some() {
-                        self.news.notify_one();
+                        self.wakeup.notify_one();
                     }
                     return jobs;
                 }
                 waiting.until
             };
             match until {
-                Some(until) => drop(timeout_at(until, self.news.notified()).await),
-                None => self.news.notified().await,
+                Some(until) => drop(timeout_at(until, self.wakeup.notified()).await),
+                None => self.wakeup.notified().await,
             }
         }
     }
 }
 
 /// The main loop of a lane: takes a batch, submits it, and distributes the replies.
-async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
+async fn run_lane(queue: Arc<Queue>, mut lane: impl Lane, label: String) {
     let mut taken = 0;
     loop {
         let jobs = queue.next(taken).await;
@@ -467,14 +474,14 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
             Err(error) => Err(error),
         };
         if let Err(CallError::Unknown(why) | CallError::NotSent(why)) = &outcome {
-            if !queue.fails.swap(true, Relaxed) {
+            if !queue.is_failing.swap(true, Relaxed) {
                 tracing::warn!(
-                    "the store does not respond{place}, so commands fail: {why}; see `anabranch status`"
+                    "the store does not respond{label}, so commands fail: {why}; see `anabranch status`"
                 );
             }
             queue.fail_backlog();
-        } else if queue.fails.swap(false, Relaxed) {
-            tracing::info!("the store responds again{place}");
+        } else if queue.is_failing.swap(false, Relaxed) {
+            tracing::info!("the store responds again{label}");
         }
         let mut start = 0;
         for (at, job) in jobs.into_iter().enumerate() {
@@ -497,10 +504,10 @@ async fn work(queue: Arc<Queue>, mut lane: impl Lane, place: String) {
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves one client until it disconnects, or until the outcome of one of its commands is unknown.
-async fn converse(
+async fn serve_client(
     mut socket: TcpStream,
     mut session: Session,
-    stores: &[Store],
+    shard_queues: &[Shard],
     mut share: Share,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
@@ -526,7 +533,7 @@ async fn converse(
             }
             Next::Submit => {
                 share.hold(input.len() + session.bytes())?;
-                let ended = carry_out(session.units(), stores).await;
+                let ended = submit_all(session.units(), shard_queues).await;
                 if !session.all_ended(&ended) {
                     // Closes without a reply, because an error would mean "not executed". Earlier replies are still
                     // sent.
@@ -558,15 +565,15 @@ async fn converse(
 }
 
 /// Submits units to their shards concurrently. Returns the shard and the result of each.
-async fn carry_out(mut units: Vec<Unit>, stores: &[Store]) -> Vec<(usize, Ended)> {
+async fn submit_all(mut units: Vec<Unit>, shard_queues: &[Shard]) -> Vec<(usize, Ended)> {
     let one = async |unit: Unit| {
-        let (shard, store @ Store { place, .. }) = (unit.shard, &stores[unit.shard]);
+        let (shard, store @ Shard { label, .. }) = (unit.shard, &shard_queues[unit.shard]);
         let ended = match store.submit(unit).await {
             Ok(replies) => Ended::Done(replies),
-            Err(CallError::NotSent(why)) => Ended::NotDone(place.clone(), why),
-            Err(CallError::Refused(_)) => Ended::NotDone(place.clone(), "the log refuses it".into()),
+            Err(CallError::NotSent(why)) => Ended::NotDone(label.clone(), why),
+            Err(CallError::Refused(_)) => Ended::NotDone(label.clone(), "the log refuses it".into()),
             Err(CallError::Unknown(why)) => {
-                tracing::warn!("a client's connection is closed, since an outcome is unknown{place}: {why}");
+                tracing::warn!("a client's connection is closed, since an outcome is unknown{label}: {why}");
                 Ended::Unknown
             }
         };
