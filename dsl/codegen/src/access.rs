@@ -134,11 +134,11 @@ impl Cx<'_> {
         }
     }
 
-    /// The candidate rows of a state relation, read through the access path `door`.
+    /// The candidate rows of a state relation, read through the access path `path`.
     pub fn rows_by_path(
         &self,
         rel: RelIx,
-        door: AccessPath<'_>,
+        path: AccessPath<'_>,
         known: &[(usize, TokenStream)],
         work: bool,
     ) -> Candidates {
@@ -179,7 +179,7 @@ impl Cx<'_> {
                 .map(|&s| if s < len { field_ref(group, s) } else { field_ref(results, s - len) })
                 .collect()
         };
-        match door {
+        match path {
             AccessPath::Index(p) => {
                 let (key, storage) = (key_of(known, &p.prefix), name(p));
                 self.lazy_reads.borrow_mut().extend(p.is_lazy.then(|| p.field.clone()));
@@ -451,7 +451,7 @@ impl Cx<'_> {
                     // Confine the pattern's names to its arm, or they could shadow a function later.
                     let parts: Vec<Ident> = names.iter().map(|_| self.fresh("p")).collect();
                     let binds = parts.iter().zip(slots).filter(|(_, s)| s.1).map(|(part, (s, _))| {
-                        let (local, ty) = (slot(*s), super::context::sure_type(vars, *s).map(|ty| quote!(: &#ty)));
+                        let (local, ty) = (slot(*s), super::context::annotated_type(vars, *s).map(|ty| quote!(: &#ty)));
                         quote!(let #local #ty = #part;)
                     });
                     let same = parts.iter().zip(slots).filter(|(_, s)| !s.1).map(|(part, (s, _))| {

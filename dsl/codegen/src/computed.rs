@@ -24,7 +24,7 @@ pub fn is_computed(plan: &RolePlan, ix: RelIx, integer: &dyn Fn(&ir::Tokens) -> 
     let stored =
         matches!(&relation.class, Class::View { kind: ViewKind::Counted, storage: ViewStorage::Set });
     let plain = !relation.track.old
-        && !relation.shown
+        && !relation.read_by_host
         && !relation.track.timer
         && relation.checked_key.is_none()
         && relation.key.is_none()

@@ -283,7 +283,7 @@ pub fn slot(slot: Slot) -> Ident {
 }
 
 /// The type of a variable, if it is certain enough to be annotated.
-pub fn sure_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
+pub fn annotated_type(vars: &[Variable], slot: Slot) -> Option<&TokenStream> {
     vars.get(slot.index()).filter(|var| var.sure)?.ty.as_ref().map(|ty| &ty.0)
 }
 

@@ -146,14 +146,14 @@ impl Cx<'_> {
         self.rel(rel).source.is_some_and(|id| self.protocol.relation(id).call == Some(ir::Call::Made))
     }
     /// The durable events and calls, whose rows are output to the application.
-    fn told(&self) -> Vec<RelIx> {
+    fn external_events(&self) -> Vec<RelIx> {
         let event = |r: &RelIx| matches!(self.rel(*r).class, Class::Event { .. });
         self.all().filter(|r| event(r) && self.rel(*r).durable).collect()
     }
     /// Generates code that outputs the tick's durable events and calls. Events are also written to the WAL. Calls are
     /// not, so a crash loses them.
-    pub fn tell(&self) -> TokenStream {
-        let all = self.told().into_iter().map(|rel| {
+    pub fn output_external(&self) -> TokenStream {
+        let all = self.external_events().into_iter().map(|rel| {
             let (rows, tag) = (self.slice(rel), self.tag(rel));
             let fields: Vec<_> = (0..self.rel(rel).columns.len()).map(syn::Index::from).collect();
             let (to, log) = match self.is_called(rel) {
@@ -179,8 +179,8 @@ impl Cx<'_> {
             }
         });
         quote! {
-            if !self.__told.ends.is_empty() {
-                __core::code::append(&mut self.__told, &mut __out.events);
+            if !self.__external.ends.is_empty() {
+                __core::code::append(&mut self.__external, &mut __out.events);
             }
             #(#all)*
         }
@@ -269,16 +269,16 @@ impl Cx<'_> {
             runs.extend(blamed(quote!(self.#runner.run(|_, _| {});), place));
             coming.extend(machine.part.map(|_| blamed(quote!(+ self.#runner.coming()), place)));
         }
-        for rel in self.told().into_iter().filter(|rel| !self.is_called(*rel)) {
+        for rel in self.external_events().into_iter().filter(|rel| !self.is_called(*rel)) {
             let (tag, row_ty) = (self.tag(rel), self.row_ty(rel));
             let row = self.decode_columns(rel, self.rel(rel).columns.len());
             let fields: Vec<_> = (0..self.rel(rel).columns.len()).map(syn::Index::from).collect();
             entries.extend(quote! {
                 (#tag, _) => {
                     let __r: #row_ty = #row;
-                    __core::wire::put_varint(#tag, &mut self.__told.bytes);
-                    #(__core::data::Data::encode(&__r.#fields, &mut self.__told.bytes);)*
-                    self.__told.ends.push(self.__told.bytes.len() as u32);
+                    __core::wire::put_varint(#tag, &mut self.__external.bytes);
+                    #(__core::data::Data::encode(&__r.#fields, &mut self.__external.bytes);)*
+                    self.__external.ends.push(self.__external.bytes.len() as u32);
                 }
             });
         }

@@ -233,11 +233,11 @@ impl Cx<'_> {
 /// Parenthesises an expression if it needs that at the end of a block. There, Rust would parse `match x { … } && y` as
 /// a statement followed by `&& y`.
 pub fn whole(tokens: &TokenStream) -> TokenStream {
-    let begins_so = match tokens.clone().into_iter().next() {
+    let needs_parentheses = match tokens.clone().into_iter().next() {
         Some(TokenTree::Ident(word)) => word == "if" || word == "match",
         first => matches!(first, Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace),
     };
-    if begins_so { quote_spanned!(begin(tokens)=> (#tokens)) } else { tokens.clone() }
+    if needs_parentheses { quote_spanned!(begin(tokens)=> (#tokens)) } else { tokens.clone() }
 }
 
 /// Generates statements that clone the params that an expression consumes, since it runs for many rows and later

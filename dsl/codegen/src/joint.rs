@@ -238,9 +238,9 @@ impl Physical {
             Kind::Ranges => "spans",
             _ => "single",
         };
-        let door = format_ident!("{kind}{}", if change { "_mut" } else { "" });
+        let accessor = format_ident!("{kind}{}", if change { "_mut" } else { "" });
         let (joint, part) = (joint_field(place.joint), place.part);
-        quote!(self.#joint.#door::<#part>())
+        quote!(self.#joint.#accessor::<#part>())
     }
     /// The field that stores the index. Tables that share a map have the same field.
     pub fn whole(&self) -> Ident {

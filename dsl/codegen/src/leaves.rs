@@ -171,14 +171,16 @@ impl Walk<'_> {
         let mut out = quote!();
         if let (true, Some(role)) = (used.contains("me"), self.role) {
             let role = ident(&self.protocol.role(role).name);
-            out.extend(quote!(let me = <#role as __core::data::Address>::from_index(__env.seat.instance);));
+            out.extend(
+                quote!(let me = <#role as __core::data::Address>::from_index(__env.position.instance);),
+            );
         }
         for param in self.protocol.params.iter().filter(|p| used.contains(&p.name)) {
             let (name, text, ty) = (ident(&param.name), &param.name, &param.ty.0);
             out.extend(quote!(let #name = __core::code::typed::<#ty>(__env.params.get(#text))?;));
         }
         if used.contains("partition") && self.role.is_some() {
-            out.extend(quote!(let partition = u64::from(__env.seat.partition);));
+            out.extend(quote!(let partition = u64::from(__env.position.partition);));
         }
         for (i, role) in self.protocol.roles.iter().enumerate().filter(|(_, r)| used.contains(&r.name)) {
             let (name, number) = (ident(&role.name), i as u16);
@@ -281,8 +283,8 @@ impl Walk<'_> {
         if !self.done.insert(e.leaf.0) {
             return;
         }
-        let wanted = expected.clone().map(anabranch_lang::ir::Tokens);
-        let owned = wanted.and_then(|ty| owned_text(self.protocol, e, &ty));
+        let declared = expected.clone().map(anabranch_lang::ir::Tokens);
+        let owned = declared.and_then(|ty| owned_text(self.protocol, e, &ty));
         let (leaf, tokens) = (e.leaf.0, &whole(&owned.as_ref().unwrap_or(e).tokens.0));
         let lost = quote!(return ::core::option::Option::None;);
         let lazy = items && arith::is_lazy(tokens);
@@ -333,7 +335,7 @@ impl Walk<'_> {
 
     /// The type of a variable, if it is certain enough to be annotated, as in the node's code.
     fn sure(&self, name: &str) -> Option<&TokenStream> {
-        self.types.get(name).filter(|told| told.known == Known::Sure).map(|told| &told.ty.0)
+        self.types.get(name).filter(|inferred| inferred.known == Known::Sure).map(|inferred| &inferred.ty.0)
     }
     /// Statements that give `__value` the types of a pattern's variables.
     fn fits(&self, p: &Pattern) -> Option<TokenStream> {

@@ -42,7 +42,7 @@ impl Cx<'_> {
         let open = self.open();
         let facts = self.collect_facts();
         let timers_end = self.timers_end();
-        let (durability, tell) = (self.durability(), self.tell());
+        let (durability, output_external) = (self.durability(), self.output_external());
         let input = self.input();
         let (timers, machines) = (self.timers(), self.machine_methods());
         let clears = self.clears();
@@ -96,7 +96,7 @@ impl Cx<'_> {
                 #(#routes: __core::code::Route,)*
                 __answers: __core::code::Answers,
                 __log: ::std::vec::Vec<u8>,
-                __told: __core::node::Batch,
+                __external: __core::node::Batch,
                 __logging: bool,
                 __keep_log: bool,
                 __begun: bool,
@@ -115,8 +115,8 @@ impl Cx<'_> {
                 pub fn new(__setup: &__core::node::Setup) -> #name {
                     let __layout = &*__setup.layout;
                     let mut __node = #name {
-                        __me: <#role_ty as __core::data::Address>::from_index(__setup.seat.instance),
-                        __partition: __setup.seat.partition,
+                        __me: <#role_ty as __core::data::Address>::from_index(__setup.position.instance),
+                        __partition: __setup.position.partition,
                         __incarnation: __setup.incarnation,
                         __replaced: __setup.replaced,
                         __params: __Params::new(&__setup.params),
@@ -125,7 +125,7 @@ impl Cx<'_> {
                         #(#routes: __core::code::Route::new(__layout, #numbers),)*
                         __answers: ::core::default::Default::default(),
                         __log: ::std::vec::Vec::new(),
-                        __told: ::core::default::Default::default(),
+                        __external: ::core::default::Default::default(),
                         __logging: false,
                         __keep_log: true,
                         __begun: false,
@@ -179,7 +179,7 @@ impl Cx<'_> {
                     self.__end();
                     self.__answers.finish(__out);
                     __out.lost.join(&self.__lost);
-                    #tell
+                    #output_external
                     if !self.__log.is_empty() {
                         __core::wire::hand_over(&mut self.__log, &mut __out.log);
                     }
@@ -215,7 +215,7 @@ impl Cx<'_> {
                         #(#routes: self.#routes.clone(),)*
                         __answers: self.__answers.clone(),
                         __log: self.__log.clone(),
-                        __told: self.__told.clone(),
+                        __external: self.__external.clone(),
                         __facts: self.__facts.clone(),
                         __lost: self.__lost.clone(),
                         #(#copies,)*

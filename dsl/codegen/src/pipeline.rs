@@ -1,7 +1,7 @@
 //! Generates pipelines, which are nested loops around rule heads.
 
 use super::access::field_ref;
-use super::context::{Cx, begin, slot, slot_span, sure_type};
+use super::context::{Cx, annotated_type, begin, slot, slot_span};
 use super::heads::Mode;
 use super::shared::{holds_shared, shared_var};
 use super::storage::{AccessPath, Accumulator, Kind, Shape, event_field, field};
@@ -321,7 +321,7 @@ impl Cx<'_> {
                 let name = self.fresh("x");
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| shared.is_some(), inner);
                 let ty = match col {
-                    Col::Bind(s) => sure_type(vars, *s).map(|ty| quote!(: #ty)),
+                    Col::Bind(s) => annotated_type(vars, *s).map(|ty| quote!(: #ty)),
                     _ => None,
                 };
                 quote!({ let #name #ty = #value; #bound })
@@ -338,7 +338,7 @@ impl Cx<'_> {
                 let bound = self.bind(vars, &[(0, col)], &[quote!(&#name)], &|_| false, inner);
                 let typed = match col {
                     Col::Bind(s) => {
-                        sure_type(vars, *s).map(|ty| quote_spanned!(place=> let _: &#ty = &#name;))
+                        annotated_type(vars, *s).map(|ty| quote_spanned!(place=> let _: &#ty = &#name;))
                     }
                     _ => None,
                 };

@@ -81,8 +81,8 @@ impl Cx<'_> {
         if !merged.is_empty() {
             let key = key.iter().map(|(i, _)| i);
             let merges = merged.iter().map(|(i, lattice)| {
-                let beats = if *lattice == Some(Lattice::Max) { quote!(>) } else { quote!(<) };
-                quote!(if __b.#i #beats __a.#i { ::core::mem::swap(&mut __a.#i, &mut __b.#i); })
+                let supersedes = if *lattice == Some(Lattice::Max) { quote!(>) } else { quote!(<) };
+                quote!(if __b.#i #supersedes __a.#i { ::core::mem::swap(&mut __a.#i, &mut __b.#i); })
             });
             rows = quote!({
                 let mut __all: ::std::vec::Vec<#row_ty> = #rows.collect();

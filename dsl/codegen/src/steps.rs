@@ -268,9 +268,9 @@ impl Cx<'_> {
             })
             .collect();
         // Whether the view holds the row.
-        let door =
+        let path =
             self.store(s.view).access_path(self.rel(s.view), self.membership(s.view).unwrap_or(s.index));
-        let rows = self.rows_by_path(s.view, door, &columns, false);
+        let rows = self.rows_by_path(s.view, path, &columns, false);
         let label = self.label();
         let found = rows.open(rows.filtered(&columns, quote!(break #label true;)));
         let rule = s.rule.0;

@@ -47,7 +47,7 @@ impl<'a> Uses<'a> {
             }
         }
         for (ix, relation) in (0..).map(RelIx).zip(&plan.relations) {
-            uses.probed.extend(relation.shown.then_some(ix));
+            uses.probed.extend(relation.read_by_host.then_some(ix));
             match &relation.class {
                 Class::Event { aggregate: Some(spec) } => uses.probed.extend(super::looked_up(&spec.head)),
                 Class::Input(InputKind::Timer { rows }) => uses.timers.entry(*rows).or_default().push(ix),

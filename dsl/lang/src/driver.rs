@@ -27,8 +27,8 @@ impl Outcome {
 }
 
 /// The file loader for a protocol that is not in a file. It always fails.
-pub(crate) fn no_files(path: &str) -> Result<String, String> {
-    Err(format!("`{path}` is not looked for: this protocol stands in no file"))
+pub(crate) fn no_files(path: &str) -> std::io::Result<String> {
+    Err(std::io::Error::other(format!("`{path}` is not looked for: this protocol stands in no file")))
 }
 
 /// Parses and checks the contents of a `protocol!` invocation.
@@ -74,7 +74,7 @@ fn parse(tokens: TokenStream, files: Files, warn: bool) -> Outcome {
         }
         protocol = Some(ir);
     }
-    let mut diagnostics = tidy(diagnostics);
+    let mut diagnostics = sort_and_dedup(diagnostics);
     modules::places(&used, &mut diagnostics);
     if diagnostics.iter().any(is_error) {
         protocol = None;
@@ -181,7 +181,7 @@ fn reparse_with(text: &str, files: Files) -> Result<ir::Protocol, Vec<Diagnostic
 
 /// Sorts diagnostics into source order and removes duplicates, which arise because an `on` prefix is checked with every
 /// rule in its block.
-fn tidy(mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
+fn sort_and_dedup(mut diagnostics: Vec<Diagnostic>) -> Vec<Diagnostic> {
     let at = |span: Span| (span.start().line, span.start().column);
     diagnostics.sort_by_key(|d| at(d.primary.0));
     let mut seen = BTreeSet::new();

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct Names {
     /// Names that cannot be rule variables: declarations, imports, functions and keywords.
-    meant: BTreeSet<String>,
+    taken: BTreeSet<String>,
     /// Every name that occurs anywhere, including variables.
     used: BTreeSet<String>,
 }
@@ -24,22 +24,22 @@ pub struct Names {
 impl Names {
     /// All names of a protocol.
     pub fn of(p: &Protocol) -> Names {
-        let mut meant: BTreeSet<String> = WORDS.iter().map(|w| w.to_string()).collect();
-        meant.extend(p.relations.iter().map(|r| r.name.clone()));
-        meant.extend(p.roles.iter().map(|r| r.name.clone()));
-        meant.extend(p.params.iter().map(|r| r.name.clone()));
-        meant.extend(p.aliases.iter().map(|r| r.name.clone()));
-        meant.extend(p.machines.iter().map(|r| r.name.clone()));
-        meant.extend(p.uses.iter().flat_map(|u| imported(&u.0)));
-        let mut used = meant.clone();
+        let mut taken: BTreeSet<String> = WORDS.iter().map(|w| w.to_string()).collect();
+        taken.extend(p.relations.iter().map(|r| r.name.clone()));
+        taken.extend(p.roles.iter().map(|r| r.name.clone()));
+        taken.extend(p.params.iter().map(|r| r.name.clone()));
+        taken.extend(p.aliases.iter().map(|r| r.name.clone()));
+        taken.extend(p.machines.iter().map(|r| r.name.clone()));
+        taken.extend(p.uses.iter().flat_map(|u| imported(&u.0)));
+        let mut used = taken.clone();
         let text: TokenStream = crate::print::print(p).parse().expect("a protocol's text is made of tokens");
-        mentioned(text, &mut meant, &mut used);
-        Names { meant, used }
+        mentioned(text, &mut taken, &mut used);
+        Names { taken, used }
     }
 
     /// Whether a name can be given to a relation or a role.
     pub fn is_free(&self, name: &str) -> bool {
-        is_name(name) && !name.starts_with("__") && !self.meant.contains(name)
+        is_name(name) && !name.starts_with("__") && !self.taken.contains(name)
     }
 
     /// Whether a name occurs nowhere yet, not even as a variable, so that it can name a role.
@@ -48,50 +48,50 @@ impl Names {
     }
 
     /// Allocates a name that occurs nowhere yet, for a declaration or for a variable added to a user's rule.
-    pub fn fresh(&mut self, wanted: &str) -> String {
-        let name = numbered(&wanted.replace('.', "_"), |n| self.is_new(n));
+    pub fn fresh(&mut self, preferred: &str) -> String {
+        let name = numbered(&preferred.replace('.', "_"), |n| self.is_new(n));
         self.take(&name);
         name
     }
 
     /// Allocates a name for a declaration. It may equal the name of a variable.
-    pub fn declare(&mut self, wanted: &str) -> String {
-        let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n));
+    pub fn declare(&mut self, preferred: &str) -> String {
+        let name = numbered(&preferred.replace('.', "_"), |n| self.is_free(n));
         self.take(&name);
         name
     }
 
     /// Allocates a name that is not a substring of any other, so that names built from it are also new.
-    pub fn stem(&mut self, wanted: &str) -> String {
+    pub fn stem(&mut self, preferred: &str) -> String {
         let inside = |n: &str| self.used.iter().any(|name| name.contains(n));
-        let name = numbered(&wanted.replace('.', "_"), |n| self.is_free(n) && !inside(n));
+        let name = numbered(&preferred.replace('.', "_"), |n| self.is_free(n) && !inside(n));
         self.take(&name);
         name
     }
 
     /// Allocates a variable for a generated rule without user variables. Variables from the same `Names` are distinct.
-    pub fn variable(&mut self, wanted: &str) -> String {
-        let name = numbered(wanted, |n| self.is_free(n));
+    pub fn variable(&mut self, preferred: &str) -> String {
+        let name = numbered(preferred, |n| self.is_free(n));
         self.take(&name);
         name
     }
 
     /// Marks a name as allocated.
     pub fn take(&mut self, name: &str) {
-        self.meant.insert(name.to_owned());
+        self.taken.insert(name.to_owned());
         self.used.insert(name.to_owned());
     }
 
     /// Distinct variables for a rule that has no others. Each has the requested name if that is free.
-    pub fn variables<'a>(&self, wanted: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-        let wanted: Vec<&str> = wanted.into_iter().collect();
+    pub fn variables<'a>(&self, preferred: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+        let preferred: Vec<&str> = preferred.into_iter().collect();
         let free = |n: &str| self.is_free(n) && !is_constant(&Ident::new(n, Span::call_site()));
         let mut out: Vec<String> = Vec::new();
-        for name in &wanted {
+        for name in &preferred {
             let name = match free(name) && !out.iter().any(|o| o == name) {
                 true => name.to_string(),
                 false => numbered(&name.to_lowercase(), |n| {
-                    free(n) && !wanted.contains(&n) && !out.iter().any(|o| o == n)
+                    free(n) && !preferred.contains(&n) && !out.iter().any(|o| o == n)
                 }),
             };
             out.push(name);
@@ -105,19 +105,19 @@ impl Names {
     }
 }
 
-/// Adds every name in `tokens` to `used`, and the names of called functions also to `meant`.
-fn mentioned(tokens: TokenStream, meant: &mut BTreeSet<String>, used: &mut BTreeSet<String>) {
+/// Adds every name in `tokens` to `used`, and the names of called functions also to `taken`.
+fn mentioned(tokens: TokenStream, taken: &mut BTreeSet<String>, used: &mut BTreeSet<String>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     for (at, token) in tokens.iter().enumerate() {
         match token {
             TokenTree::Ident(i) => {
                 let called = matches!(tokens.get(at + 1), Some(TokenTree::Group(g)) if g.delimiter() == Delimiter::Parenthesis);
                 if called && !is_member(&tokens, at) {
-                    meant.insert(i.to_string());
+                    taken.insert(i.to_string());
                 }
                 used.insert(i.to_string());
             }
-            TokenTree::Group(g) => mentioned(g.stream(), meant, used),
+            TokenTree::Group(g) => mentioned(g.stream(), taken, used),
             TokenTree::Literal(l) => used.extend(captured(l).iter().map(ToString::to_string)),
             TokenTree::Punct(_) => {}
         }
@@ -139,10 +139,10 @@ mod tests {
     #[test]
     fn variables_avoid_names_in_scope() {
         let names = names(P);
-        let wanted = ["k", "partition", "x1", "digest", "most", "base", "Big", "r", "match", "k_2"];
+        let preferred = ["k", "partition", "x1", "digest", "most", "base", "Big", "r", "match", "k_2"];
         let found =
             ["k", "partition_2", "x1_2", "digest_2", "most_2", "base_3", "big", "r_2", "match_2", "k_2"];
-        assert_eq!(names.variables(wanted), found);
+        assert_eq!(names.variables(preferred), found);
         // A generated name avoids the names of the other columns.
         assert_eq!(names.variables(["partition", "partition_2"]), ["partition_3", "partition_2"]);
     }

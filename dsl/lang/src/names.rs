@@ -1,4 +1,4 @@
-//! Facts about names: which are reserved, which a `use` imports, and which are close to each other.
+//! Facts about names: which are reserved, and which a `use` imports.
 
 use proc_macro2::Ident;
 use std::collections::BTreeSet;
@@ -25,10 +25,10 @@ pub fn is_name(text: &str) -> bool {
     !text.starts_with("r#") && syn::parse_str::<Ident>(text).is_ok_and(|name| name == text)
 }
 
-/// Returns `wanted` if it is free, and otherwise appends the first number that makes it free.
-pub(crate) fn numbered(wanted: &str, free: impl Fn(&str) -> bool) -> String {
-    let more = (2..).map(|n| format!("{wanted}_{n}"));
-    let mut all = [wanted.to_owned()].into_iter().chain(more);
+/// Returns `preferred` if it is free, and otherwise appends the first number that makes it free.
+pub(crate) fn numbered(preferred: &str, free: impl Fn(&str) -> bool) -> String {
+    let more = (2..).map(|n| format!("{preferred}_{n}"));
+    let mut all = [preferred.to_owned()].into_iter().chain(more);
     all.find(|name| free(name)).expect("numbers do not end")
 }
 
@@ -44,19 +44,4 @@ pub fn imported(tokens: &proc_macro2::TokenStream) -> BTreeSet<String> {
         }
     }
     syn::parse2(quote::quote!(#tokens;)).map(|item: syn::ItemUse| names(&item.tree)).unwrap_or_default()
-}
-
-/// Edit distance.
-pub fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let next = (diagonal + (x != *y) as usize).min(row[j] + 1).min(row[j + 1] + 1);
-            diagonal = std::mem::replace(&mut row[j + 1], next);
-        }
-    }
-    row[b.len()]
 }

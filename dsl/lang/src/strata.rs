@@ -14,7 +14,7 @@ use crate::ir::query::{body_exprs, body_vars, expr_vars, has_aggregate, head_exp
 use crate::ir::summary::{Generated, Mention, mentions};
 use crate::ir::{
     AggregateFn, Atom, Expr, Head, Hole, Indexed, Lattice, Literal, MachineId, Pattern, Place, Protocol,
-    RelId, RelationKind, RoleId, Rule, RuleId, Version,
+    RelId, RoleId, Rule, RuleId, Version,
 };
 use petgraph::algo::dijkstra;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -372,12 +372,4 @@ fn path<'a>(edges: &[&'a Edge], from: RelId, to: RelId) -> Vec<&'a Edge> {
         edges.iter().copied().find(|edge| edge.from == at && distance(edge.to) == Some(next))
     };
     std::iter::successors(closer(from), |edge| closer(edge.to)).collect()
-}
-
-/// The groups of a role's views that depend on themselves. If their inputs can lose rows, counting derivations cannot
-/// maintain them.
-pub fn recursive_views(p: &Protocol, role: RoleId) -> Vec<Vec<RelId>> {
-    let strata = Dependencies::of(p, role).strata();
-    let components = strata.components.into_iter().filter(|c| c.recursive).map(|c| c.relations);
-    components.filter(|c| c.iter().all(|r| matches!(p.relation(*r).kind, RelationKind::View))).collect()
 }

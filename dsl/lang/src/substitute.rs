@@ -24,12 +24,12 @@ pub fn substitute(tokens: &TokenStream, values: &Values, filter: Filter) -> Toke
         names.push(name.to_string());
         None
     });
-    let are_replaceable = |wanted: std::ops::Range<usize>| {
+    let are_replaceable = |numbers: std::ops::Range<usize>| {
         let marked = replace(tokens, values, filter, &mut 0, &mut |number, name| {
-            wanted.contains(&number).then(|| Ident::new(&marker(number), name.span()).into_token_stream())
+            numbers.contains(&number).then(|| Ident::new(&marker(number), name.span()).into_token_stream())
         });
         let Some(found) = free(&marked) else { return false };
-        wanted.into_iter().all(|number| {
+        numbers.into_iter().all(|number| {
             let (marker, mut needed) = (marker(number), BTreeSet::from([names[number].clone()]));
             expr::idents(&values[&names[number]], &mut needed);
             found

@@ -243,7 +243,7 @@ impl Cx<'_> {
         let init = quote!(#(#init)*);
         let mut out = quote!();
         for rel in self.all() {
-            assert!(!self.rel(rel).shown || self.store(rel).enumerable, "the host can read alarms");
+            assert!(!self.rel(rel).read_by_host || self.store(rel).enumerable, "the host can read alarms");
             out.extend(self.add_first(rel));
         }
         let dirty = (0..self.plan.recursive.len()).map(|i| format_ident!("__dirty{i}"));

@@ -107,11 +107,11 @@ fn check_lookups(p: &Protocol, expr: &Expr, role: Option<RoleId>, errors: &mut V
         let relation = p.relation(rel);
         let name = &relation.name;
         if role.is_none() || relation.role.is_some_and(|owner| Some(owner) != role && !relation.replicated) {
-            let says = format!(
+            let message = format!(
                 "`{name}` cannot be looked up here: only rules and timers of its own role read it so"
             );
             errors.push(
-                Diagnostic::error("spans-roles", place.0, says).label(relation.place.0, "declared here"),
+                Diagnostic::error("spans-roles", place.0, message).label(relation.place.0, "declared here"),
             );
             continue;
         }

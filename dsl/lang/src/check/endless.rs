@@ -42,8 +42,9 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         if first.deletes && cycle[1..].iter().any(|s| !s.same || p.relation(s.to).is_table()) {
             continue;
         }
-        let all_go = cycle.iter().all(|s| p.relation(s.from).is_event() || deleted_when_new(p, s.from));
-        if !(all_go || cycle.iter().any(|s| s.changes)) {
+        let all_transient =
+            cycle.iter().all(|s| p.relation(s.from).is_event() || deleted_when_new(p, s.from));
+        if !(all_transient || cycle.iter().any(|s| s.changes)) {
             continue;
         }
         let members: BTreeSet<RelId> = cycle.iter().map(|s| s.from).collect();
@@ -161,13 +162,13 @@ fn deletion(p: &Indexed<'_>, id: RuleId, rule: &Rule, to: RelId, args: &[Option<
             || relation.is_table() && !p.with_head(rel).any(taken)
     };
     // Whether a literal stays true once it is true.
-    let lasts = |l: &Literal| match l {
+    let persists = |l: &Literal| match l {
         Literal::Atom(a) => !a.negated && a.version == Version::Now && stays(a.rel),
         Literal::If(e) | Literal::Let(_, e) | Literal::For(_, e) => e.holes.is_empty(),
         Literal::NewJoin(..) => false,
     };
-    let returns = |r: &Rule| matches!(r.head, Head::Now { .. }) && r.body.iter().all(lasts);
-    let mut changing = rule.body.iter().filter(|l| !lasts(l));
+    let returns = |r: &Rule| matches!(r.head, Head::Now { .. }) && r.body.iter().all(persists);
+    let mut changing = rule.body.iter().filter(|l| !persists(l));
     let (Some(Literal::Atom(edge)), None) = (changing.next(), changing.next()) else { return None };
     let edged = crate::ir::summary::is_driver(p, edge) && whole(edge, args);
     let step =

@@ -35,9 +35,10 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         if let RelationKind::Timer(timer) = &relation.kind {
             versions(p, &timer.rows, errors);
             if relation.key.is_some() {
-                let says = format!("timer `{}` cannot have a key", relation.name);
-                errors
-                    .push(Diagnostic::error("misplaced", relation.place.0, says).help("write `,` for `=>`"));
+                let message = format!("timer `{}` cannot have a key", relation.name);
+                errors.push(
+                    Diagnostic::error("misplaced", relation.place.0, message).help("write `,` for `=>`"),
+                );
             }
             if !timer.parts().0.is_empty() && atoms(&timer.rows).is_empty() {
                 errors.push(
@@ -93,9 +94,10 @@ const LOOKUPS: usize = 6;
 fn few_lookups(exprs: Vec<&Expr>, place: Place, errors: &mut Vec<Diagnostic>) {
     let all: Vec<Place> = exprs.into_iter().flat_map(lookups).map(|(_, _, place)| place).collect();
     if let Some(one) = all.get(LOOKUPS) {
-        let says = format!("a rule over state may make {LOOKUPS} look-ups, and this one makes {}", all.len());
+        let message =
+            format!("a rule over state may make {LOOKUPS} look-ups, and this one makes {}", all.len());
         errors.push(
-            Diagnostic::error("lookup", one.0, says)
+            Diagnostic::error("lookup", one.0, message)
                 .label(place.0, "in this rule")
                 .help("make a view of some of them, `view part(key => value) <= ..`, and read that"),
         );
@@ -113,9 +115,9 @@ fn joins(p: &Protocol, body: &[Literal], errors: &mut Vec<Diagnostic>) {
             for (word, place) in
                 holes(expr).into_iter().filter_map(|hole| tick_bound(hole, expr)).chain(events)
             {
-                let says = format!("`{word}` depends on the tick, and `new (..)` joins state");
+                let message = format!("`{word}` depends on the tick, and `new (..)` joins state");
                 errors.push(
-                    Diagnostic::error("misplaced", place, says)
+                    Diagnostic::error("misplaced", place, message)
                         .help("write it after the closing parenthesis"),
                 );
             }
@@ -310,11 +312,11 @@ fn tick_bound(hole: &Hole, expr: &crate::ir::Expr) -> Option<(&'static str, proc
 fn needs_event(p: &Protocol, rule: &Rule, errors: &mut Vec<Diagnostic>) {
     if has_event(p, &rule.body) {
         let prefix = &rule.body[..rule.on.map_or(0, |(_, n)| n)];
-        let draws = |e: &&Expr| holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random));
-        if let Some(e) = body_exprs(prefix).into_iter().find(draws).filter(|_| !has_event(p, prefix)) {
-            let says = "this generates one value for all rules of the block, so the block needs an event";
+        let generates = |e: &&Expr| holes(e).iter().any(|hole| matches!(hole, Hole::Unique | Hole::Random));
+        if let Some(e) = body_exprs(prefix).into_iter().find(generates).filter(|_| !has_event(p, prefix)) {
+            let message = "this generates one value for all rules of the block, so the block needs an event";
             errors.push(
-                Diagnostic::error("needs-event", e.place.0, says)
+                Diagnostic::error("needs-event", e.place.0, message)
                     .help("put the event after `on`, or let each rule generate its own value"),
             );
         }

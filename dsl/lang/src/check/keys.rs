@@ -54,8 +54,8 @@ pub fn timers(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
     let keys = Keys::of(p);
     for (i, timer) in p.relations.iter().enumerate().filter(|(_, r)| varies(r)) {
-        let told = keys.columns(RelId(i as u32), &(0..timer.named()).collect(), Span::Tick);
-        if let Some(open) = (timer.named()..timer.columns.len()).find(|c| !told.contains(c)) {
+        let determined = keys.columns(RelId(i as u32), &(0..timer.named()).collect(), Span::Tick);
+        if let Some(open) = (timer.named()..timer.columns.len()).find(|c| !determined.contains(c)) {
             errors.push(
                 Diagnostic::error(
                     "timer",

@@ -8,7 +8,6 @@ use crate::ir::{
     Aggregate, AggregateFn, Atom, Expr, Head, Hole, Indexed, Literal, Pattern, Place, Protocol, RelId,
     RelationKind, Rule, Var, Version,
 };
-use crate::names::distance;
 use crate::resolve::typed::typed;
 use crate::resolve::types::INTEGERS;
 use quote::ToTokens;
@@ -71,7 +70,8 @@ fn misspelt<'p>(
         let alike = |other: &&&Var| {
             other.name != var.name
                 && is_word(&other.name)
-                && (distance(&other.name, &var.name) == 1 || letters(&other.name) == letters(&var.name))
+                && (strsim::levenshtein(&other.name, &var.name) == 1
+                    || letters(&other.name) == letters(&var.name))
         };
         if own.iter().filter(|other| other.name == var.name).count() == 1
             && !block.iter().any(again)
@@ -124,7 +124,8 @@ fn casts(p: &Protocol, errors: &mut Vec<Diagnostic>) {
     }
     let typed = typed(p);
     for (i, name, to) in found {
-        let Some(from) = typed.rules[i].get(&name.to_string()).map(|told| told.ty.0.to_string()) else {
+        let Some(from) = typed.rules[i].get(&name.to_string()).map(|inferred| inferred.ty.0.to_string())
+        else {
             continue;
         };
         if !fits(&from, &to) {

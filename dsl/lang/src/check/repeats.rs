@@ -42,10 +42,10 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
         }
     }
     for (rule, driver) in driven(p, p.rules.iter(), &again) {
-        let Some(notices) = notices(p, rule) else { continue };
+        let Some(observable_effect) = observable_effect(p, rule) else { continue };
         let message = p.relation(again[&driver.rel]);
         let name = &message.name;
-        let text = format!("this {notices} for each `{name}`, which may arrive more than once");
+        let text = format!("this {observable_effect} for each `{name}`, which may arrive more than once");
         let mut warning = Diagnostic::warning("repeats", rule.place.0, text)
             .label(message.place.0, "a tick may derive it several times")
             .help(format!(
@@ -83,11 +83,11 @@ fn guarded(p: &Indexed<'_>, rule: &Rule, driver: &Atom) -> bool {
     let state: Vec<&Atom> =
         atoms(&rule.body).into_iter().map(|(a, _)| a).filter(|a| !p.relation(a.rel).is_event()).collect();
     // Rows that are deleted on the same event are gone when the duplicate arrives.
-    let used_up = |table: RelId| {
+    let is_consumed = |table: RelId| {
         let deletes = |r: &Rule| matches!(r.head, Head::Delete { .. });
         p.with_head(table).any(|r| deletes(r) && atoms(&r.body).iter().any(|(a, _)| a.rel == driver.rel))
     };
-    let known = |a: &&Atom| a.negated || a.version == Version::New || used_up(a.rel);
+    let known = |a: &&Atom| a.negated || a.version == Version::New || is_consumed(a.rel);
     let mentions = |e: &Expr, names: &[String]| e.vars.iter().any(|v| names.contains(v));
     // A lookup in a table that is written on the same event, or on the event that this rule derives.
     let recorded = |e: &Expr| {
@@ -112,7 +112,7 @@ fn guarded(p: &Indexed<'_>, rule: &Rule, driver: &Atom) -> bool {
 }
 
 /// Describes the non-idempotent effect of a rule, if it has one.
-fn notices(p: &Protocol, rule: &Rule) -> Option<&'static str> {
+fn observable_effect(p: &Protocol, rule: &Rule) -> Option<&'static str> {
     if exprs(rule).into_iter().flat_map(holes).any(|h| *h == Hole::Unique) {
         return Some("generates an id");
     }

@@ -69,8 +69,8 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     && a.negated
                     && taken(p, never_empty, a.rel)
                 {
-                    let said = BTreeMap::from([(atom_text(a, &names), true)]);
-                    cases.push(Guard { said, ..Guard::default() });
+                    let conditions = BTreeMap::from([(atom_text(a, &names), true)]);
+                    cases.push(Guard { conditions, ..Guard::default() });
                 }
             }
         }
@@ -93,7 +93,7 @@ pub fn lost(p: &Protocol, errors: &mut Vec<Diagnostic>) {
                     .flat_map(|request| guards(p, filled, &now, request)),
             );
         }
-        if !covers(&cases) && are_independent(&cases[..own]) && !asked_in_two_ways(p, &takers) {
+        if !covers(&cases) && are_independent(&cases[..own]) && !tests_may_be_complementary(p, &takers) {
             let mut warning = Diagnostic::warning(
                 "lost-request",
                 relation.place.0,
@@ -174,7 +174,7 @@ fn driver(rule: &Rule, rel: RelId) -> Option<&Atom> {
 #[derive(Clone, Default)]
 struct Guard {
     /// Propositions by their text, in which the request's columns have the names `#0`, `#1` …
-    said: BTreeMap<String, bool>,
+    conditions: BTreeMap<String, bool>,
     /// Tests on single values, each with the text of the value.
     tests: Vec<(String, Test)>,
     /// The propositions about tables, which may hold any rows.
@@ -185,10 +185,10 @@ struct Guard {
 /// in at most one other proposition.
 fn are_independent(guards: &[Guard]) -> bool {
     let others = |guard: &'_ Guard| -> BTreeSet<String> {
-        let said = guard.said.keys().filter(|text| !guard.stored.contains(*text));
+        let conditions = guard.conditions.keys().filter(|text| !guard.stored.contains(*text));
         let tested = guard.tests.iter().map(|(value, _)| value);
         let is_column = |value: &str| value.strip_prefix('#').is_some_and(|n| n.parse::<usize>().is_ok());
-        said.chain(tested.filter(|value| !is_column(value))).cloned().collect()
+        conditions.chain(tested.filter(|value| !is_column(value))).cloned().collect()
     };
     let all: Vec<BTreeSet<String>> = guards.iter().map(others).collect();
     let differing = all.iter().flatten().filter(|text| !all.iter().all(|of_one| of_one.contains(*text)));
@@ -197,7 +197,7 @@ fn are_independent(guards: &[Guard]) -> bool {
 
 /// Whether the rules test one table in ways that may be complementary: with two values in a column, or with an atom and
 /// a lookup.
-fn asked_in_two_ways(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
+fn tests_may_be_complementary(p: &Protocol, takers: &[(&Rule, &Atom)]) -> bool {
     let all = takers.iter().flat_map(|(rule, _)| crate::ir::query::atoms(&rule.body)).map(|(a, _)| a);
     let state: Vec<&Atom> = all.filter(|a| !p.relation(a.rel).is_event()).collect();
     let asks = |pattern: &Pattern| matches!(pattern, Pattern::Value(_) | Pattern::Nested(_));
@@ -281,14 +281,14 @@ fn fed(p: &Indexed<'_>, request: RelId) -> BTreeSet<RelId> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Test {
     /// The value has this constructor, with any contents. `true` and `false` count as constructors.
-    Made(String),
+    Variant(String),
     /// Comparing the value with the number gives one of these orderings.
     Compares(Vec<Ordering>, i128),
 }
 
 impl Guard {
     fn is_empty(&self) -> bool {
-        self.said.is_empty() && self.tests.is_empty()
+        self.conditions.is_empty() && self.tests.is_empty()
     }
 
     /// Adds the condition that `value` matches `pattern`.
@@ -300,7 +300,7 @@ impl Guard {
         };
         match test(tokens) {
             Some(test) => self.tests.push((value.into(), test)),
-            None => drop(self.said.insert(format!("{value} is {}", names.text(tokens)), true)),
+            None => drop(self.conditions.insert(format!("{value} is {}", names.text(tokens)), true)),
         }
     }
 
@@ -308,8 +308,8 @@ impl Guard {
     /// comparisons share one text.
     fn holds(&mut self, e: &syn::Expr, truth: bool, names: &Names) {
         let text = |e: &syn::Expr| names.text(&e.to_token_stream());
-        let mut say = |text: String, truth: bool| {
-            self.said.insert(text, truth);
+        let mut assume = |text: String, truth: bool| {
+            self.conditions.insert(text, truth);
         };
         match e {
             syn::Expr::Paren(p) => self.holds(&p.expr, truth, names),
@@ -330,17 +330,17 @@ impl Guard {
                     }
                 }
                 match b.op {
-                    syn::BinOp::Lt(_) => say(format!("{l} < {r}"), truth),
-                    syn::BinOp::Ge(_) => say(format!("{l} < {r}"), !truth),
-                    syn::BinOp::Gt(_) => say(format!("{r} < {l}"), truth),
-                    syn::BinOp::Le(_) => say(format!("{r} < {l}"), !truth),
-                    syn::BinOp::Eq(_) => say(format!("{l} == {r}"), truth),
-                    syn::BinOp::Ne(_) => say(format!("{l} == {r}"), !truth),
-                    _ => say(text(e), truth),
+                    syn::BinOp::Lt(_) => assume(format!("{l} < {r}"), truth),
+                    syn::BinOp::Ge(_) => assume(format!("{l} < {r}"), !truth),
+                    syn::BinOp::Gt(_) => assume(format!("{r} < {l}"), truth),
+                    syn::BinOp::Le(_) => assume(format!("{r} < {l}"), !truth),
+                    syn::BinOp::Eq(_) => assume(format!("{l} == {r}"), truth),
+                    syn::BinOp::Ne(_) => assume(format!("{l} == {r}"), !truth),
+                    _ => assume(text(e), truth),
                 }
             }
-            syn::Expr::Path(_) => self.tests.push((text(e), Test::Made(truth.to_string()))),
-            e => say(text(e), truth),
+            syn::Expr::Path(_) => self.tests.push((text(e), Test::Variant(truth.to_string()))),
+            e => assume(text(e), truth),
         }
     }
 }
@@ -378,12 +378,14 @@ fn test(pattern: &TokenStream) -> Option<Test> {
     let whole = |p: &syn::Pat| matches!(p, syn::Pat::Wild(_) | syn::Pat::Rest(_) | syn::Pat::Ident(_));
     let name = |p: &syn::Path| p.to_token_stream().to_string();
     match syn::parse::Parser::parse2(syn::Pat::parse_single, pattern.clone()).ok()? {
-        syn::Pat::Lit(syn::ExprLit { lit: syn::Lit::Bool(b), .. }) => Some(Test::Made(b.value.to_string())),
+        syn::Pat::Lit(syn::ExprLit { lit: syn::Lit::Bool(b), .. }) => {
+            Some(Test::Variant(b.value.to_string()))
+        }
         syn::Pat::Lit(lit) => Some(Test::Compares(vec![Ordering::Equal], number(&syn::Expr::Lit(lit))?)),
-        syn::Pat::Ident(i) if i.subpat.is_none() => Some(Test::Made(i.ident.to_string())),
-        syn::Pat::Path(p) => Some(Test::Made(name(&p.path))),
-        syn::Pat::TupleStruct(t) if t.elems.iter().all(whole) => Some(Test::Made(name(&t.path))),
-        syn::Pat::Struct(s) if s.fields.iter().all(|f| whole(&f.pat)) => Some(Test::Made(name(&s.path))),
+        syn::Pat::Ident(i) if i.subpat.is_none() => Some(Test::Variant(i.ident.to_string())),
+        syn::Pat::Path(p) => Some(Test::Variant(name(&p.path))),
+        syn::Pat::TupleStruct(t) if t.elems.iter().all(whole) => Some(Test::Variant(name(&t.path))),
+        syn::Pat::Struct(s) if s.fields.iter().all(|f| whole(&f.pat)) => Some(Test::Variant(name(&s.path))),
         _ => None,
     }
 }
@@ -454,17 +456,17 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
         match pattern {
             // A column that equals an earlier one.
             Pattern::Var(v) if names.0[&v.name] != place => {
-                guard.said.insert(format!("{} == {place}", names.0[&v.name]), true);
+                guard.conditions.insert(format!("{} == {place}", names.0[&v.name]), true);
             }
             pattern if takes_all(pattern, &seen) => {}
             pattern => guard.matches(&place, pattern, &names),
         }
         seen.extend(vars(pattern));
     }
-    let say = |guard: &mut Guard, literal: &Literal, names: &Names| {
+    let assume = |guard: &mut Guard, literal: &Literal, names: &Names| {
         let text = literal_text(literal).parse::<TokenStream>();
         let text = text.map_or_else(|_| literal_text(literal), |t| names.text(&t));
-        guard.said.insert(text, true);
+        guard.conditions.insert(text, true);
     };
     for literal in &rule.body {
         match literal {
@@ -474,39 +476,40 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
                     && a.version != Version::New
                     && !a.negated
                     && a.args.iter().all(|pat| takes_all(pat, &seen));
-                let its_req = |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));
+                let is_own_req =
+                    |arg| vars(arg).iter().any(|v| names.0.get(v).is_some_and(|name| name == "#0"));
                 let state = !p.relation(a.rel).is_event();
                 // A request that is in some state is already stored. Rows that the request itself writes are assumed to
                 // exist.
                 let settled = match a.negated {
-                    true => state && a.args.iter().any(its_req),
+                    true => state && a.args.iter().any(is_own_req),
                     false => a.version == Version::Now && filled.fed.contains(&a.rel),
                 };
                 if !always && !settled {
                     let text = atom_text(&asked(a, &seen), &names);
                     guard.stored.extend(p.relation(a.rel).is_table().then(|| text.clone()));
-                    guard.said.insert(text, !a.negated);
+                    guard.conditions.insert(text, !a.negated);
                 }
                 seen.extend(a.args.iter().flat_map(vars));
             }
             Literal::If(e) => match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
                 Ok(condition) if e.holes.is_empty() => guard.holds(&condition, true, &names),
-                _ => say(&mut guard, literal, &names),
+                _ => assume(&mut guard, literal, &names),
             },
             Literal::Let(pattern, e) => {
                 if !takes_all(pattern, &seen) {
                     match e.holes.is_empty() && vars(pattern).iter().all(|v| !seen.contains(v)) {
                         true => guard.matches(&names.text(&e.tokens.0), pattern, &names),
-                        false => say(&mut guard, literal, &names),
+                        false => assume(&mut guard, literal, &names),
                     }
                 }
                 seen.extend(vars(pattern));
             }
             Literal::For(pattern, _) => {
-                say(&mut guard, literal, &names);
+                assume(&mut guard, literal, &names);
                 seen.extend(vars(pattern));
             }
-            Literal::NewJoin(..) => say(&mut guard, literal, &names),
+            Literal::NewJoin(..) => assume(&mut guard, literal, &names),
         }
     }
     guard
@@ -515,14 +518,14 @@ fn guard(p: &Protocol, filled: &Filled<'_>, rule: &Rule, request: &Atom) -> Guar
 /// A representative value, for evaluating the tests on one value.
 #[derive(Clone, Debug)]
 enum Sample {
-    Made(String),
+    Variant(String),
     Number(i128),
 }
 
 impl Sample {
     fn passes(&self, test: &Test) -> bool {
         match (self, test) {
-            (Sample::Made(a), Test::Made(b)) => a == b,
+            (Sample::Variant(a), Test::Variant(b)) => a == b,
             (Sample::Number(n), Test::Compares(orders, with)) => orders.contains(&n.cmp(with)),
             // A number is tested against a constructor: the types differ, or the name is a constant.
             _ => false,
@@ -544,7 +547,7 @@ fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
         .collect();
     let mut made: BTreeSet<&str> = tests
         .iter()
-        .filter_map(|t| if let Test::Made(name) = t { Some(name.as_str()) } else { None })
+        .filter_map(|t| if let Test::Variant(name) = t { Some(name.as_str()) } else { None })
         .collect();
     for (one, other) in [("true", "false"), ("Some", "None"), ("Ok", "Err")] {
         if made.contains(one) || made.contains(other) {
@@ -554,13 +557,16 @@ fn samples(tests: &BTreeSet<&Test>) -> Vec<Sample> {
     if made.len() == 1 {
         made.insert("another");
     }
-    made.into_iter().map(|m| Sample::Made(m.into())).chain(around.into_iter().map(Sample::Number)).collect()
+    made.into_iter()
+        .map(|m| Sample::Variant(m.into()))
+        .chain(around.into_iter().map(Sample::Number))
+        .collect()
 }
 
 /// Whether some guard holds in every case. With more than 4,096 cases it returns `true`, to avoid a false positive.
 fn covers(guards: &[Guard]) -> bool {
     let names: Vec<&String> =
-        guards.iter().flat_map(|g| g.said.keys()).collect::<BTreeSet<_>>().into_iter().collect();
+        guards.iter().flat_map(|g| g.conditions.keys()).collect::<BTreeSet<_>>().into_iter().collect();
     let mut tests: BTreeMap<&String, BTreeSet<&Test>> = BTreeMap::new();
     for (value, test) in guards.iter().flat_map(|g| &g.tests) {
         tests.entry(value).or_default().insert(test);
@@ -581,11 +587,11 @@ fn covers(guards: &[Guard]) -> bool {
             })
             .collect();
         guards.iter().any(|g| {
-            let said = |(name, truth): (&String, &bool)| {
+            let is_met = |(name, truth): (&String, &bool)| {
                 let i = names.iter().position(|n| *n == name).unwrap_or(0);
                 (case >> i & 1 == 1) == *truth
             };
-            g.said.iter().all(said) && g.tests.iter().all(|(value, test)| chosen[value].passes(test))
+            g.conditions.iter().all(is_met) && g.tests.iter().all(|(value, test)| chosen[value].passes(test))
         })
     })
 }

@@ -129,7 +129,7 @@ fn delivery(relation: &Relation, errors: &mut Vec<Diagnostic>) {
     let name = &relation.name;
     let Delivery { once, ordered, logged, sealed } = relation.delivery;
     let units = [(ordered, "ordered"), (logged, "logged"), (sealed, "sealed")];
-    if let (true, Some((_, word))) = (once, units.iter().find(|(said, _)| *said)) {
+    if let (true, Some((_, word))) = (once, units.iter().find(|(is_set, _)| *is_set)) {
         errors.push(
             Diagnostic::error(
                 "delivery",

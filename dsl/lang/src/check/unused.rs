@@ -25,8 +25,8 @@ pub fn check(p: &Protocol, errors: &mut Vec<Diagnostic>) {
             match relation.kind {
                 _ if relation.call == Some(Call::Made) && written.contains(&id) => {}
                 _ if relation.call == Some(Call::Made) => {
-                    let says = format!("no rule makes the call `{name}`");
-                    errors.push(Diagnostic::warning("unused", relation.place.0, says));
+                    let message = format!("no rule makes the call `{name}`");
+                    errors.push(Diagnostic::warning("unused", relation.place.0, message));
                 }
                 // The application consumes durable events.
                 Event if relation.durable => {}

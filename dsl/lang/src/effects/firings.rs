@@ -61,8 +61,8 @@ pub(crate) struct Firings<'p> {
 }
 
 impl<'p> Firings<'p> {
-    /// The firings of each input of a role that leads to a rule that is `wanted`.
-    pub fn of_role(p: &Indexed<'p>, role: RoleId, wanted: impl Fn(&Rule) -> bool) -> Vec<Firings<'p>> {
+    /// The firings of each input of a role that leads to a rule that is `include`.
+    pub fn of_role(p: &Indexed<'p>, role: RoleId, include: impl Fn(&Rule) -> bool) -> Vec<Firings<'p>> {
         let is_input = |rel: &RelId| {
             use RelationKind::{Message, Request, Start, Timer};
             let relation = p.relation(*rel);
@@ -72,7 +72,7 @@ impl<'p> Firings<'p> {
         let of = |input| {
             let mut walk = Walk { p, input, reached: BTreeSet::from_iter(input), fired: BTreeMap::new() };
             let rules = walk.reach(role);
-            rules.iter().any(|id| wanted(&p.rules[id.index()])).then(|| {
+            rules.iter().any(|id| include(&p.rules[id.index()])).then(|| {
                 let fired =
                     |id: RuleId| Vec::from_iter(walk.fire(id).iter().map(|firing| (id, firing.clone())));
                 Firings { input, all: rules.into_iter().flat_map(fired).collect() }

@@ -157,8 +157,8 @@ impl Guards {
     }
 
     /// Whether every match satisfies a comparison.
-    pub fn implies(&self, wanted: &Comparison) -> bool {
-        self.about(wanted).any(|orders| orders & !wanted.orders == 0)
+    pub fn implies(&self, required: &Comparison) -> bool {
+        self.about(required).any(|orders| orders & !required.orders == 0)
     }
 
     /// Whether no match satisfies a comparison.

@@ -15,19 +15,19 @@ const MOST: u32 = 1024;
 const TRIES: u32 = 100_000;
 
 impl Protocol {
-    /// Completes `given` with a number of instances for every other role that is not a part. Each gets `wanted`, or
+    /// Completes `given` with a number of instances for every other role that is not a part. Each gets `preferred`, or
     /// else the least number for which no `require` is false. Earlier roles have priority. If no choice satisfies the
-    /// requirements, every role gets `wanted`.
-    pub fn permitted_instances(&self, given: &Instances, wanted: impl Fn(RoleId) -> u32) -> Instances {
+    /// requirements, every role gets `preferred`.
+    pub fn permitted_instances(&self, given: &Instances, preferred: impl Fn(RoleId) -> u32) -> Instances {
         let named: BTreeSet<&str> =
             self.required_names().iter().filter_map(|name| self.whole_named(name)).collect();
         let roles = self.roles.iter().zip(0..).filter(|(role, _)| role.part_of.is_none());
-        let wishes = roles.map(|(role, id)| (role.name.clone(), wanted(RoleId(id))));
-        let wishes: Vec<_> = wishes.filter(|(name, _)| !given.contains_key(name)).collect();
-        let open: Vec<_> = wishes.iter().filter(|(name, _)| named.contains(name.as_str())).collect();
+        let preferences = roles.map(|(role, id)| (role.name.clone(), preferred(RoleId(id))));
+        let preferences: Vec<_> = preferences.filter(|(name, _)| !given.contains_key(name)).collect();
+        let open: Vec<_> = preferences.iter().filter(|(name, _)| named.contains(name.as_str())).collect();
         let mut chosen = given.clone();
         Search { p: self, requires: self.parsed_requires(), tries: TRIES }.choose(&open, &mut chosen);
-        wishes.into_iter().chain(chosen).collect()
+        preferences.into_iter().chain(chosen).collect()
     }
 
     /// The names that occur in some `require`.
@@ -40,9 +40,9 @@ impl Protocol {
     /// Sets the default of an integer param that a `require` uses. This module evaluates `require` with the defaults.
     pub fn set_default(&mut self, name: &str, n: i128) {
         let required = self.required_names().contains(name);
-        let is_it =
+        let is_target =
             |param: &&mut Param| required && param.name == name && param.ty.0.to_string() != "Duration";
-        if let Some(param) = self.params.iter_mut().find(is_it) {
+        if let Some(param) = self.params.iter_mut().find(is_target) {
             param.default = Some(Constant::Rust(Tokens(Literal::i128_unsuffixed(n).into_token_stream())));
         }
     }
@@ -151,8 +151,8 @@ impl Search<'_> {
         if self.tries == 0 || self.requires.iter().any(|(e, _)| value(self.p, e, chosen) == Some(0)) {
             return false;
         }
-        let [(role, wanted), later @ ..] = open else { return true };
-        let found = [*wanted].into_iter().chain(1..=MOST).any(|n| {
+        let [(role, preferred), later @ ..] = open else { return true };
+        let found = [*preferred].into_iter().chain(1..=MOST).any(|n| {
             self.tries = self.tries.saturating_sub(1);
             chosen.insert(role.clone(), n);
             self.choose(later, chosen)

@@ -118,7 +118,7 @@ pub struct Value {
     /// The terms that determine the value.
     pub of: Vec<Term>,
     /// The terms that can be recovered from the value.
-    pub tells: Vec<Term>,
+    pub determines: Vec<Term>,
 }
 
 /// A body in the form that the closure needs. `R` identifies relations.
@@ -153,14 +153,14 @@ impl<R: Copy> Body<R> {
 
     /// The term of an expression's value.
     pub fn value(&mut self, value: Value) -> Term {
-        if let ([of], [tells]) = (&value.of[..], &value.tells[..])
-            && of == tells
+        if let ([of], [determines]) = (&value.of[..], &value.determines[..])
+            && of == determines
         {
             return *of;
         }
         let term = self.term();
         self.fixes(value.of, vec![term]);
-        self.fixes(vec![term], value.tells);
+        self.fixes(vec![term], value.determines);
         term
     }
 
@@ -168,7 +168,7 @@ impl<R: Copy> Body<R> {
         match cell {
             Cell::Any => self.term(),
             Cell::Is(term) => term,
-            Cell::Of(from) => self.value(Value { of: from, tells: vec![] }),
+            Cell::Of(from) => self.value(Value { of: from, determines: vec![] }),
             Cell::Parts(vars, whole) => {
                 let term = self.term();
                 if whole {

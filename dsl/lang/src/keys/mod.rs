@@ -34,11 +34,11 @@
 //! `verifier/campaigns/src/random/claims.rs` checks the results against runs of random programs.
 
 pub mod body;
+mod derivations;
+mod injective;
 mod rule;
 #[cfg(test)]
 mod tests;
-mod told;
-mod ways;
 
 use crate::ir::{Head, Indexed, Literal, Protocol, RelId, Relation, RelationKind, Rule};
 use body::{Columns, Dependency, HERE, NOW, Term, close};
@@ -46,7 +46,7 @@ use rule::{Compiled, Mark};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-pub use told::{is_range, told, whole};
+pub use injective::{is_lossless, is_range, recoverable_names};
 
 /// The set of rows over which a dependency holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,7 +54,7 @@ pub enum Span {
     /// The rows of one tick of one node.
     Tick,
     /// The rows of one incarnation of a node, from its start to its crash.
-    Life,
+    Incarnation,
     /// The rows of all nodes at all times.
     Ever,
 }
@@ -63,7 +63,7 @@ impl Span {
     fn given(self) -> Columns {
         match self {
             Span::Tick => Columns::NOW,
-            Span::Life => Columns::HERE,
+            Span::Incarnation => Columns::HERE,
             Span::Ever => Columns::default(),
         }
     }
@@ -190,7 +190,7 @@ impl<'p> Keys<'p> {
                 place.iter().filter(|(_, t)| fixed.has(*t)).fold(columns, |all, (c, _)| all.and(*c))
             });
             let found = each.reduce(Columns::common).unwrap_or_default();
-            from.and(found.common(Columns::all(width).and(scope.tells)))
+            from.and(found.common(Columns::all(width).and(scope.determines)))
         };
         let mut found = self.known[rel.index()].clone();
         let before = found.len();
@@ -242,32 +242,32 @@ struct Scope {
     /// The contexts in which to look for dependencies, strongest first.
     given: Vec<Columns>,
     /// Which of incarnation and tick a row may determine.
-    tells: Columns,
+    determines: Columns,
 }
 
 impl Scope {
     /// Returns `None` if no dependencies are inferred from the relation's rules.
     fn of(relation: &Relation) -> Option<Scope> {
         let none = Columns::default();
-        let (tick, life) = (Columns::NOW, Columns::HERE);
+        let (tick, incarnation) = (Columns::NOW, Columns::HERE);
         Some(match relation.kind {
-            RelationKind::Event => Scope { given: vec![none, life, tick], tells: tick },
+            RelationKind::Event => Scope { given: vec![none, incarnation, tick], determines: tick },
             // The same row may be true in many ticks.
             RelationKind::View | RelationKind::Timer(_) => {
-                Scope { given: vec![none, life, tick], tells: life }
+                Scope { given: vec![none, incarnation, tick], determines: incarnation }
             }
             RelationKind::Table => {
                 // Rows come from any tick, and durable rows from any incarnation. No single rule wrote a merged row.
                 let merges = relation.columns.iter().any(|c| c.lattice.is_some());
-                let lasts = relation.durable || relation.replicated;
-                match (merges, lasts) {
+                let is_persistent = relation.durable || relation.replicated;
+                match (merges, is_persistent) {
                     (true, _) => return None,
-                    (false, true) => Scope { given: vec![none], tells: none },
-                    (false, false) => Scope { given: vec![none, life], tells: life },
+                    (false, true) => Scope { given: vec![none], determines: none },
+                    (false, false) => Scope { given: vec![none, incarnation], determines: incarnation },
                 }
             }
             // From any node, after any time.
-            RelationKind::Message => Scope { given: vec![none], tells: none },
+            RelationKind::Message => Scope { given: vec![none], determines: none },
             _ => return None,
         })
     }
@@ -328,7 +328,7 @@ impl Bindings<'_> {
     fn closed(&self, mut given: Vec<Term>, span: Span) -> body::Fixed {
         match span {
             Span::Tick => given.push(NOW),
-            Span::Life => given.push(HERE),
+            Span::Incarnation => given.push(HERE),
             Span::Ever => {}
         }
         self.of.fixed(|rel| &self.keys[rel.index()], given)
@@ -347,11 +347,6 @@ impl Bindings<'_> {
     /// The variables that a fact of the head determines.
     pub fn of_head(&self, span: Span) -> BTreeSet<String> {
         self.named(&self.closed(self.of.head.clone(), span))
-    }
-
-    /// Whether each fact of the head comes from at most one combination of matched rows.
-    pub fn head_single(&self, span: Span) -> bool {
-        self.of.body.single(&self.closed(self.of.head.clone(), span))
     }
 
     /// The head's expressions that the `given` ones determine, by position in [`crate::ir::query::head_exprs`].

@@ -1,7 +1,7 @@
 //! Translates rules of the IR into bodies for the closure.
 
 use super::body::{Body, Cell, HERE, NOW, Term, Value};
-use super::told;
+use super::injective;
 use crate::expr;
 use crate::ir::query::{has_aggregate, head_exprs};
 use crate::ir::{
@@ -33,7 +33,7 @@ pub enum Mark {
     /// This literal.
     Literal(String),
     /// An id that `unique()` generates at this position: in the prefix of an `on` block (`true`), or in a rule.
-    Drawn(bool, u32, usize),
+    Generated(bool, u32, usize),
 }
 
 impl Mark {
@@ -41,7 +41,7 @@ impl Mark {
     pub fn apart(a: &Option<Mark>, b: &Option<Mark>) -> bool {
         match (a, b) {
             (Some(Mark::Literal(a)), Some(Mark::Literal(b))) => a != b,
-            (Some(Mark::Drawn(..)), Some(Mark::Drawn(..))) => a != b,
+            (Some(Mark::Generated(..)), Some(Mark::Generated(..))) => a != b,
             _ => false,
         }
     }
@@ -104,16 +104,17 @@ impl Compiled {
 }
 
 fn mark(number: usize, rule: &Rule, e: &Expr) -> Option<Mark> {
-    let drawn = |e: &Expr| matches!(e.holes[..], [Hole::Unique]) && e.tokens.0.to_string() == "__hole0";
-    if drawn(e) {
-        return Some(Mark::Drawn(false, number as u32, rule.body.len() + e.leaf.0 as usize));
+    let is_unique_call =
+        |e: &Expr| matches!(e.holes[..], [Hole::Unique]) && e.tokens.0.to_string() == "__hole0";
+    if is_unique_call(e) {
+        return Some(Mark::Generated(false, number as u32, rule.body.len() + e.leaf.0 as usize));
     }
     if let Some(name) = &e.var {
-        let by = |l: &Literal| matches!(l, Literal::Let(Pattern::Var(v), e) if v.name == *name && drawn(e));
+        let by = |l: &Literal| matches!(l, Literal::Let(Pattern::Var(v), e) if v.name == *name && is_unique_call(e));
         let at = rule.body.iter().position(by)?;
         return Some(match rule.on {
-            Some((group, n)) if at < n => Mark::Drawn(true, group.0, at),
-            _ => Mark::Drawn(false, number as u32, at),
+            Some((group, n)) if at < n => Mark::Generated(true, group.0, at),
+            _ => Mark::Generated(false, number as u32, at),
         });
     }
     match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
@@ -183,7 +184,7 @@ impl<'p> Scope<'p> {
                 Literal::For(pattern, e) => {
                     self.expr(e);
                     let range =
-                        syn::parse2::<syn::Expr>(e.tokens.0.clone()).is_ok_and(|e| told::is_range(&e));
+                        syn::parse2::<syn::Expr>(e.tokens.0.clone()).is_ok_and(|e| injective::is_range(&e));
                     let cell = self.pattern(pattern);
                     self.out.body.item(cell, range);
                 }
@@ -213,7 +214,7 @@ impl<'p> Scope<'p> {
             Pattern::Var(v) => Cell::Is(self.var(&v.name)),
             Pattern::Value(e) => Cell::Of(self.expr(e).of),
             Pattern::Nested(n) => {
-                Cell::Parts(n.vars.iter().map(|v| self.var(&v.name)).collect(), told::whole(n))
+                Cell::Parts(n.vars.iter().map(|v| self.var(&v.name)).collect(), injective::is_lossless(n))
             }
         }
     }
@@ -257,12 +258,12 @@ impl<'p> Scope<'p> {
         // Most expressions are a single variable, and need no parsing.
         if let Some(name) = &e.var {
             let term = self.var(name);
-            return Value { of: vec![term], tells: vec![term] };
+            return Value { of: vec![term], determines: vec![term] };
         }
         let holes = self.holes(e);
         match syn::parse2::<syn::Expr>(e.tokens.0.clone()) {
             Ok(parsed) => self.rust(&parsed, &e.vars, &holes),
-            Err(_) => Value { of: vec![self.out.body.term()], tells: vec![] },
+            Err(_) => Value { of: vec![self.out.body.term()], determines: vec![] },
         }
     }
 
@@ -280,7 +281,7 @@ impl<'p> Scope<'p> {
             }
         }
         let types = &self.types;
-        let undone = |name: &str, method: &str| {
+        let is_injective = |name: &str, method: &str| {
             let Some(ty) = types.get(name) else { return false };
             let address = self.p.roles.iter().any(|r| r.name == *ty);
             match method {
@@ -289,12 +290,12 @@ impl<'p> Scope<'p> {
                 _ => false,
             }
         };
-        let told = told::told(e, &undone);
-        let tells = told.iter().filter_map(|n| {
+        let names = injective::recoverable_names(e, &is_injective);
+        let determines = names.iter().filter_map(|n| {
             hole(n, holes).or_else(|| vars.contains(n).then(|| self.out.vars.get(n).copied()).flatten())
         });
-        let tells = tells.collect();
-        Value { of: of.into_iter().collect(), tells }
+        let determines = determines.collect();
+        Value { of: of.into_iter().collect(), determines }
     }
 
     /// Whether the value of a name can differ between nodes, or between incarnations of one node.

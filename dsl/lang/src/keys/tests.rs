@@ -23,7 +23,7 @@ fn check(node: &str, question: &str, answer: &str) {
     let mut words = question.split_whitespace();
     let span = match words.next() {
         Some("tick") => Span::Tick,
-        Some("life") => Span::Life,
+        Some("incarnation") => Span::Incarnation,
         Some("ever") => Span::Ever,
         other => panic!("no span {other:?}"),
     };
@@ -43,9 +43,9 @@ fn check(node: &str, question: &str, answer: &str) {
 #[test]
 fn requests() {
     check("", "ever get req", "req k v tick");
-    check("", "life get k", "k");
-    check("", "life again req", "req k");
-    check("", "life moved req", "req k");
+    check("", "incarnation get k", "k");
+    check("", "incarnation again req", "req k");
+    check("", "incarnation moved req", "req k");
     check("event e(r: Req, k: u64); e(r, k + 1) <= get(r, k, _);", "ever e r", "r k tick");
 }
 
@@ -73,18 +73,18 @@ fn generated_ids() {
 fn tables() {
     let keyed = "table t(k: u64 => v: u64);";
     check(&format!("{keyed} t(k, v) <+ get(_, k, v);"), "tick t k", "k v");
-    check(&format!("{keyed} t(k, v) <+ get(_, k, v);"), "life t k", "k");
-    check(&format!("{keyed} t(k, v) <= get(_, k, v);"), "life t k", "k v");
-    check(&format!("{keyed} t(k, v) <= get(_, k, v); t(k, _) <- m(k, _);"), "life t k", "k");
+    check(&format!("{keyed} t(k, v) <+ get(_, k, v);"), "incarnation t k", "k");
+    check(&format!("{keyed} t(k, v) <= get(_, k, v);"), "incarnation t k", "k v");
+    check(&format!("{keyed} t(k, v) <= get(_, k, v); t(k, _) <- m(k, _);"), "incarnation t k", "k");
     check(&format!("{keyed} t(k, v) <= get(_, k, v);"), "ever t k", "k");
     let open = "table t(r: Req, k: u64, n: u64); var n(n: u64) = 0;";
-    check(&format!("{open} t(r, k, n) <= get(r, k, _), n(n);"), "life t r", "r k n");
+    check(&format!("{open} t(r, k, n) <= get(r, k, _), n(n);"), "incarnation t r", "r k n");
     check(&format!("{open} t(r, k, n) <= get(r, k, _), n(n);"), "ever t r", "r k n");
-    check(&format!("{open} t(r, k, n) <= again(r, k), n(n);"), "life t r", "r k");
-    check(&format!("{open} t(r, k, n) <= moved(r, k), n(n);"), "life t r", "r k");
-    check(&format!("durable {open} t(r, k, n) <= get(r, k, _), n(n);"), "life t r", "r k n");
+    check(&format!("{open} t(r, k, n) <= again(r, k), n(n);"), "incarnation t r", "r k");
+    check(&format!("{open} t(r, k, n) <= moved(r, k), n(n);"), "incarnation t r", "r k");
+    check(&format!("durable {open} t(r, k, n) <= get(r, k, _), n(n);"), "incarnation t r", "r k n");
     check("table t(k: u64, v: Max<u64>); t(k, v) <= get(_, k, v);", "tick t k", "k v");
-    check("table t(r: Req, v: Max<u64>); t(r, v) <= get(r, _, v);", "life t r", "r");
+    check("table t(r: Req, v: Max<u64>); t(r, v) <= get(r, _, v);", "incarnation t r", "r");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn inherited() {
     check(&format!("{t} event e(k: u64, v: u64); e(k, v) <= m(k, _), t(_, v), t(k, v);"), "tick e k", "k v");
     check(&format!("{t} event e(k: u64, v: u64); e(k, v) <= m(k, v), t(k, _);"), "tick e k", "k");
     check(&format!("{t} view w(k: u64, v: u64); w(k, v) <= t(k, v), if v > 1;"), "tick w k", "k v");
-    check(&format!("{t} view w(k: u64, v: u64); w(k, v) <= t(k, v), if v > 1;"), "life w k", "k");
+    check(&format!("{t} view w(k: u64, v: u64); w(k, v) <= t(k, v), if v > 1;"), "incarnation w k", "k");
     check(&format!("{t} event e(k: u64, v: Option<u64>); e(k, t[k]) <= m(k, _);"), "tick e k", "k v");
     check(&format!("{t} event e(k: u64, v: u64); e(k, v) <= new t(k, v);"), "tick e k", "k v");
     check("event e(k: u64, v: u64); e(k, v) <= m(k, v), if k == v;", "ever e k", "k v");
@@ -119,12 +119,12 @@ fn aggregates() {
     check("event e(k => choose(r)) <= get(r, k, _);", "tick e k", "k choose");
     check("event e(k => choose(r)) <= get(r, k, _);", "ever e k", "k");
     // The chosen request arrived in this tick, and arrives only once.
-    check("event e(k, choose(r)) <= get(r, k, _);", "life e choose", "k choose tick");
+    check("event e(k, choose(r)) <= get(r, k, _);", "incarnation e choose", "k choose tick");
     check("event e(choose(r)) <= get(r, _, _);", "tick e", "choose");
-    check("event e(choose(r)) <= again(r, _);", "life e choose", "choose");
-    check("event e(k, count(r)) <= get(r, k, _);", "life e count", "count");
+    check("event e(choose(r)) <= again(r, _);", "incarnation e choose", "choose");
+    check("event e(k, count(r)) <= get(r, k, _);", "incarnation e count", "count");
     check("event e(index(), r, k) <= get(r, k, _);", "tick e index", "index r k");
-    check("event e(index(), r, k) <= get(r, k, _);", "life e index", "index");
+    check("event e(index(), r, k) <= get(r, k, _);", "incarnation e index", "index");
     check("event e(index(v), k) <= get(_, k, v);", "tick e index", "index");
     check("event e(k, index(k)) <= get(_, k, _);", "tick e index", "k index");
 }
@@ -133,7 +133,7 @@ fn aggregates() {
 fn injective_expressions_determine_their_variables() {
     let e = |value: &str| format!("event e(k: Req, v: u64); e(r, x) <= get(r, k, _), let x = {value};");
     check(&e("k + 1"), "tick e v", "v");
-    let told = |body: &str, value: &str| {
+    let recoverable = |body: &str, value: &str| {
         let p = parse(&format!(
             "table s(k: Key, n: node, u: u64); event e(v: u64); e(1) <= {body}, let x = {value};"
         ));
@@ -144,19 +144,19 @@ fn injective_expressions_determine_their_variables() {
             .collect::<String>()
     };
     let s = "m(_, _), s(k, n, u)";
-    assert_eq!(told(s, "(k, Some(u))"), "kux");
-    assert_eq!(told(s, "n.index()"), "nx");
-    assert_eq!(told(s, "u.clone()"), "ux");
-    assert_eq!(told(s, "(n.index(), [u, 1])"), "nux");
-    assert_eq!(told(s, "Key { a: u, b: k }"), "kux");
+    assert_eq!(recoverable(s, "(k, Some(u))"), "kux");
+    assert_eq!(recoverable(s, "n.index()"), "nx");
+    assert_eq!(recoverable(s, "u.clone()"), "ux");
+    assert_eq!(recoverable(s, "(n.index(), [u, 1])"), "nux");
+    assert_eq!(recoverable(s, "Key { a: u, b: k }"), "kux");
     // User-defined methods and functions need not be injective.
-    assert_eq!(told(s, "k.index()"), "x");
-    assert_eq!(told(s, "k.clone()"), "x");
-    assert_eq!(told(s, "u.index()"), "x");
-    assert_eq!(told(s, "Key(u)"), "x");
-    assert_eq!(told(s, "index(n)"), "x");
-    assert_eq!(told(s, "Key { a: u, ..f(k) }"), "x");
-    assert_eq!(told(s, "format!(\"{u}\")"), "x");
+    assert_eq!(recoverable(s, "k.index()"), "x");
+    assert_eq!(recoverable(s, "k.clone()"), "x");
+    assert_eq!(recoverable(s, "u.index()"), "x");
+    assert_eq!(recoverable(s, "Key(u)"), "x");
+    assert_eq!(recoverable(s, "index(n)"), "x");
+    assert_eq!(recoverable(s, "Key { a: u, ..f(k) }"), "x");
+    assert_eq!(recoverable(s, "format!(\"{u}\")"), "x");
 }
 
 #[test]
@@ -185,13 +185,13 @@ fn incarnation_and_tick() {
     let e = |value: &str| format!("event e(k: u64, v: u64); e(k, {value}) <= m(k, _);");
     check(&e("k * 2"), "ever e k", "k v");
     check(&e("k + limit"), "ever e k", "k");
-    check(&e("k + limit"), "life e k", "k v");
-    check(&e("k + peer.len()"), "life e k", "k v");
-    check(&e("k + now_ms()"), "life e k", "k");
+    check(&e("k + limit"), "incarnation e k", "k v");
+    check(&e("k + peer.len()"), "incarnation e k", "k v");
+    check(&e("k + now_ms()"), "incarnation e k", "k");
     check(&e("k + now_ms()"), "tick e k", "k v");
-    check("event e(n) <= start(n);", "life e", "n tick");
+    check("event e(n) <= start(n);", "incarnation e", "n tick");
     check("event e(i: Id, r: Req, k: u64); e(i, r, k) <= ids(i, r, k);", "ever e i", "i r k");
-    check("event e(i: Id, r: Req, k: u64); e(i, r, k) <= ids(i, r, k);", "life e r", "r");
+    check("event e(i: Id, r: Req, k: u64); e(i, r, k) <= ids(i, r, k);", "incarnation e r", "r");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn repeated(rules: &str, answer: &str) {
 }
 
 #[test]
-fn ways() {
+fn derivations() {
     repeated("e(k) <= get(_, k, _);", "e");
     repeated("e(k) <= m(k, 3); at_peer(k) @ x <~ e(k), peer(x);", "");
     repeated("e(k) <= m(k, _); at_peer(k) @ x <~ e(k), peer(x);", "at_peer e");

@@ -57,8 +57,8 @@ pub fn lay_out(items: &[Item], indent: usize, out: &mut String) {
 fn comments(statement: &[Tok], comments: &[Tok], indent: usize, out: &mut String) {
     for comment in comments {
         let old_indent = statement.first().map_or(usize::MAX, |t| t.column);
-        let wanted = (comment.column + indent).saturating_sub(old_indent);
-        let gap = wanted.saturating_sub(column(out)).max(1);
+        let target = (comment.column + indent).saturating_sub(old_indent);
+        let gap = target.saturating_sub(column(out)).max(1);
         pad(out, gap);
         out.push_str(comment.text.trim_end());
     }

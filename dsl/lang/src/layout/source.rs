@@ -82,7 +82,7 @@ pub(crate) fn line_of(source: &str, offset: usize) -> usize {
 fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatError> {
     let mut partner = vec![None; toks.len()];
     let mut open = Vec::new();
-    let lonely = |i: usize| FormatError::Bracket {
+    let unmatched = |i: usize| FormatError::Bracket {
         line: line_of(source, toks[i].start),
         bracket: toks[i].text.clone(),
     };
@@ -93,16 +93,16 @@ fn partners(source: &str, toks: &[Tok]) -> Result<Vec<Option<usize>>, FormatErro
             }
             Kind::Open => open.push(i),
             Kind::Close => {
-                let from = open.pop().ok_or_else(|| lonely(i))?;
+                let from = open.pop().ok_or_else(|| unmatched(i))?;
                 if !matches!((&*toks[from].text, &*tok.text), ("(", ")") | ("[", "]") | ("{", "}")) {
-                    return Err(lonely(from));
+                    return Err(unmatched(from));
                 }
                 partner[from] = Some(i);
             }
             _ => {}
         }
     }
-    open.pop().map_or(Ok(partner), |i| Err(lonely(i)))
+    open.pop().map_or(Ok(partner), |i| Err(unmatched(i)))
 }
 
 /// The token positions of the braces of each `protocol! { … }`.

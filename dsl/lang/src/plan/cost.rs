@@ -132,7 +132,7 @@ impl Costs<'_> {
                 {
                     continue;
                 }
-                if let Some((what, help)) = self.judge(
+                if let Some((what, help)) = self.diagnose_access(
                     (*first, cols, pipeline.negated),
                     &ops[..at],
                     access,
@@ -152,7 +152,7 @@ impl Costs<'_> {
     }
 
     /// If an access is costly, returns a description and a suggested fix.
-    fn judge(
+    fn diagnose_access(
         &self,
         (first, cols, negated): (RelIx, &[Col], bool),
         before: &[&Op],
@@ -235,7 +235,7 @@ impl Costs<'_> {
         let key = relation.key.or(relation.checked_key).unwrap_or(width);
         (0..key).all(|c| given.contains(&c))
             || width < Columns::WIDEST
-                && close(&relation.known, given.into_iter().fold(Columns::NOW, Columns::with))
+                && close(&relation.dependencies, given.into_iter().fold(Columns::NOW, Columns::with))
                     .has(Columns::all(width))
     }
 

@@ -21,9 +21,9 @@ fn check(rules: &str, expected: &str) {
         message out2(x: u64, y: u64) to a, once;
         at a {{ {rules} }}"
     ));
-    let boring =
+    let is_noise =
         |l: &str| l.ends_with(": message") || l.starts_with("start(") || l.starts_with("a(instance)");
-    let lines: Vec<&str> = text.lines().filter(|l| !boring(l)).map(str::trim_end).collect();
+    let lines: Vec<&str> = text.lines().filter(|l| !is_noise(l)).map(str::trim_end).collect();
     let expected: Vec<&str> = expected.lines().skip(1).collect();
     let indent = expected.first().map_or(0, |l| l.len() - l.trim_start().len());
     let expected: Vec<&str> =
@@ -396,9 +396,9 @@ fn messages_with_a_key_need_no_sets() {
              at b {{ reply r(req) <~ r(req, _); {open} }}"
         ))
     };
-    let drawn = "open(unique(), x) @ p <~ r(req, x), a(p);";
-    assert!(!plan("=>", drawn).contains("dedup"));
-    assert!(plan(",", drawn).contains("send 6: dedup Always"));
+    let generating = "open(unique(), x) @ p <~ r(req, x), a(p);";
+    assert!(!plan("=>", generating).contains("dedup"));
+    assert!(plan(",", generating).contains("send 6: dedup Always"));
     // Two requests with the same argument share an id, so the message has two derivations.
     let twice = plan("=>", "open(unique(), x) @ p <~ r(_, x), a(p);");
     assert!(

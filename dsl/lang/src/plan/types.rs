@@ -1,4 +1,18 @@
-//! Relations of a plan.
+//! Describes each relation of a plan: its columns, its indexes, how its rows are stored, and what must run when a row
+//! changes. Lowering fills in these types, and the code generator and the verifier's executor read them.
+//!
+//! The [parent module](super) describes a tick. These of its terms are used here:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | hidden relation | a relation that lowering adds, and that no rule names |
+//! | probe | a search for the rows that have given values in some columns |
+//! | delta pipeline | code that takes one inserted or deleted row, and computes the resulting changes to a view |
+//! | release | makes a view's accumulated changes visible to the rules that read it |
+//! | unit | a view, or a group of mutually recursive views, that is released in one step |
+//! | standing rule | a rule that inserts into a table and reads no event, so it holds in every tick |
+//! | phases C, A, B | the parts of a tick, in order: evaluate the rules; apply deletions (`<-`); apply insertions (`<+`) |
+//! | *before* | the state at the start of the tick |
 
 use super::pipeline::PExpr;
 use crate::ir;
@@ -10,7 +24,7 @@ macro_rules! indices {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub struct $name(pub u32);
         impl $name {
-            /// As a position in a vector.
+            /// The number as an index into a vector.
             pub fn index(self) -> usize {
                 self.0 as usize
             }
@@ -18,78 +32,88 @@ macro_rules! indices {
     )*};
 }
 indices! {
-    /// A relation of the plan: position in [`RolePlan::relations`](super::RolePlan::relations).
+    /// Identifies a relation by its position in [`RolePlan::relations`](super::RolePlan::relations).
     RelIx
-    /// An index of a relation: position in [`Relation::indexes`].
+    /// Identifies one of a relation's indexes by its position in [`Relation::indexes`].
     IndexIx
 }
 
 /// A relation of a role, or a hidden one that lowering introduced.
 #[derive(Clone, Debug)]
 pub struct Relation {
-    /// The name in rules; hidden ones have names that begin with `__`, unique in the plan.
+    /// The name in the rules. A hidden relation's name begins with `__`, and is unique in the plan.
     pub name: String,
-    /// Its declaration; `None` for hidden ones.
+    /// The declaration, or `None` for a hidden relation.
     pub source: Option<ir::RelId>,
     /// The columns. `ty` is `None` where only rustc can infer it (columns of hidden events).
     pub columns: Vec<Column>,
-    /// `Some(k)`: the first k columns are a key in every state, even while changes are applied. For tables it is
-    /// enforced: two different rows for a key in one tick stop the node, except that a scheduled insertion replaces and
-    /// lattice columns merge. It is also enforced for derived events, and holds by construction for aggregated views.
+    /// `Some(k)` if the first k columns are a key at all times, even while changes are applied.
+    ///
+    /// - In a table, two different rows for one key in one tick stop the node. There are two exceptions: `<+` replaces
+    ///   the old row, and lattice columns merge.
+    /// - In a derived event, two such rows stop the node.
+    /// - An aggregated view has one row per group by construction.
     pub key: Option<usize>,
-    /// For other keyed views, `Some(k)`: two rows that agree in the first k columns at the end of phase C stop the
-    /// node. Intermediate states may have such rows.
+    /// `Some(k)` for a view that declares its first k columns as a key, but has no [`key`](Self::key) by construction.
+    /// The view may have two rows for a key while changes are applied. If it still does once all rules are evaluated,
+    /// the node stops.
     pub checked_key: Option<usize>,
-    /// The functional dependencies among the rows of any one state or, for events, of one tick. See [`crate::keys`].
-    pub known: Vec<Dependency>,
-    /// Whether this is a message that never arrives twice with equal contents.
-    pub single: bool,
+    /// The functional dependencies among the columns. They hold among the rows of any one state or, for an event, of one
+    /// tick. See [`crate::keys`].
+    pub dependencies: Vec<Dependency>,
+    /// Whether this is a message that never arrives twice with equal contents, so the inbox needs no deduplication.
+    pub arrives_once: bool,
     /// The kind of relation.
     pub class: Class,
-    /// For tables and the `next` of state machines: it survives a crash. For events: its rows leave the node.
+    /// For a table, or a state machine's `next`: whether its rows survive a crash. For an event: whether its rows are
+    /// output to the application, as those of durable events and calls are.
     pub durable: bool,
-    /// Read only by properties and other ghost state.
+    /// Whether only properties and other ghost relations read it.
     pub ghost: bool,
-    /// All sets of columns under which it is probed, each once.
+    /// One index for each set of columns by which the relation is probed.
     pub indexes: Vec<Index>,
-    /// The index that decides membership and holds the rows. It is the key for keyed relations, and otherwise the
-    /// non-empty index with the fewest columns, whose groups are then searched. Other indexes with
-    /// [`Index::membership`] need no storage, because the primary index serves them. `None` for relations that are
-    /// never probed: events and views of which only the list or the changes are read.
+    /// The index that stores the rows, and so can test whether a row exists. It also serves all indexes that have
+    /// [`Index::membership`], which therefore need no storage.
+    ///
+    /// - With a key, it is the index on the key.
+    /// - Without one, it is the index with the fewest columns, but at least one. A test searches the rows that agree in
+    ///   those columns.
+    /// - It is `None` for an event or view that is never probed.
     pub primary: Option<IndexIx>,
-    /// Pipelines into counted, aggregated and (insert-only) recursive views and standing rules, each with
-    /// [`Source::Change`](super::Source::Change) of this relation as start. To be run on each visible change.
+    /// The delta pipelines to run whenever a row appears or vanishes. Each starts from
+    /// [`Source::Change`](super::Source::Change) of this relation, and updates a counted view, an aggregated view, an
+    /// insert-only recursive view or a standing rule.
     pub deltas: Vec<super::Pipeline>,
-    /// Units to be recomputed at their next release once this relation changed
-    /// (positions in [`RolePlan::recursive`](super::RolePlan::recursive)).
+    /// The recursive units that a change of this relation marks as dirty, as positions in
+    /// [`RolePlan::recursive`](super::RolePlan::recursive). A dirty unit is recomputed at its next release.
     pub dirties: Vec<usize>,
-    /// Standing rules to be checked when one of this table's rows is deleted
-    /// (positions in [`RolePlan::standing`](super::RolePlan::standing)).
+    /// The standing rules that write this table, as positions in [`RolePlan::standing`](super::RolePlan::standing). When
+    /// a row is deleted, they insert it again if they still derive it.
     pub watchers: Vec<usize>,
-    /// Which net changes must be kept.
+    /// Which changes must be recorded, for `new`, `old` and timers.
     pub track: Track,
-    /// Whether a visible row can ever vanish (deleted, replaced, merged, retracted). If not, an engine may omit all
-    /// handling of deletions.
+    /// Whether a row can ever vanish: be deleted, replaced, merged or retracted. If not, an engine may omit all handling
+    /// of deletions.
     pub removable: bool,
-    /// Whether rows are probed by delta pipelines of views (or by recomputations), that is, in states in which
-    /// other relations are not yet released. If not, it is read only when it is final.
+    /// Whether a delta pipeline or a recomputation probes the relation. These run while some views are not yet released.
+    /// If none does, the relation is read only when it is up to date.
     pub probed_by_deltas: bool,
-    /// Whether anything at all reads its rows other than as changes or news: probes, look-ups, scans,
-    /// acceptance of timer rows. A view without it needs no storage except for inspection.
+    /// Whether anything reads the stored rows, and not only their changes: a probe, a lookup, a scan, or the check that
+    /// a fired timer's row still holds. If nothing does, a view needs storage only for inspection.
     pub probed: bool,
-    /// The host reads all its rows: an alarm or a warning.
-    pub shown: bool,
+    /// Whether the host reads all rows, because the relation is an alarm or a warning.
+    pub read_by_host: bool,
     /// For events, whether rows need deduplication.
     pub dedup: Dedup,
 }
 
 impl Relation {
-    /// Smallest sets of columns that determine the row.
+    /// The minimal sets of columns that determine a row. The set of all columns is omitted, unless it is empty.
     pub fn keys(&self) -> Vec<Vec<usize>> {
         let width = self.columns.len();
         let all = Columns::all(width.min(Columns::WIDEST - 1));
         let found = crate::keys::smallest(width.min(Columns::WIDEST - 1), |columns| {
-            close(&self.known, columns.and(Columns::NOW)).has(all)
+            close(&self.dependencies, columns.and(Columns::NOW)).has(all)
         });
         let proper = found.into_iter().filter(|key| *key != all || width == 0);
         proper.map(|key| (0..width).filter(|c| key.contains(*c)).collect()).collect()
@@ -103,7 +127,7 @@ pub struct Column {
     pub name: String,
     /// The type of its values, if it can be inferred.
     pub ty: Option<ir::Tokens>,
-    /// Merges instead of conflicting.
+    /// How two values for one key merge, if this is a lattice column.
     pub lattice: Option<ir::Lattice>,
 }
 
@@ -118,11 +142,11 @@ pub enum Class {
         /// [`Step::Finish`](super::Step::Finish) appends the rows.
         aggregate: Option<AggregateSpec>,
     },
-    /// A table. Keyed iff [`Relation::key`]; lattice iff a column merges (then all columns outside the key do).
+    /// A table. It may have a [`Relation::key`]. If one column is a lattice, all columns outside the key are.
     Table,
     /// A table of one row, with its initial value (`None`: the default of its type, in lattice variables).
     Var(Option<PExpr>),
-    /// A view, or a hidden one: a standing rule's derivations, rows of a timer, projections for `new`.
+    /// A view. Hidden views hold the rows that a standing rule derives, the rows of a timer, or a projection for `new`.
     View {
         /// How it is maintained.
         kind: ViewKind,
@@ -227,7 +251,7 @@ pub struct AggregateSpec {
     /// The head's columns over slots: first the group variables, then the results of `functions`. `unique()` and
     /// `random()` give one value per group: their binding is the group's variables, ordered by name.
     pub head: Vec<PExpr>,
-    /// If the head is nothing but group variables and results: for each column its slot.
+    /// The slot of each column, if every column is just a group variable or an aggregate's result.
     pub plain: Option<Vec<usize>>,
     /// Whether different groups may give equal rows, so that rows of the view must be counted.
     pub merges: bool,
@@ -244,7 +268,7 @@ pub struct AggregateColumn {
     pub function: ir::AggregateFn,
     /// The types of its arguments, if they can be inferred.
     pub args: Vec<Option<ir::Tokens>>,
-    /// `CountDistinct` only: within a group, each combination has its own `x`, so a counter suffices.
+    /// For `count(x)`: whether no two matches of a group have the same `x`. A counter can then replace the set of values.
     pub each_once: bool,
     /// Whether a match may be retracted (in views over removable relations). `min` must then keep all values, not only
     /// the least.
@@ -271,12 +295,17 @@ pub struct Index {
 /// The net changes of visible rows that are tracked for a state relation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Track {
-    /// `news`: rows that are true and not carried over, and `lost`: rows carried over that are not true.
-    /// On +r: out of `lost` if it is there, else into `news`. On −r: out of `news` if it is there, else into
-    /// `lost`. Both are cleared when phase A begins; `lost` again when it ends.
+    /// Whether rules read `new` of the relation. The engine then compares with the rows *carried over* from the last
+    /// tick, which are those that survived its phase A, and keeps two sets:
+    ///
+    /// - `news` has the rows that exist and were not carried over.
+    /// - `lost` has the rows that were carried over and no longer exist.
+    ///
+    /// An insertion removes the row from `lost` if it is there, and otherwise adds it to `news`. A deletion does the
+    /// reverse. Both sets are cleared when phase A begins, and `lost` again when it ends.
     pub new: bool,
-    /// Net change since *before*: on +r, out of `removed` or into `added`; on −r the reverse. Both are cleared
-    /// when a tick begins. Version `Old` is: visible, less `added`, plus `removed`.
+    /// Whether rules read `old` of the relation. The engine then keeps the rows `added` and `removed` since the tick
+    /// began; opposite changes of a row cancel. `old` is the current rows, without `added`, with `removed`.
     pub old: bool,
     /// Net change from end of tick to end of tick, for a timer.
     pub timer: bool,

@@ -93,7 +93,7 @@ impl super::Printer<'_> {
             (role.held, "held"),
             (role.sequencer, "sequencer"),
         ];
-        for (_, word) in words.iter().filter(|(said, _)| *said) {
+        for (_, word) in words.iter().filter(|(is_set, _)| *is_set) {
             out += &format!(", {word}");
         }
         fixed(&out)
@@ -116,7 +116,7 @@ impl super::Printer<'_> {
     fn delivery(relation: &Relation) -> Vec<Tok> {
         let Delivery { once, ordered, logged, sealed } = relation.delivery;
         let words = [(once, "once"), (ordered, "ordered"), (logged, "logged"), (sealed, "sealed")];
-        words.iter().filter(|(said, _)| *said).flat_map(|(_, word)| fixed(&format!(", {word}"))).collect()
+        words.iter().filter(|(is_set, _)| *is_set).flat_map(|(_, word)| fixed(&format!(", {word}"))).collect()
     }
 
     pub(super) fn param(&self, param: &Param) -> Vec<Tok> {
@@ -189,8 +189,8 @@ impl super::Printer<'_> {
     pub(super) fn qualifiers(relation: &Relation) -> String {
         let words =
             [(relation.durable, "durable"), (relation.ghost, "ghost"), (relation.replicated, "replicated")];
-        let said: Vec<&str> = words.iter().filter(|(said, _)| *said).map(|(_, word)| *word).collect();
-        said.join(" ")
+        let present: Vec<&str> = words.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
+        present.join(" ")
     }
 
     /// The keyword that declares a relation of a role. `None` for other kinds of relation.
@@ -245,7 +245,7 @@ impl super::Printer<'_> {
     fn machine(&self, machine: &Machine, feed: &Relation) -> Vec<Tok> {
         let words = [(machine.durable, "durable"), (machine.replicated, "replicated"), (true, "machine")];
         let mut out =
-            Vec::from_iter(words.iter().filter(|(said, _)| *said).flat_map(|(_, word)| fixed(word)));
+            Vec::from_iter(words.iter().filter(|(is_set, _)| *is_set).flat_map(|(_, word)| fixed(word)));
         out.extend(call(&machine.name, columns(&feed.columns)));
         out.extend(fixed("->"));
         // `done` repeats the slot before the state machine's output.

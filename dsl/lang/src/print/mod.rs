@@ -164,7 +164,7 @@ impl<'a> Printer<'a> {
     }
 
     /// Whether a relation always has its own declaration, instead of being declared by a rule.
-    fn lasts(relation: &Relation) -> bool {
+    fn is_persistent(relation: &Relation) -> bool {
         use crate::ir::RelationKind::*;
         matches!(relation.kind, Table | Var(_) | Timer(_) | MachineFeed(_))
     }

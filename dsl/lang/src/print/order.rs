@@ -32,7 +32,7 @@ fn block(ir: &Protocol, role: usize) -> Vec<Entry> {
         let declared = match relation.kind {
             _ if relation.call.is_some() => false,
             RelationKind::Event | RelationKind::View => declaring(ir, *rel).is_none(),
-            _ => super::Printer::lasts(relation),
+            _ => super::Printer::is_persistent(relation),
         };
         declared && relation.role.is_some_and(|r| r.index() == role)
     };
@@ -269,20 +269,21 @@ pub fn read_by(property: &Invariant) -> BTreeSet<RelId> {
 
 /// Removes rules that have neither head nor body, and ghost relations that nothing mentions.
 pub fn prune(ir: &mut Protocol) {
-    let says = |rule: &Rule| rule.head != Head::Nothing || !rule.body.is_empty();
+    let is_nonempty = |rule: &Rule| rule.head != Head::Nothing || !rule.body.is_empty();
     let mut used: BTreeSet<RelId> = ir.invariants.iter().flat_map(read_by).collect();
     ir.rules.iter().for_each(|rule| Relations(&mut |rel| _ = used.insert(rel)).rule(rule));
     let mut numbers = Vec::new();
     for (old, mut relation) in (0..).map(RelId).zip(std::mem::take(&mut ir.relations)) {
         numbers.push(RelId(ir.relations.len() as u32));
-        let before =
-            |id: RuleId| RuleId(ir.rules[..id.index()].iter().filter(|rule| says(rule)).count() as u32);
+        let before = |id: RuleId| {
+            RuleId(ir.rules[..id.index()].iter().filter(|rule| is_nonempty(rule)).count() as u32)
+        };
         relation.declared_by = relation.declared_by.map(before);
         if !relation.ghost || used.contains(&old) {
             ir.relations.push(relation);
         }
     }
-    ir.rules.retain(says);
+    ir.rules.retain(is_nonempty);
     let machines: Vec<MachineId> = (0..ir.machines.len() as u32).map(MachineId).collect();
     renumber(ir, &numbers, &machines);
 }

@@ -26,9 +26,9 @@ impl Rules<'_> {
         (leaves.bound, leaves.later) = (bound.clone(), later.clone());
         let args = leaves.patterns(&atom.args, arity.unwrap_or(0));
         let at = atom.at.as_ref().map(|raw| leaves.one_pattern(raw));
-        self.doubtful |= args.is_none();
+        self.has_broken_literal |= args.is_none();
         let names = Vec::from_iter([&atom.args].into_iter().chain(&atom.at).flat_map(|raw| self.binds(raw)));
-        if atom.negated && !self.doubtful {
+        if atom.negated && !self.has_broken_literal {
             for ident in names.iter().filter(|i| !bound.contains_key(&i.to_string())) {
                 let mut error = Diagnostic::error(
                     "unbound-variable",

@@ -111,7 +111,7 @@ impl Leaves<'_> {
             }
             let rel = self.names.relation(self.role, &text);
             let known = g.stream().is_empty() || !self.names.anywhere(&text).is_empty();
-            if rel.is_none() && site == Site::Still && known {
+            if rel.is_none() && site == Site::OutsideTick && known {
                 let text = format!("`{text}[..]` reads a relation, and there is none to read here");
                 self.errors.push(Diagnostic::error("misplaced", name.span(), text));
                 return Some((None, 2));
@@ -136,7 +136,7 @@ impl Leaves<'_> {
                 self.errors.push(Diagnostic::error("arity", span, format!("`{text}()` takes no arguments")));
                 return Some((None, 2));
             }
-            if site == Site::Still {
+            if site == Site::OutsideTick {
                 self.errors.push(Diagnostic::error(
                     "misplaced",
                     span,
@@ -169,7 +169,7 @@ impl Leaves<'_> {
                 Site::Aggregate => {
                     misplaced("inside another aggregate").help("give the inner one a view of its own")
                 }
-                Site::Head | Site::Still => misplaced("here"),
+                Site::Head | Site::OutsideTick => misplaced("here"),
             });
             return Some((None, 2));
         }
@@ -244,7 +244,7 @@ impl Leaves<'_> {
             role_names: self.role_names,
             parsed: self.parsed,
             errors: self.errors,
-            doubtful: self.doubtful,
+            has_broken_literal: self.has_broken_literal,
         };
         // Outer variables stay bound inside the aggregate, and its own variables are local.
         let (over, bound) = rules.body(None, &literals.iter().collect::<Vec<_>>(), self.bound.clone());

@@ -144,7 +144,7 @@ impl Resolver {
                             )
                             .help(format!(
                                 "declare the column as `{name}: {}`",
-                                types::tidy(&inner.to_token_stream().to_string())
+                                types::compact_type_text(&inner.to_token_stream().to_string())
                             )),
                         );
                     }

@@ -31,7 +31,7 @@ pub enum Site {
     /// Inside an aggregate's argument.
     Aggregate,
     /// In a property, an initial value or a `require`, where there is no tick to supply ids or the time.
-    Still,
+    OutsideTick,
 }
 
 /// The context in which leaves are resolved.
@@ -51,7 +51,7 @@ pub struct Leaves<'a> {
     /// The variables bound so far, each with the span of its first occurrence.
     pub bound: BTreeMap<String, Span>,
     /// Part of the body failed to parse, so a variable that seems unbound may be bound there.
-    pub doubtful: bool,
+    pub has_broken_literal: bool,
     /// Variables that a later part of the body binds, used to improve error messages.
     pub later: BTreeMap<String, Span>,
     /// The names of closure parameters, used to improve error messages.
@@ -225,7 +225,7 @@ impl Leaves<'_> {
     }
 
     fn unbound(&mut self, ident: &Ident) {
-        if self.doubtful {
+        if self.has_broken_literal {
             return;
         }
         let name = ident.to_string();

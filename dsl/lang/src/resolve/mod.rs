@@ -98,7 +98,7 @@ impl Resolver {
             role_names: &self.types.role_order,
             parsed: &mut self.parsed,
             errors,
-            doubtful: false,
+            has_broken_literal: false,
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::diag::Diagnostic;
 use crate::ir::{RelId, RoleId};
-use crate::names::{WORDS, distance};
+use crate::names::WORDS;
 use proc_macro2::{Ident, Span};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,7 @@ pub fn forbidden(ident: &Ident) -> Option<Diagnostic> {
 pub fn nearest<'a>(name: &str, among: impl Iterator<Item = &'a String>) -> Option<String> {
     let limit = 1 + name.len() / 4;
     among
-        .map(|other| (distance(name, other), other))
+        .map(|other| (strsim::levenshtein(name, other), other))
         .filter(|(d, other)| *d <= limit && *d < other.len())
         .min()
         .map(|(_, other)| other.clone())

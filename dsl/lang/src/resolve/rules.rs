@@ -25,7 +25,7 @@ pub struct Rules<'a> {
     /// The collected diagnostics.
     pub errors: &'a mut Vec<Diagnostic>,
     /// Part of the current body failed to parse.
-    pub doubtful: bool,
+    pub has_broken_literal: bool,
 }
 
 impl<'a> Rules<'a> {
@@ -41,7 +41,7 @@ impl<'a> Rules<'a> {
             parsed: self.parsed,
             errors: self.errors,
             bound: BTreeMap::new(),
-            doubtful: self.doubtful,
+            has_broken_literal: self.has_broken_literal,
             later: BTreeMap::new(),
             of_closures: BTreeSet::new(),
         }
@@ -49,12 +49,12 @@ impl<'a> Rules<'a> {
 
     /// An expression outside of rules.
     pub fn still(&mut self, role: Option<RoleId>, raw: &Raw) -> Option<Expr> {
-        self.leaves(role).expr(raw, Site::Still)
+        self.leaves(role).expr(raw, Site::OutsideTick)
     }
 
     /// A rule, with the prefix of its `on` block.
     pub fn rule(&mut self, role: RoleId, rule: &ast::Rule, on: Option<(&ast::On, GroupId)>) -> Option<Rule> {
-        self.doubtful = false;
+        self.has_broken_literal = false;
         let prefix: &[ast::Literal] = on.map_or(&[], |(on, _)| &on.prefix);
         let all: Vec<&ast::Literal> = prefix.iter().chain(&rule.body).collect();
         let (body, bound) = self.body(Some(role), &all, BTreeMap::new());
@@ -86,7 +86,7 @@ impl<'a> Rules<'a> {
         computed: &[(&'static str, Raw)],
         body: &[ast::Literal],
     ) -> Option<Vec<Literal>> {
-        self.doubtful = false;
+        self.has_broken_literal = false;
         let all: Vec<&ast::Literal> = body.iter().collect();
         let (rows, bound) = self.body(Some(role), &all, BTreeMap::new());
         let mut rows = rows?;
@@ -122,10 +122,10 @@ impl<'a> Rules<'a> {
             ast::Routing::By(raw) => (raw, true),
             ast::Routing::To(raw) => (raw, false),
         };
-        self.doubtful = false;
+        self.has_broken_literal = false;
         let mut leaves = self.leaves(None);
         leaves.bound = relation.columns.iter().map(|c| (c.name.clone(), c.place.0)).collect();
-        let expr = leaves.expr(raw, Site::Still)?;
+        let expr = leaves.expr(raw, Site::OutsideTick)?;
         if let Parsed::Expr(parsed) = &self.parsed[expr.leaf.index()] {
             let foreign = crate::expr::free(parsed).into_iter().find(|f| {
                 let name = f.ident.to_string();
@@ -154,7 +154,7 @@ impl<'a> Rules<'a> {
         body.as_ref()?;
         let mut leaves = self.leaves(None);
         leaves.bound = bound;
-        let (args, rest) = leaves.exprs(&never.args, Site::Still)?;
+        let (args, rest) = leaves.exprs(&never.args, Site::OutsideTick)?;
         if rest.is_some() || args.iter().any(Option::is_none) {
             self.errors.push(Diagnostic::error("syntax", never.args.span, "`_` has no value to report"));
             return None;
@@ -205,7 +205,7 @@ impl<'a> Rules<'a> {
             ast::Literal::NewJoin(inner, _) => inner.iter().any(|l| matches!(l, ast::Literal::Broken)),
             l => matches!(l, ast::Literal::Broken),
         };
-        self.doubtful |= body.iter().any(|l| broken(&l));
+        self.has_broken_literal |= body.iter().any(|l| broken(&l));
         for literal in body {
             let result = match literal {
                 ast::Literal::Broken => None,

@@ -101,7 +101,7 @@ fn unknown_type(relation: &Relation, unknown: &[&str]) -> Option<Diagnostic> {
                         if unknown.contains(&c.name.as_str()) {
                             "Type".into()
                         } else {
-                            types::tidy(&c.ty.0.to_string())
+                            types::compact_type_text(&c.ty.0.to_string())
                         }
                     )
                 })

@@ -82,8 +82,8 @@ pub fn typed(protocol: &Protocol) -> Typed {
     let mut work = Inference { protocol, types, columns, answers, params, parsed: &parsed };
     let (_, scopes) = infer::infer(&mut work);
 
-    let told = |types: &Types, vars: &infer::Scope| -> Vars {
-        let told = |(name, (ty, by_rule)): (&String, &(Ty, bool))| {
+    let export = |types: &Types, vars: &infer::Scope| -> Vars {
+        let entry = |(name, (ty, by_rule)): (&String, &(Ty, bool))| {
             let known = match by_rule {
                 false => Known::Guessed,
                 true if types.is_foreign(ty) => Known::Foreign,
@@ -93,12 +93,12 @@ pub fn typed(protocol: &Protocol) -> Typed {
                 .is_complete(ty)
                 .then(|| (name.clone(), InferredType { ty: Tokens(types.tokens(ty)), known }))
         };
-        vars.iter().filter_map(told).collect()
+        vars.iter().filter_map(entry).collect()
     };
     let (rules, rest) = scopes.split_at(protocol.rules.len());
     let mut out = Typed {
-        rules: rules.iter().map(|vars| told(&work.types, vars)).collect(),
-        relations: rest[..protocol.relations.len()].iter().map(|vars| told(&work.types, vars)).collect(),
+        rules: rules.iter().map(|vars| export(&work.types, vars)).collect(),
+        relations: rest[..protocol.relations.len()].iter().map(|vars| export(&work.types, vars)).collect(),
         args: BTreeMap::new(),
     };
     let keys: Vec<Option<usize>> = protocol.relations.iter().map(|r| r.key).collect();

@@ -260,13 +260,13 @@ impl Types {
     pub fn text(&self, ty: &Ty) -> String {
         match self.shallow(ty) {
             Ty::Var(v) if self.integer[v] => "an integer".into(),
-            _ => format!("`{}`", tidy(&self.tokens(ty).to_string())),
+            _ => format!("`{}`", compact_type_text(&self.tokens(ty).to_string())),
         }
     }
 }
 
 /// Token text without the spaces that `TokenStream` puts everywhere.
-pub fn tidy(text: &str) -> String {
+pub fn compact_type_text(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {

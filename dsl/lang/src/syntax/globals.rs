@@ -137,7 +137,7 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
         ));
     }
     let mut routes = None;
-    let mut travels = Default::default();
+    let mut declared_delivery = Default::default();
     let kind = if call {
         let reply = answer(c)?;
         if c.eat_word("at").is_none() {
@@ -189,7 +189,7 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
         }
         let role = c.ident("a role")?;
         routes = routing(c)?;
-        travels = delivery(c)?;
+        declared_delivery = delivery(c)?;
         Kind::Message(role)
     };
     one_per(c)?;
@@ -203,7 +203,7 @@ pub(super) fn communication(docs: Vec<String>, c: &mut Cursor, word: &str) -> Re
         ghost: None,
         replicated: None,
         routing: routes,
-        delivery: travels,
+        delivery: declared_delivery,
         columns,
         key,
         rule: None,

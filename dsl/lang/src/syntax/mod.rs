@@ -32,8 +32,8 @@ pub(crate) use timers::millis;
 
 use crate::diag::Diagnostic;
 
-/// Loads a module file by the path that a protocol gives. The error is a message for the user.
-pub type Files<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+/// Loads a module file by the path that a protocol gives. The error is shown to the user, so it names the file.
+pub type Files<'a> = &'a dyn Fn(&str) -> std::io::Result<String>;
 
 pub(crate) fn lexical(error: &proc_macro2::LexError, source: &str) -> Diagnostic {
     let text =

@@ -165,8 +165,8 @@ mod tests {
     fn chains_are_limited() {
         assert_eq!(message(&"!".repeat(MAX_TOKENS)), None);
         for link in ["!", "x + ", "x.f().", "if x { 0 } else ", "x as u8 as ", "|| ", "if x < y, "] {
-            let said = message(&format!("at n {{ {}x }}", link.repeat(MAX_TOKENS)));
-            assert!(said.is_some_and(|said| said.contains("limit of 20000 tokens")), "{link}");
+            let text = message(&format!("at n {{ {}x }}", link.repeat(MAX_TOKENS)));
+            assert!(text.is_some_and(|text| text.contains("limit of 20000 tokens")), "{link}");
         }
         // The chains around a bracket add to those inside it.
         let half = " + x".repeat(MAX_TOKENS / 4);

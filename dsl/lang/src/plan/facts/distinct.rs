@@ -11,7 +11,7 @@
 //! An event that depends on itself, within a tick or through `<+`, is always deduplicated. Otherwise its copies could
 //! double in each round.
 
-use super::closure::{Body, visible};
+use super::closure::{Body, recoverable_slots};
 use crate::components::components;
 use crate::ir;
 use crate::plan::lower::aggregate;
@@ -29,7 +29,7 @@ enum Target {
     /// Contributions to an aggregate over matches (`count()`, `sum`, `collect`).
     Sum(RelIx),
     /// Generated ids. Each binding gets one, even if an event row is duplicated.
-    Draw,
+    GeneratedId,
 }
 
 /// A tail that writes a target.
@@ -45,7 +45,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
     for p in pipelines_mut(&mut plan.steps) {
         for t in 0..p.tails.len() {
             let tail = &p.tails[t];
-            let known: Vec<Slot> = tail.emit.exprs().into_iter().flat_map(visible).collect();
+            let known: Vec<Slot> = tail.emit.exprs().into_iter().flat_map(recoverable_slots).collect();
             let sets = !matches!(tail.emit, Emit::Contribute { .. });
             let distinct = sets && Body::of_tail(&relations, p, tail).determined_by(known);
             p.tails[t].distinct = distinct;
@@ -83,7 +83,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
                 }
                 if tail_exprs(p, tail).into_iter().any(generates_id) {
                     let writer = Writer { distinct: true, reads: events(plan, p, tail) };
-                    writers.entry(Target::Draw).or_default().push(writer);
+                    writers.entry(Target::GeneratedId).or_default().push(writer);
                 }
             }
         }
@@ -93,18 +93,19 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
 
     // Work backwards from the outputs: first those that allow no duplicates, then those that allow one per derivation.
     // Stop where duplicates cannot occur.
-    let by_ways = |t: &Target| matches!(t, Target::Send(rel) if !protocol.relation(*rel).delivery.is_once());
-    let told = |rel: &RelIx| {
+    let allows_copies =
+        |t: &Target| matches!(t, Target::Send(rel) if !protocol.relation(*rel).delivery.is_once());
+    let is_output = |rel: &RelIx| {
         let relation = plan.relation(*rel);
         relation.durable && matches!(relation.class, Class::Event { .. })
     };
     let may_repeat = |rel: &RelIx| {
         let relation = plan.relation(*rel);
-        matches!(relation.class, Class::Input(InputKind::Message)) && !relation.single
+        matches!(relation.class, Class::Input(InputKind::Message)) && !relation.arrives_once
     };
-    let ends = writers.keys().filter(|t| !matches!(t, Target::Event(rel) if !told(rel))).copied();
+    let ends = writers.keys().filter(|t| !matches!(t, Target::Event(rel) if !is_output(rel))).copied();
     let (plain, mut strict): (Vec<Target>, Vec<Target>) =
-        ends.filter(|t| !numbered.contains(t)).partition(by_ways);
+        ends.filter(|t| !numbered.contains(t)).partition(allows_copies);
     strict.extend(&numbered);
     let mut dedup: BTreeMap<Target, Dedup> = BTreeMap::new();
     let mut needed: BTreeSet<Target> = BTreeSet::new();
@@ -114,7 +115,7 @@ pub(crate) fn decide(protocol: &ir::Protocol, plan: &mut RolePlan) {
             let own = writers.get(&target).map_or(&[][..], Vec::as_slice);
             let (how, passes_on) = match target {
                 // Contributions are not deduplicated, so their sources must be.
-                Target::Sum(_) | Target::Draw => (Dedup::Never, true),
+                Target::Sum(_) | Target::GeneratedId => (Dedup::Never, true),
                 Target::Event(rel) => match &plan.relation(rel).class {
                     _ if may_repeat(&rel) => (Dedup::Always, false),
                     Class::Input(_) | Class::MachineOutput(_) => (Dedup::Never, false),

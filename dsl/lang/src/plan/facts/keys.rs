@@ -15,14 +15,14 @@ use crate::plan::types::*;
 pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule], keys: &Keys<'_>) {
     for relation in &mut plan.relations {
         if let (Some(source), Class::View { .. }) = (relation.source, &relation.class) {
-            relation.known = keys.dependencies(source).to_vec();
+            relation.dependencies = keys.dependencies(source).to_vec();
         }
     }
     let writers = by_head(rules, plan.relations.len());
     let mut more = true;
     while std::mem::take(&mut more) {
         for (i, writers) in writers.iter().enumerate() {
-            if plan.relations[i].source.is_some() || !plan.relations[i].known.is_empty() {
+            if plan.relations[i].source.is_some() || !plan.relations[i].dependencies.is_empty() {
                 continue;
             }
             let [rule] = writers[..] else { continue };
@@ -37,7 +37,7 @@ pub(crate) fn decide(plan: &mut RolePlan, rules: &[Rule], keys: &Keys<'_>) {
                 _ => continue,
             };
             more |= !found.is_empty();
-            plan.relations[i].known = found;
+            plan.relations[i].dependencies = found;
         }
     }
 }

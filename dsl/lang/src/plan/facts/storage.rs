@@ -1,6 +1,6 @@
 //! Decides what each view stores: counts of derivations, rows, or nothing of its own.
 
-use super::closure::{Body, visible};
+use super::closure::{Body, recoverable_slots};
 use crate::ir::AggregateFn as F;
 use crate::plan::lower::logical::{Lit, Pat, Rule, by_head};
 use crate::plan::pipeline::*;
@@ -35,7 +35,7 @@ fn counted(plan: &mut RolePlan, view: RelIx, own: &[&Rule]) -> ViewStorage {
     let [rule] = own else {
         return if own.is_empty() { ViewStorage::Set } else { ViewStorage::Counts };
     };
-    let known: Vec<Slot> = rule.emit.exprs().into_iter().flat_map(visible).collect();
+    let known: Vec<Slot> = rule.emit.exprs().into_iter().flat_map(recoverable_slots).collect();
     let single = Body::of_rule(&plan.relations, rule).determined_by(known);
     let relation = plan.relation(view);
     if single && !relation.probed {
@@ -94,7 +94,7 @@ fn columns(plan: &RolePlan, spec: &mut AggregateSpec, rule: &Rule) {
     let body = Body::of_rule(&plan.relations, rule);
     for (f, args) in spec.functions.iter_mut().zip(args) {
         f.retracts = retracts;
-        let known = group.iter().copied().chain(args.iter().flat_map(visible));
+        let known = group.iter().copied().chain(args.iter().flat_map(recoverable_slots));
         f.each_once = f.function == F::CountDistinct && body.determined_by(known);
     }
 }

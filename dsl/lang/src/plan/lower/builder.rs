@@ -40,7 +40,7 @@ pub struct Builder<'a> {
     /// The expressions whose arithmetic errors stop the node.
     pub stopping: BTreeSet<ir::LeafId>,
     /// The messages that never arrive twice.
-    single: BTreeSet<ir::RelId>,
+    sent_once: BTreeSet<ir::RelId>,
 }
 
 impl<'a> Builder<'a> {
@@ -60,7 +60,7 @@ impl<'a> Builder<'a> {
             typed: typed(protocol),
             keys: Keys::of_nodes(protocol),
             stopping: crate::effects::stopping(protocol, role),
-            single: Keys::of(protocol).sent_once(),
+            sent_once: Keys::of(protocol).sent_once(),
         };
         for (i, relation) in protocol.relations.iter().enumerate() {
             if relation.role == Some(role) || matches!(relation.kind, ir::RelationKind::Instances(_)) {
@@ -103,14 +103,14 @@ impl<'a> Builder<'a> {
         let rel = self.relation(relation.name.clone(), columns, class);
         let own = &mut self.relations[rel.index()];
         own.source = Some(id);
-        own.single = self.single.contains(&id);
+        own.arrives_once = self.sent_once.contains(&id);
         match own.class {
             Class::View { .. } if !groups_by_key(&self.indexed, id, relation) => {
                 own.checked_key = relation.key
             }
             _ => own.key = relation.key,
         }
-        own.known = match (&own.class, own.key) {
+        own.dependencies = match (&own.class, own.key) {
             // `facts::keys` adds more dependencies later.
             (Class::View { .. }, Some(key)) => vec![Dependency::key(key, relation.columns.len())],
             (Class::View { .. }, None) => vec![],
@@ -119,8 +119,8 @@ impl<'a> Builder<'a> {
         // Calls leave the node like durable events, but are not written to the WAL.
         own.durable = relation.durable || relation.call == Some(ir::Call::Made);
         own.ghost = relation.ghost;
-        own.shown = relation.is_alarm();
-        own.probed |= own.shown;
+        own.read_by_host = relation.is_alarm();
+        own.probed |= own.read_by_host;
         self.of.insert(id, rel);
         if let (Some(k), true) =
             (self.at(rel).key, matches!(self.at(rel).class, Class::Table | Class::Var(_)))
@@ -138,8 +138,8 @@ impl<'a> Builder<'a> {
             columns,
             key: None,
             checked_key: None,
-            known: vec![],
-            single: false,
+            dependencies: vec![],
+            arrives_once: false,
             dedup: if is_event(&class) { Dedup::Always } else { Dedup::Never },
             class,
             durable: false,
@@ -153,7 +153,7 @@ impl<'a> Builder<'a> {
             removable: false,
             probed_by_deltas: false,
             probed: false,
-            shown: false,
+            read_by_host: false,
         });
         rel
     }

@@ -86,7 +86,7 @@ fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Co
         (Some(own), Some(other)) => own.name == other.name && own.sure == other.sure && own.ty == other.ty,
         _ => false,
     };
-    let unbound = |p: &Pipeline, x: &Slot| p.tails.iter().all(|tail| !bound_on_way(p, tail).contains(x));
+    let unbound = |p: &Pipeline, x: &Slot| p.tails.iter().all(|tail| !bound_before_head(p, tail).contains(x));
     a.1.iter()
         .zip(b.1)
         .map(|(a, b)| match (a, b) {
@@ -107,7 +107,7 @@ fn same_columns(a: (&Pipeline, &[Col]), b: (&Pipeline, &[Col])) -> Option<Vec<Co
 }
 
 /// The slots that are bound on the path to a head, once for each binding.
-pub fn bound_on_way(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
+pub fn bound_before_head(p: &Pipeline, tail: &Tail) -> Vec<Slot> {
     let mut slots = bound_by(&p.start, &p.ops);
     slots.extend(bound_by(&Start::Unit, &tail.ops));
     slots

@@ -69,7 +69,7 @@ impl Builder<'_> {
     /// makes a block all-or-nothing for each match of its prefix.
     fn sound(&mut self, scope: &mut Scope, group: ir::GroupId) {
         let protocol = self.protocol;
-        let told = |e: &ir::Expr| {
+        let needs_only_prefix = |e: &ir::Expr| {
             let bound = e.vars.iter().all(|v| scope.names.contains_key(v));
             e.holes.is_empty() && bound && expr::is_call_free(&e.tokens.0)
         };
@@ -79,7 +79,7 @@ impl Builder<'_> {
             let own = rule.on.map_or(0, |(_, n)| n);
             let mut conditions: Vec<&ir::Expr> = vec![];
             let ends = rule.body[own..].iter().any(|literal| match literal {
-                ir::Literal::If(e) if told(e) => {
+                ir::Literal::If(e) if needs_only_prefix(e) => {
                     if expr::may_fail(&e.tokens.0) {
                         all.push((conditions.clone(), e, ir::Tokens(quote!(bool))));
                     }
@@ -90,7 +90,7 @@ impl Builder<'_> {
                 _ => true,
             });
             for (e, ty) in typed_exprs(protocol, &rule.head) {
-                if !ends && told(e) && expr::may_fail(&e.tokens.0) {
+                if !ends && needs_only_prefix(e) && expr::may_fail(&e.tokens.0) {
                     all.push((conditions.clone(), e, ty));
                 }
             }
@@ -132,9 +132,12 @@ impl Builder<'_> {
                         PExpr::Var(slot) => scope.vars[slot.index()].ty.clone(),
                         _ => None,
                     };
-                    let told = |e: &ir::Expr| self.typed.args.get(&e.leaf).cloned();
-                    let mut types: Vec<_> =
-                        own.iter().zip(&a.args).map(|(own, e)| type_of(own).or_else(|| told(e))).collect();
+                    let inferred = |e: &ir::Expr| self.typed.args.get(&e.leaf).cloned();
+                    let mut types: Vec<_> = own
+                        .iter()
+                        .zip(&a.args)
+                        .map(|(own, e)| type_of(own).or_else(|| inferred(e)))
+                        .collect();
                     use ir::AggregateFn as F;
                     let whole = e.tokens.0.to_string() == "__hole0";
                     if whole

@@ -5,7 +5,7 @@
 //! later step. The event's own head stays, for tracing. An event is not inlined if it is recursive, scheduled by `<+`,
 //! output to the application, probed, or keyed (a conflict must be detected first).
 
-use super::super::facts::closure::{Body, visible};
+use super::super::facts::closure::{Body, recoverable_slots};
 use super::super::pipeline::*;
 use super::super::step::{RolePlan, Step};
 use super::super::types::*;
@@ -116,7 +116,7 @@ fn writes_once(plan: &RolePlan, event: RelIx, (s, p, t): At) -> bool {
     let alone = pipeline.tails.len() == 1;
     let copied = args.iter().all(|a| matches!(a, PExpr::Var(_))) && !tail.ops.iter().any(generates_id);
     let once = Body::of_tail(&plan.relations, pipeline, tail)
-        .determined_by(args.iter().flat_map(visible).collect::<Vec<_>>());
+        .determined_by(args.iter().flat_map(recoverable_slots).collect::<Vec<_>>());
     (alone || copied) && once
 }
 

@@ -91,7 +91,7 @@ impl Pat {
         match self {
             Pat::Wild => false,
             Pat::Var(_) | Pat::Const(_) => true,
-            Pat::Nested(p, _) => crate::keys::whole(p),
+            Pat::Nested(p, _) => crate::keys::is_lossless(p),
         }
     }
 }

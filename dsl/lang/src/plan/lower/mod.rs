@@ -72,7 +72,7 @@ pub fn lower(protocol: &ir::Protocol, role: ir::RoleId) -> RolePlan {
     // Fusing and inlining renumber variables. One that is bound twice would compile, and give wrong rows.
     for p in facts::distinct::pipelines_mut(&mut plan.steps) {
         for tail in &p.tails {
-            let bound = fuse::bound_on_way(p, tail);
+            let bound = fuse::bound_before_head(p, tail);
             let once = |slot: &super::Slot| bound.iter().filter(|other| *other == slot).count() == 1;
             assert!(bound.iter().chain(&tail.emit.slots()).all(once), "a variable is bound once");
         }

@@ -66,9 +66,9 @@ impl Scope {
 
     /// The slot of a named variable, created if needed.
     pub fn name(&mut self, name: &str, place: ir::Place, ty: Option<ir::Tokens>) -> Slot {
-        let told = self.types.get(name);
-        let sure = told.is_some_and(|told| told.known == Known::Sure);
-        let ty = ty.or_else(|| told.map(|told| told.ty.clone()));
+        let inferred = self.types.get(name);
+        let sure = inferred.is_some_and(|inferred| inferred.known == Known::Sure);
+        let ty = ty.or_else(|| inferred.map(|inferred| inferred.ty.clone()));
         if let Some(slot) = self.names.get(name) {
             let known = &mut self.vars[slot.index()].ty;
             if known.is_none() {
@@ -91,7 +91,7 @@ impl Scope {
         }
     }
 
-    fn knows(&self, atom: &ir::Atom) -> bool {
+    fn binds_all(&self, atom: &ir::Atom) -> bool {
         atom.args.iter().all(|p| match p {
             ir::Pattern::Wild(_) | ir::Pattern::Value(_) => true,
             ir::Pattern::Var(v) => self.names.contains_key(&v.name),
@@ -111,10 +111,10 @@ impl Builder<'_> {
         for literal in body {
             match literal {
                 // Negated atoms bind nothing, so they can be moved later.
-                ir::Literal::Atom(a) if a.negated && !scope.knows(a) => scope.late.push(a.clone()),
+                ir::Literal::Atom(a) if a.negated && !scope.binds_all(a) => scope.late.push(a.clone()),
                 _ => self.literal(scope, literal),
             }
-            let (ready, late) = std::mem::take(&mut scope.late).into_iter().partition(|a| scope.knows(a));
+            let (ready, late) = std::mem::take(&mut scope.late).into_iter().partition(|a| scope.binds_all(a));
             scope.late = late;
             let ready: Vec<ir::Atom> = ready;
             ready.iter().for_each(|a| self.atom(scope, a));
@@ -134,7 +134,7 @@ impl Builder<'_> {
                     .var
                     .as_ref()
                     .and_then(|v| scope.vars[scope.bound(v).index()].ty.clone())
-                    .or_else(|| drawn(e));
+                    .or_else(|| generated_type(e));
                 let e = self.expr(scope, e);
                 let p = self.pattern(scope, p, ty);
                 scope.body.push(Lit::Let(p, e));
@@ -348,7 +348,7 @@ pub fn with_strings(protocol: &ir::Protocol, tokens: &ir::Tokens, ty: &ir::Token
 }
 
 /// The type of an expression that is exactly `random()` or `now_ms()`.
-fn drawn(e: &ir::Expr) -> Option<ir::Tokens> {
+fn generated_type(e: &ir::Expr) -> Option<ir::Tokens> {
     match (&e.holes[..], e.tokens.0.to_string().as_str()) {
         ([ir::Hole::Random | ir::Hole::NowMs], "__hole0") => Some(ir::Tokens(quote!(u64))),
         _ => None,

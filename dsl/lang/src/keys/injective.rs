@@ -7,24 +7,24 @@
 use crate::ir::NestedPattern;
 use proc_macro2::{TokenStream, TokenTree};
 
-/// The names whose values can be recovered from the value of `e`. `undone` says whether a method without arguments is
-/// injective on a variable, as in `undone("a", "index")`.
-pub fn told(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
-    fn go(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool, out: &mut Vec<String>) {
+/// The names whose values can be recovered from the value of `e`. `is_injective` says whether a method without arguments is
+/// injective on a variable, as in `is_injective("a", "index")`.
+pub fn recoverable_names(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
+    fn go(e: &syn::Expr, is_injective: &dyn Fn(&str, &str) -> bool, out: &mut Vec<String>) {
         match e {
-            syn::Expr::Paren(p) => go(&p.expr, undone, out),
-            syn::Expr::Group(g) => go(&g.expr, undone, out),
-            syn::Expr::Reference(r) => go(&r.expr, undone, out),
+            syn::Expr::Paren(p) => go(&p.expr, is_injective, out),
+            syn::Expr::Group(g) => go(&g.expr, is_injective, out),
+            syn::Expr::Reference(r) => go(&r.expr, is_injective, out),
             syn::Expr::Path(p) => out.extend(p.path.get_ident().map(|i| i.to_string())),
-            syn::Expr::Tuple(t) => t.elems.iter().for_each(|e| go(e, undone, out)),
-            syn::Expr::Array(a) => a.elems.iter().for_each(|e| go(e, undone, out)),
+            syn::Expr::Tuple(t) => t.elems.iter().for_each(|e| go(e, is_injective, out)),
+            syn::Expr::Array(a) => a.elems.iter().for_each(|e| go(e, is_injective, out)),
             syn::Expr::Struct(s) if s.rest.is_none() => {
-                s.fields.iter().for_each(|f| go(&f.expr, undone, out));
+                s.fields.iter().for_each(|f| go(&f.expr, is_injective, out));
             }
             syn::Expr::Call(c) => {
                 let wraps = |i: &syn::Ident| i == "Some" || i == "Ok" || i == "Err";
                 if matches!(&*c.func, syn::Expr::Path(p) if p.path.get_ident().is_some_and(wraps)) {
-                    c.args.iter().for_each(|e| go(e, undone, out));
+                    c.args.iter().for_each(|e| go(e, is_injective, out));
                 }
             }
             syn::Expr::MethodCall(m) if m.args.is_empty() => {
@@ -34,7 +34,7 @@ pub fn told(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
                 }
                 if let syn::Expr::Path(p) = of
                     && let Some(name) = p.path.get_ident()
-                    && undone(&name.to_string(), &m.method.to_string())
+                    && is_injective(&name.to_string(), &m.method.to_string())
                 {
                     out.push(name.to_string());
                 }
@@ -43,12 +43,12 @@ pub fn told(e: &syn::Expr, undone: &dyn Fn(&str, &str) -> bool) -> Vec<String> {
         }
     }
     let mut out = Vec::new();
-    go(e, undone, &mut out);
+    go(e, is_injective, &mut out);
     out
 }
 
 /// Whether a pattern's variables determine the whole matched value: it omits nothing and has no alternatives.
-pub fn whole(pattern: &NestedPattern) -> bool {
+pub fn is_lossless(pattern: &NestedPattern) -> bool {
     fn loses(tokens: TokenStream) -> bool {
         tokens.into_iter().any(|tree| match tree {
             TokenTree::Ident(i) => i == "_",
