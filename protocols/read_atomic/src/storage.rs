@@ -332,16 +332,16 @@ mod tests {
     #[tokio::test]
     async fn a_small_write_does_not_clear_the_failure_of_a_large_one() {
         let health = Health { operation: "writes", failure: Mutex::default(), faltered: Mutex::default() };
-        let is_final = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
+        let invalid = || -> Answer<'_, ()> { Box::pin(async { Err(io::ErrorKind::InvalidInput.into()) }) };
         let fine = || -> Answer<'_, ()> { Box::pin(async { Ok(()) }) };
         let failure = || health.failure.lock().unwrap().is_some();
-        assert!(health.retry(1000, is_final).await.is_err());
+        assert!(health.retry(1000, invalid).await.is_err());
         health.retry(10, fine).await.unwrap();
         assert!(failure());
         health.retry(1000, fine).await.unwrap();
         assert!(!failure());
         // A successful overwrite in place does not show that there is free space either.
-        assert!(health.retry(10, is_final).await.is_err() && health.retry(0, is_final).await.is_err());
+        assert!(health.retry(10, invalid).await.is_err() && health.retry(0, invalid).await.is_err());
         health.retry(0, fine).await.unwrap();
         assert!(failure());
     }

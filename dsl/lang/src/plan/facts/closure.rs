@@ -3,7 +3,7 @@
 //! The planner asks two questions:
 //! - Can two matches give the same output? If not, the output needs no deduplication and no derivation counts
 //!   ([`Body::determined_by`]).
-//! - Which columns of the output are keys ([`Body::keys_of_row`], [`Body::keys_of_groups`])?
+//! - Which columns of the output are keys (`Body::keys_of_row`, `Body::keys_of_groups`)?
 //!
 //! For example, take `out(k) <= request(k), table(k, v)`, where `k` is the key of `table`. Then `k` determines `v`, and
 //! so both matched rows. No two matches give the same `out(k)`.
