@@ -7,7 +7,8 @@ mod credentials;
 mod names;
 mod profile;
 
-use super::{Answer, Change, OWN, Storage, tls};
+use super::{Answer, Change, OWN, Storage, Warning, tls};
+use crate::error::with_source;
 use anabranch::Bytes;
 use credentials::Account;
 use jiff::Timestamp;
@@ -29,13 +30,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a signature is valid.
 const VALIDITY: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of concurrent requests for one batch.
-const TOGETHER: usize = 64;
+const MAX_CONCURRENT: usize = 64;
 
 /// A bucket.
 #[derive(Clone)]
-pub struct S3(Arc<Place>);
+pub struct S3(Arc<Location>);
 
-struct Place {
+struct Location {
     bucket: Bucket,
     account: Account,
     /// Prepended to all object names.
@@ -59,8 +60,9 @@ struct Reply {
     body: Vec<u8>,
 }
 
-fn failed(error: impl std::fmt::Display) -> Error {
-    Error::other(format!("S3: {error}"))
+fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    let error = error.into();
+    with_source(ErrorKind::Other, format!("S3: {error}"), error)
 }
 
 /// The content of the first XML element with this name.
@@ -126,8 +128,8 @@ fn agent(proxy: Option<Proxy>, authorities: RootCerts) -> ConfigBuilder<AgentSco
         .http_status_as_error(false)
         // A redirect would address another object or host.
         .max_redirects(0)
-        .max_idle_connections(TOGETHER)
-        .max_idle_connections_per_host(TOGETHER)
+        .max_idle_connections(MAX_CONCURRENT)
+        .max_idle_connections_per_host(MAX_CONCURRENT)
 }
 
 /// Whether a lifecycle rule deletes objects whose names begin with `prefix`.
@@ -142,18 +144,20 @@ fn expires(rule: &str, prefix: &str) -> bool {
 
 impl S3 {
     /// Opens the location `BUCKET[/PREFIX]`, with settings from the environment.
-    pub fn open(place: &str) -> io::Result<S3> {
-        S3::with(place, |name| std::env::var(name).ok())
+    pub fn open(location: &str) -> io::Result<S3> {
+        S3::with(location, |name| std::env::var(name).ok())
     }
 
     /// Like [`open`](Self::open), but reads variables such as `AWS_REGION` through `get` instead of from the
     /// environment.
-    pub fn with(place: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
-        let wrong = |text: String| Error::new(ErrorKind::InvalidInput, text);
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
-        if name.is_empty() || names::is_relative(place) {
+    pub fn with(location: &str, get: impl Fn(&str) -> Option<String>) -> io::Result<S3> {
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        if name.is_empty() || names::is_relative(location) {
             let help = "write s3://BUCKET or s3://BUCKET/PREFIX, without segments `.` and `..`";
-            return Err(wrong(format!("invalid S3 location {place:?}\n  help: {help}")));
+            return Err(Error::new(
+                ErrorKind::InvalidInput,
+                format!("invalid S3 location {location:?}\n  help: {help}"),
+            ));
         }
         let authorities = authorities(get("AWS_CA_BUNDLE").filter(|path| !path.is_empty()))?;
         let account = Account::open(get, &authorities)?;
@@ -165,12 +169,14 @@ impl S3 {
             None if name.contains('.') => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::Path),
             None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
         };
-        let url = endpoint.parse().map_err(|e| wrong(format!("AWS_ENDPOINT_URL {endpoint:?}: {e}")))?;
-        let bucket =
-            Bucket::new(url, style, name.to_string(), region).map_err(|e| wrong(format!("{name:?}: {e}")))?;
+        let url = endpoint.parse().map_err(|e| {
+            with_source(ErrorKind::InvalidInput, format!("AWS_ENDPOINT_URL {endpoint:?}: {e}"), e)
+        })?;
+        let bucket = Bucket::new(url, style, name.to_string(), region)
+            .map_err(|e| with_source(ErrorKind::InvalidInput, format!("{name:?}: {e}"), e))?;
         let prefix =
             if prefix.is_empty() || prefix.ends_with('/') { prefix.into() } else { format!("{prefix}/") };
-        Ok(S3(Arc::new(Place {
+        Ok(S3(Arc::new(Location {
             bucket,
             account,
             prefix,
@@ -181,28 +187,28 @@ impl S3 {
     }
 
     /// The bucket's lifecycle rules that delete committed data, or why they cannot be read.
-    pub async fn warnings(&self) -> Vec<String> {
+    pub async fn warnings(&self) -> Vec<Warning> {
         let (bucket, own) = (self.0.bucket.name(), self.0.name(OWN));
-        let rules = match self.clone().each(vec![()], |place, ()| place.lifecycle()).await {
+        let rules = match self.clone().each(vec![()], |location, ()| location.lifecycle()).await {
             Ok(rules) => rules.concat(),
             Err(error) => {
-                return vec![format!(
+                return vec![Warning::Unreadable(format!(
                     "cannot read the lifecycle rules of bucket {bucket}: allow s3:GetLifecycleConfiguration, or check that no \
                      rule expires {own}: {error}"
-                )];
+                ))];
             }
         };
         let warning = |rule: &str| {
             let id = element(rule, "ID").unwrap_or_default();
-            format!(
+            Warning::Lossy(format!(
                 "the lifecycle rule {id:?} of bucket {bucket} deletes committed data: exclude {own} from the rule"
-            )
+            ))
         };
         rules.split("<Rule>").filter(|rule| expires(rule, &own)).map(warning).collect()
     }
 
     /// Runs `act` on the items concurrently, and returns the results in the order of the items.
-    async fn each<A, R>(self, items: Vec<A>, act: fn(&Place, A) -> io::Result<R>) -> io::Result<Vec<R>>
+    async fn each<A, R>(self, items: Vec<A>, act: fn(&Location, A) -> io::Result<R>) -> io::Result<Vec<R>>
     where
         A: Send + 'static,
         R: Send + 'static,
@@ -211,11 +217,11 @@ impl S3 {
         let mut in_flight = JoinSet::new();
         let mut items = items.into_iter().enumerate();
         loop {
-            while in_flight.len() < TOGETHER
+            while in_flight.len() < MAX_CONCURRENT
                 && let Some((i, item)) = items.next()
             {
-                let place = self.0.clone();
-                in_flight.spawn_blocking(move || act(&place, item).map(|result| (i, result)));
+                let location = self.0.clone();
+                in_flight.spawn_blocking(move || act(&location, item).map(|result| (i, result)));
             }
             let Some(done) = in_flight.join_next().await else { break };
             let (i, result) = done.map_err(failed)??;
@@ -225,7 +231,7 @@ impl S3 {
     }
 }
 
-impl Place {
+impl Location {
     fn name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
@@ -352,13 +358,13 @@ impl Place {
         if value.is_none() && reply.is_absent() { Ok(()) } else { reply.into_body().map(drop) }
     }
 
-    fn list(&self, (prefix, after, most): (String, String, usize)) -> io::Result<Vec<String>> {
+    fn list(&self, (prefix, after, limit): (String, String, usize)) -> io::Result<Vec<String>> {
         let mut token: Option<String> = None;
         loop {
             let reply = self.request(Method::Get, |credentials, now| {
                 let mut action = self.bucket.list_objects_v2(Some(credentials));
                 action.with_prefix(self.name(&prefix));
-                action.with_max_keys(most);
+                action.with_max_keys(limit);
                 if after >= prefix {
                     action.with_start_after(self.name(&after));
                 }
@@ -399,14 +405,14 @@ impl Place {
 
 impl Storage for S3 {
     fn read(&self, names: Vec<String>) -> Answer<'_, Vec<Option<Bytes>>> {
-        Box::pin(self.clone().each(names, Place::read))
+        Box::pin(self.clone().each(names, Location::read))
     }
     fn change(&self, changes: Vec<Change>) -> Answer<'_, ()> {
-        let changed = self.clone().each(changes, Place::change);
+        let changed = self.clone().each(changes, Location::change);
         Box::pin(async { changed.await.map(drop) })
     }
-    fn list(&self, prefix: String, after: String, most: usize) -> Answer<'_, Vec<String>> {
-        let listed = self.clone().each(vec![(prefix, after, most)], Place::list);
+    fn list(&self, prefix: String, after: String, limit: usize) -> Answer<'_, Vec<String>> {
+        let listed = self.clone().each(vec![(prefix, after, limit)], Location::list);
         Box::pin(async { Ok(listed.await?.into_iter().flatten().collect()) })
     }
 }
