@@ -31,14 +31,18 @@
 //! ```
 
 pub(crate) mod directory;
+mod document;
+mod error;
 mod file;
 pub(crate) mod names;
 mod param;
 mod running;
 mod secret;
 
-pub use file::{DeployError, DeployErrors, GatewaySettings, Installation, Publish, Resources};
-pub use param::{duration_text, parse_duration, parse_param};
+pub use document::DeploymentFile;
+pub use error::{DeployError, DeployErrorKind, DeployErrors};
+pub use file::{GatewaySettings, Installation, Publish, Resources};
+pub use param::{ParamError, duration_text, parse_duration, parse_param};
 pub use running::Running;
 pub use secret::Secret;
 
@@ -211,12 +215,12 @@ impl Deployment {
 
     /// Reads a deployment file, and runs all checks that need no running node.
     pub fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
-        file::load(path, protocol)
+        DeploymentFile::read(path)?.resolve(protocol)
     }
 
     /// Like [`Deployment::load`], from text. `path` appears in messages, and is the base of relative paths.
     pub fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
-        file::parse(path, text, protocol)
+        DeploymentFile::parse(path, text)?.resolve(protocol)
     }
 
     /// Sets a parameter; durations are milliseconds.

@@ -31,7 +31,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 
 /// A new secret or token.
 pub(crate) fn random_text() -> String {
-    random::<32>().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(random::<32>())
 }
 
 /// Writes a new secret or token to a file, unless that exists. Processes that do so at once end with the same one.

@@ -533,9 +533,17 @@ pub(crate) fn write_note(disk: &mut Box<dyn Disk>, name: &str, text: &str) -> Re
 
 /// Atomically and durably writes a file that belongs to no WAL.
 pub fn write_atomically(file: &Path, text: &str) -> io::Result<()> {
+    replace_file(file, text, true)
+}
+
+/// Replaces a file so that readers see the old or the new text. Only a `durable` replacement survives a power failure.
+pub(crate) fn replace_file(file: &Path, text: &str, durable: bool) -> io::Result<()> {
     let path = file.with_added_extension("new");
     let mut new = File::create(&path)?;
     new.write_all(text.as_bytes())?;
+    if !durable {
+        return std::fs::rename(path, file);
+    }
     new.sync_all()?;
     std::fs::rename(path, file)?;
     File::open(file.with_file_name("."))?.sync_all()

@@ -1,4 +1,4 @@
-//! Parses deployment files, and reports all problems at once, each with its line and a suggested fix.
+//! Checks the settings of deployment files, and reports all problems at once, each with its line and a suggested fix.
 //!
 //! ```toml
 //! protocol = "two_pc"
@@ -49,109 +49,41 @@ mod resources;
 pub use installation::{GatewaySettings, Installation, Publish};
 pub use resources::Resources;
 
+use super::error::{DeployError, DeployErrorKind, DeployErrors};
 use super::param::{self, kind};
-use super::{Deployment, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
+use super::{Deployment, DeploymentFile, Durability, Limits, RoleDeployment, Secret, Syncs, TraceOptions};
 use anabranch_core::node::{NodeIndex, Protocol};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml_edit::{Item, Key, TableLike, Value};
 
-/// One problem with a deployment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeployError {
-    /// The line number, starting at 1, or 0 if the problem concerns the whole file.
-    pub line: usize,
-    /// The column, starting at 1.
-    pub column: usize,
-    /// A description of the problem.
-    pub message: String,
-    /// A suggested fix.
-    pub help: Option<String>,
-}
-
-/// All problems with a deployment.
-#[derive(Clone, PartialEq, Eq)]
-pub struct DeployErrors {
-    /// The file.
-    pub path: PathBuf,
-    /// The problems, ordered by position.
-    pub errors: Vec<DeployError>,
-}
-
-impl fmt::Display for DeployErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, error) in self.errors.iter().enumerate() {
-            if i > 0 {
-                writeln!(f)?;
+impl DeploymentFile {
+    /// The deployment of `protocol` that the file describes, after all checks that need no running node.
+    pub fn resolve(&self, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
+        // Stop here if the file is for another protocol: any further errors would mislead.
+        self.check(|parser, top| {
+            if let Some(other) = self.protocol_name().filter(|name| *name != protocol.name()) {
+                let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
+                let help = format!("a program that uses it needs the module `{other}`");
+                parser.error(top.get("protocol").and_then(Item::span), message, Some(help));
             }
-            match error.line {
-                0 => write!(f, "{}: {}", self.path.display(), error.message)?,
-                line => write!(f, "{}:{line}:{}: {}", self.path.display(), error.column, error.message)?,
-            }
-            if let Some(help) = &error.help {
-                write!(f, "\n  help: {help}")?;
-            }
-        }
-        Ok(())
+        })?;
+        self.check(|parser, top| parser.deployment(top, self, protocol))
     }
-}
-impl std::error::Error for DeployErrors {}
 
-/// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
-impl fmt::Debug for DeployErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
+    /// The settings that concern how nodes are installed. The other settings are not checked.
+    pub fn installation(&self) -> Result<Installation, DeployErrors> {
+        self.check(|parser, top| parser.installation(top))
     }
-}
 
-pub(super) fn load(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
-    let text = std::fs::read_to_string(path).map_err(|error| {
-        let message = format!("cannot be read: {error}");
-        let errors = vec![DeployError { line: 0, column: 0, message, help: None }];
-        DeployErrors { path: path.to_path_buf(), errors }
-    })?;
-    parse(path, &text, protocol)
-}
-
-pub(super) fn parse(path: &Path, text: &str, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
-    let text = &anabranch_core::saved::normalize(text);
-    let (document, syntax) = DeTable::parse_recoverable(text);
-    let mut parser = Parser::new(text);
-    for error in syntax {
-        let span = error.span().unwrap_or(0..0);
-        parser.error(
-            span.clone(),
-            anabranch_core::saved::syntax_error(text, span.start, error.message()),
-            None,
-        );
-    }
-    // Stop here if the file is for another protocol: any further errors would mislead.
-    if parser.errors.is_empty()
-        && let Some(name) = document.get_ref().get("protocol")
-        && let Some(other) = name.get_ref().as_str().filter(|name| *name != protocol.name())
-    {
-        let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
-        parser.error(
-            name.span(),
-            message,
-            Some(format!("a program that uses it needs the module `{other}`")),
-        );
-    }
-    let mut deployment = None;
-    if parser.errors.is_empty() {
-        deployment = Some(parser.deployment(document.get_ref(), path, protocol));
-    }
-    let mut errors = parser.errors;
-    errors.sort_by_key(|e| (e.line, e.column));
-    errors.dedup_by(|one, other| (one.line, &one.message) == (other.line, &other.message));
-    match deployment {
-        Some(deployment) if errors.is_empty() => Ok(deployment),
-        _ => Err(DeployErrors { path: path.to_path_buf(), errors }),
+    /// Runs `parse` on the top-level table, and fails if it reports any error.
+    fn check<T>(&self, parse: impl FnOnce(&mut Parser<'_>, Table<'_>) -> T) -> Result<T, DeployErrors> {
+        let mut parser = Parser { text: self.document.raw(), errors: Vec::new(), resolved: BTreeMap::new() };
+        let parsed = parse(&mut parser, self.document.as_table());
+        if parser.errors.is_empty() { Ok(parsed) } else { Err(DeployErrors::new(self.path(), parser.errors)) }
     }
 }
 
@@ -189,27 +121,33 @@ const KEYS: &[&str] = &[
     "resources",
 ];
 
-type Table<'a, 't> = &'a DeTable<'t>;
+type Table<'a> = &'a dyn TableLike;
+
+/// The bytes of a key or a value in the text. An error without a span is reported at the start of the file.
+type Span = Option<Range<usize>>;
 
 impl Parser<'_> {
-    fn new(text: &str) -> Parser<'_> {
-        Parser { text, errors: Vec::new(), resolved: BTreeMap::new() }
+    fn report(&mut self, kind: DeployErrorKind, span: Span, message: String, help: Option<String>) {
+        let error = DeployError::at(self.text, span.unwrap_or_default().start, kind, message);
+        self.errors.push(DeployError { help, ..error });
     }
 
-    fn error(&mut self, span: Range<usize>, message: impl Into<String>, help: Option<String>) {
-        let before = &self.text[..span.start.min(self.text.len())];
-        let line = before.matches('\n').count() + 1;
-        let column = before.chars().rev().take_while(|&c| c != '\n').count() + 1;
-        self.errors.push(DeployError { line, column, message: message.into(), help });
+    fn error(&mut self, span: Span, message: impl Into<String>, help: Option<String>) {
+        self.report(DeployErrorKind::Invalid, span, message.into(), help);
     }
 
-    fn deployment(&mut self, top: Table<'_, '_>, path: &Path, protocol: &dyn Protocol) -> Deployment {
+    fn too_many(&mut self, span: Span, message: String) {
+        self.report(DeployErrorKind::TooManyNodes, span, message, None);
+    }
+
+    fn deployment(&mut self, top: Table<'_>, file: &DeploymentFile, protocol: &dyn Protocol) -> Deployment {
+        let path = file.path();
         self.known(top, "this file", KEYS);
         match top.get("protocol") {
-            Some(name) => drop(self.string(name)),
+            Some(name) => _ = self.string(name),
             None => {
                 let help = format!("add `protocol = \"{}\"`", protocol.name());
-                self.error(0..0, "the protocol is not named", Some(help));
+                self.error(None, "the protocol is not named", Some(help));
             }
         }
         let all = [
@@ -218,10 +156,8 @@ impl Parser<'_> {
             ("off", Durability::Off),
         ];
         let durability = self.durability(top, &all).unwrap_or(Durability::GroupCommit);
-        let installation = self.installation(top);
-        // Two installations must not share their streams in log storage, which are named after the deployment.
-        let name = top.get("name").and_then(|found| self.string(found)).or(installation.name.as_deref());
-        let name = name.or(path.file_stem().and_then(|stem| stem.to_str())).unwrap_or(protocol.name());
+        self.installation(top);
+        let name = top.get("name").and_then(|found| self.string(found)).unwrap_or(file.name());
         let data_dir = top.get("data_dir").and_then(|found| self.string(found)).unwrap_or("data");
         let storage = top.get("storage").and_then(|found| self.storage(found, protocol, durability));
         let events_dir = top.get("events_dir").and_then(|found| self.string(found));
@@ -235,7 +171,7 @@ impl Parser<'_> {
             super::names::resolve(path, &written).into_iter().map(|(text, at)| (text.into(), at)).collect();
         let mut roles = self.roles(top, protocol);
         if let Some(problem) = super::too_many_nodes(&roles) {
-            self.error(top.get("roles").map_or(0..0, Spanned::span), problem, None);
+            self.too_many(top.get("roles").and_then(Item::span), problem);
             roles.clear();
         }
         let params = self.params(top, protocol);
@@ -268,16 +204,15 @@ impl Parser<'_> {
             for message in deployment.check(protocol) {
                 let mention = |name: &str| message.find(&format!("`{name}`"));
                 let sections = ["params", "roles"].into_iter().filter_map(|section| table_of(top, section));
-                let named = sections.flat_map(|section| section.iter());
+                let named = sections.flat_map(entries);
                 let place = named
-                    .filter_map(|(name, _)| Some((mention(name.get_ref())?, name.span())))
+                    .filter_map(|(name, _)| Some((mention(name.get())?, name.span())))
                     .min_by_key(|(at, _)| *at);
                 let address = addresses(top).find(|(_, text)| message.contains(text));
                 let span = place
-                    .map(|(_, span)| span)
-                    .or(address.map(|(span, _)| span))
-                    .or(top.get("roles").map(Spanned::span))
-                    .unwrap_or(0..0);
+                    .and_then(|(_, span)| span)
+                    .or(address.and_then(|(span, _)| span))
+                    .or(top.get("roles").and_then(Item::span));
                 self.error(span, message, None);
             }
         }
@@ -285,7 +220,7 @@ impl Parser<'_> {
     }
 
     /// Parses the key `durability`, which must be one of `all`.
-    fn durability(&mut self, table: Table<'_, '_>, all: &[(&str, Durability)]) -> Option<Durability> {
+    fn durability(&mut self, table: Table<'_>, all: &[(&str, Durability)]) -> Option<Durability> {
         let found = table.get("durability")?;
         let text = self.string(found)?;
         let known = all.iter().find(|(name, _)| *name == text).map(|(_, durability)| *durability);
@@ -297,16 +232,16 @@ impl Parser<'_> {
         known
     }
 
-    fn roles(&mut self, top: Table<'_, '_>, protocol: &dyn Protocol) -> Vec<RoleDeployment> {
+    fn roles(&mut self, top: Table<'_>, protocol: &dyn Protocol) -> Vec<RoleDeployment> {
         let names = protocol.roles();
         let given = match top.get("roles") {
             Some(found) => self.table(found),
             None => None,
         };
         if let Some(given) = given {
-            for name in given.keys().filter(|name| !names.contains(&&**name.get_ref())) {
+            for (name, _) in entries(given).filter(|(name, _)| !names.contains(&name.get())) {
                 let help = format!("{} has the roles {}", protocol.name(), list(names));
-                self.error(name.span(), format!("there is no role `{}`", name.get_ref()), Some(help));
+                self.error(name.span(), format!("there is no role `{}`", name.get()), Some(help));
             }
         }
         let infos = protocol.role_infos();
@@ -338,7 +273,7 @@ impl Parser<'_> {
                 }
                 None if whole.is_some() => {}
                 None => {
-                    let span = top.get("roles").map(Spanned::span).unwrap_or(0..0);
+                    let span = top.get("roles").and_then(Item::span);
                     let help = format!("add `[roles.{name}]` with `instances = 1`");
                     self.error(span, format!("the role `{name}` is missing"), Some(help));
                 }
@@ -351,8 +286,8 @@ impl Parser<'_> {
     /// Parses `instances` of a role that is not a part.
     fn instances(
         &mut self,
-        key: &Spanned<std::borrow::Cow<'_, str>>,
-        table: Table<'_, '_>,
+        key: &Key,
+        table: Table<'_>,
         role: &mut RoleDeployment,
     ) {
         match table.get("instances") {
@@ -362,11 +297,7 @@ impl Parser<'_> {
                     let help = Some("every role needs at least one instance".into());
                     self.error(found.span(), format!("`{}` has zero instances", role.name), help);
                 }
-                Some(n) if n > MAX_COUNT => self.error(
-                    found.span(),
-                    format!("{n} instances are too many: the limit is {MAX_COUNT}"),
-                    None,
-                ),
+                Some(n) if n > MAX_COUNT => self.too_many(found.span(), format!("{n} instances are too many: the limit is {MAX_COUNT}")),
                 Some(n) => role.instances = n as u32,
                 None => {}
             },
@@ -374,18 +305,14 @@ impl Parser<'_> {
     }
 
     /// Parses `partitions` of a role.
-    fn partitions(&mut self, table: Table<'_, '_>, role: &mut RoleDeployment, partitioned: bool) {
+    fn partitions(&mut self, table: Table<'_>, role: &mut RoleDeployment, partitioned: bool) {
         let Some(found) = table.get("partitions") else { return };
         match self.integer(found) {
             Some(0) => {
                 let help = Some("every instance has at least one partition".into());
                 self.error(found.span(), format!("`{}` has zero partitions", role.name), help);
             }
-            Some(n) if n > MAX_COUNT => self.error(
-                found.span(),
-                format!("{n} partitions are too many: the limit is {MAX_COUNT}"),
-                None,
-            ),
+            Some(n) if n > MAX_COUNT => self.too_many(found.span(), format!("{n} partitions are too many: the limit is {MAX_COUNT}")),
             Some(n) if n > 1 && !partitioned => {
                 let help = Some("leave `partitions` out".into());
                 self.error(
@@ -400,7 +327,7 @@ impl Parser<'_> {
     }
 
     /// `spare` of a role: how many of its instances join later.
-    fn spare(&mut self, table: Table<'_, '_>, role: &mut RoleDeployment, whole: Option<&str>) {
+    fn spare(&mut self, table: Table<'_>, role: &mut RoleDeployment, whole: Option<&str>) {
         let Some(found) = table.get("spare") else { return };
         let Some(n) = self.integer(found) else { return };
         if let Some(whole) = whole {
@@ -417,8 +344,8 @@ impl Parser<'_> {
 
     fn role(
         &mut self,
-        key: &Spanned<std::borrow::Cow<'_, str>>,
-        table: Table<'_, '_>,
+        key: &Key,
+        table: Table<'_>,
         role: &mut RoleDeployment,
         whole: Option<&str>,
         partitioned: bool,
@@ -442,10 +369,10 @@ impl Parser<'_> {
         self.partitions(table, role, partitioned);
         self.spare(table, role, whole);
         let Some(found) = table.get("addresses") else { return };
-        let Some(items) = found.get_ref().as_array() else {
+        let Some(items) = array_items(found) else {
             self.error(
                 found.span(),
-                format!("expected an array of addresses, found {}", kind(found.get_ref())),
+                format!("expected an array of addresses, found {}", kind(found.type_name())),
                 None,
             );
             return;
@@ -462,7 +389,7 @@ impl Parser<'_> {
             let help = Some(format!("give one address per {per}, or none for free loopback ports"));
             self.error(found.span(), message, help);
         }
-        for item in items.iter() {
+        for item in &items {
             let Some(text) = self.string(item) else { continue };
             match self.resolved.get(text) {
                 Some(address) => role.addresses.push(*address),
@@ -474,17 +401,17 @@ impl Parser<'_> {
         }
     }
 
-    fn duplicates(&mut self, top: Table<'_, '_>, deployment: &Deployment) {
+    fn duplicates(&mut self, top: Table<'_>, deployment: &Deployment) {
         let mut seen: BTreeMap<SocketAddr, String> = BTreeMap::new();
         let layout = deployment.layout();
         for (number, role) in deployment.roles.iter().enumerate() {
             let place = table_of(top, "roles").and_then(|t| t.get(role.name.as_str()));
-            let items = place.and_then(|r| r.get_ref().as_table()).and_then(|t| t.get("addresses"));
-            let items = items.and_then(|a| a.get_ref().as_array());
+            let items = place.and_then(Item::as_table_like).and_then(|t| t.get("addresses"));
+            let items = items.and_then(Item::as_array);
             for (i, address) in role.addresses.iter().enumerate().filter(|(_, a)| a.port() != 0) {
                 let name = deployment.node_name(NodeIndex(layout.first(number as u16) + i as u32));
                 if let Some(other) = seen.insert(*address, name.clone()) {
-                    let span = items.and_then(|a| a.get(i)).map(Spanned::span).unwrap_or(0..0);
+                    let span = items.and_then(|a| a.get(i)).and_then(Value::span);
                     let help = Some("give every node an address of its own".into());
                     let address = deployment.written_address(*address);
                     self.error(span, format!("`{name}` has the same address as `{other}`: {address}"), help);
@@ -495,7 +422,7 @@ impl Parser<'_> {
 
     fn params(
         &mut self,
-        top: Table<'_, '_>,
+        top: Table<'_>,
         protocol: &dyn Protocol,
     ) -> BTreeMap<String, anabranch_core::value::Value> {
         let infos = protocol.params();
@@ -504,18 +431,19 @@ impl Parser<'_> {
             Some(found) => self.table(found),
             None => None,
         };
-        for (name, found) in given.into_iter().flatten() {
-            let info = param::named(protocol, name.get_ref()).map_err(|wrong| (name.span(), wrong));
+        for (name, found) in given.into_iter().flat_map(entries) {
+ let Ok(value) = found.clone().into_value() else { continue };
+            let info = param::named(protocol, name.get()).map_err(|wrong| (name.span(), wrong));
             match info
-                .and_then(|info| param::typed(&info, found.get_ref()).map_err(|wrong| (found.span(), wrong)))
+                .and_then(|info| param::typed(&info, &value).map_err(|wrong| (found.span(), wrong)))
             {
-                Ok(value) => _ = params.insert(name.get_ref().to_string(), value),
+                Ok(value) => _ = params.insert(name.get().to_string(), value),
                 Err((span, wrong)) => self.error(span, wrong.message, wrong.help),
             }
         }
         for info in infos.iter().filter(|info| info.default.is_none()) {
             if !given.is_some_and(|table| table.contains_key(info.name)) {
-                let span = top.get("params").map(Spanned::span).unwrap_or(0..0);
+                let span = top.get("params").and_then(Item::span);
                 let help = format!("add `{} = …` under `[params]`", info.name);
                 self.error(
                     span,
@@ -527,7 +455,7 @@ impl Parser<'_> {
         params
     }
 
-    fn limits(&mut self, top: Table<'_, '_>) -> Limits {
+    fn limits(&mut self, top: Table<'_>) -> Limits {
         let mut limits = Limits::default();
         let Some(table) = top.get("limits").and_then(|found| self.table(found)) else { return limits };
         let names = ["batch_bytes", "frame_bytes", "pressure_bytes", "queue_bytes", "snapshot_bytes"];
@@ -538,7 +466,7 @@ impl Parser<'_> {
                 self.error(found.span(), format!("{n} is too small"), Some("at least 1024".into()));
             }
             let size = usize::try_from(n).unwrap_or(usize::MAX);
-            match &**name.get_ref() {
+            match name {
                 "batch_bytes" => limits.batch_bytes = size,
                 "frame_bytes" => limits.frame_bytes = size.min(u32::MAX as usize / 2),
                 "pressure_bytes" => limits.pressure_bytes = size,
@@ -562,7 +490,7 @@ impl Parser<'_> {
         limits
     }
 
-    fn syncs(&mut self, top: Table<'_, '_>) -> Syncs {
+    fn syncs(&mut self, top: Table<'_>) -> Syncs {
         let mut syncs = Syncs::default();
         let Some(table) = top.get("syncs").and_then(|found| self.table(found)) else { return syncs };
         self.known(table, "[syncs]", &["every", "cut_off", "delay"]);
@@ -573,7 +501,7 @@ impl Parser<'_> {
                 self.error(found.span(), format!("{text:?} is not a duration"), help);
                 continue;
             };
-            match &**name.get_ref() {
+            match name {
                 "every" => syncs.every = time,
                 "cut_off" if time < Duration::from_secs(1) => {
                     let help = "a healthy node may be silent for half a second: write \"1s\" or more";
@@ -587,15 +515,15 @@ impl Parser<'_> {
         syncs
     }
 
-    fn compatible(&mut self, top: Table<'_, '_>) -> Vec<u64> {
+    fn compatible(&mut self, top: Table<'_>) -> Vec<u64> {
         let Some(found) = top.get("compatible") else { return Vec::new() };
-        let Some(items) = found.get_ref().as_array() else {
-            let message = format!("expected an array of versions, found {}", kind(found.get_ref()));
+        let Some(items) = array_items(found) else {
+            let message = format!("expected an array of versions, found {}", kind(found.type_name()));
             self.error(found.span(), message, Some("write it as [\"0123456789abcdef\"]".into()));
             return Vec::new();
         };
         let mut versions = Vec::new();
-        for item in items.iter() {
+        for item in &items {
             let Some(text) = self.string(item) else { continue };
             match u64::from_str_radix(text, 16) {
                 Ok(version) if text.len() == 16 => versions.push(version),
@@ -608,7 +536,7 @@ impl Parser<'_> {
         versions
     }
 
-    fn traces(&mut self, top: Table<'_, '_>, base: &Path) -> Option<TraceOptions> {
+    fn traces(&mut self, top: Table<'_>, base: &Path) -> Option<TraceOptions> {
         let table = top.get("traces").and_then(|found| self.table(found))?;
         self.known(table, "[traces]", &["one_in", "dir"]);
         let one_in = table.get("one_in").and_then(|found| self.integer(found)).unwrap_or(0);
@@ -616,7 +544,7 @@ impl Parser<'_> {
         Some(TraceOptions { one_in, dir: base.join(dir) })
     }
 
-    fn monitor(&mut self, top: Table<'_, '_>, nodes: u32) -> Option<SocketAddr> {
+    fn monitor(&mut self, top: Table<'_>, nodes: u32) -> Option<SocketAddr> {
         let table = top.get("monitor").and_then(|found| self.table(found))?;
         self.known(table, "[monitor]", &["listen"]);
         let found = table.get("listen")?;
@@ -633,17 +561,17 @@ impl Parser<'_> {
         }
     }
 
-    fn known(&mut self, table: Table<'_, '_>, whose: &str, names: &[&str]) {
-        for key in table.keys().filter(|key| !names.contains(&&**key.get_ref())) {
+    fn known(&mut self, table: Table<'_>, whose: &str, names: &[&str]) {
+        for (key, _) in entries(table).filter(|(key, _)| !names.contains(&key.get())) {
             let help = format!("{whose} may hold {}", list(names));
-            self.error(key.span(), format!("unknown key `{}`", key.get_ref()), Some(help));
+            self.error(key.span(), format!("unknown key `{}`", key.get()), Some(help));
         }
     }
 
-    fn string<'a>(&mut self, found: &'a Spanned<DeValue<'_>>) -> Option<&'a str> {
-        let text = found.get_ref().as_str();
+    fn string<'a>(&mut self, found: &'a Item) -> Option<&'a str> {
+        let text = found.as_str();
         if text.is_none() {
-            self.error(found.span(), format!("expected a string, found {}", kind(found.get_ref())), None);
+            self.error(found.span(), format!("expected a string, found {}", kind(found.type_name())), None);
         }
         text
     }
@@ -651,7 +579,7 @@ impl Parser<'_> {
     /// Parses `log://FILE`. The log service itself must use local disks, or it could depend on itself to start.
     fn storage<'a>(
         &mut self,
-        found: &'a Spanned<DeValue<'_>>,
+        found: &'a Item,
         protocol: &dyn Protocol,
         durability: Durability,
     ) -> Option<&'a str> {
@@ -678,43 +606,53 @@ impl Parser<'_> {
         None
     }
 
-    fn boolean(&mut self, found: &Spanned<DeValue<'_>>) -> bool {
-        let value = found.get_ref().as_bool();
+    fn boolean(&mut self, found: &Item) -> bool {
+        let value = found.as_bool();
         if value.is_none() {
-            let message = format!("expected true or false, found {}", kind(found.get_ref()));
+            let message = format!("expected true or false, found {}", kind(found.type_name()));
             self.error(found.span(), message, None);
         }
         value.unwrap_or_default()
     }
 
-    fn integer(&mut self, found: &Spanned<DeValue<'_>>) -> Option<u64> {
-        let integer = found.get_ref().as_integer();
-        let n = integer.and_then(|i| u64::from_str_radix(i.as_str(), i.radix()).ok());
+    fn integer(&mut self, found: &Item) -> Option<u64> {
+        let integer = found.as_integer();
+        let n = integer.and_then(|i| u64::try_from(i).ok());
         if n.is_none() {
-            let what = integer.map_or(kind(found.get_ref()).to_string(), |i| i.to_string());
+            let what = integer.map_or(kind(found.type_name()).to_string(), |i| i.to_string());
             self.error(found.span(), format!("expected a natural number, found {what}"), None);
         }
         n
     }
 
-    fn table<'a, 't>(&mut self, found: &'a Spanned<DeValue<'t>>) -> Option<&'a DeTable<'t>> {
-        let table = found.get_ref().as_table();
+    fn table<'a>(&mut self, found: &'a Item) -> Option<Table<'a>> {
+        let table = found.as_table_like();
         if table.is_none() {
-            self.error(found.span(), format!("expected a table, found {}", kind(found.get_ref())), None);
+            self.error(found.span(), format!("expected a table, found {}", kind(found.type_name())), None);
         }
         table
     }
 }
 
-fn table_of<'a, 't>(top: &'a DeTable<'t>, name: &str) -> Option<&'a DeTable<'t>> {
-    top.get(name).and_then(|found| found.get_ref().as_table())
+fn table_of<'a>(top: Table<'a>, name: &str) -> Option<Table<'a>> {
+    top.get(name)?.as_table_like()
+}
+
+/// The entries of a table, with keys that know their spans.
+fn entries(table: Table<'_>) -> impl Iterator<Item = (&Key, &Item)> {
+    table.iter().filter_map(move |(key, _)| table.get_key_value(key))
+}
+
+/// The values of an array as [`Item`]s, which the parser's methods take.
+fn array_items(found: &Item) -> Option<Vec<Item>> {
+    Some(found.as_array()?.iter().cloned().map(Item::Value).collect())
 }
 
 /// All addresses in the file, as text with their spans.
-fn addresses<'a>(top: &'a DeTable<'_>) -> impl Iterator<Item = (Range<usize>, &'a str)> {
-    let roles = table_of(top, "roles").into_iter().flat_map(|roles| roles.values());
-    let listed = roles.filter_map(|role| role.get_ref().as_table()?.get("addresses")?.get_ref().as_array());
-    listed.flat_map(|items| items.iter()).filter_map(|item| Some((item.span(), item.get_ref().as_str()?)))
+fn addresses(top: Table<'_>) -> impl Iterator<Item = (Span, &str)> {
+    let roles = table_of(top, "roles").into_iter().flat_map(entries);
+    let listed = roles.filter_map(|(_, role)| role.as_table_like()?.get("addresses")?.as_array());
+    listed.flatten().filter_map(|item| Some((item.span(), item.as_str()?)))
 }
 
 fn resolve(text: &str) -> Option<SocketAddr> {

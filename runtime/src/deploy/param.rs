@@ -3,7 +3,8 @@
 use anabranch_core::data::Schema;
 use anabranch_core::node::{ParamInfo, Protocol};
 use anabranch_core::value::Value;
-use toml::de::DeValue;
+use std::num::IntErrorKind;
+use toml_edit::Value as Toml;
 
 /// Parses a duration such as `500ms`, `2s`, `1.5s`, `3min` or `1h`, and returns it in milliseconds.
 pub fn parse_duration(text: &str) -> Option<u64> {
@@ -18,26 +19,30 @@ pub fn duration_text(ms: u64) -> String {
 }
 
 /// Reads `NAME=VALUE`. The value is written as in a deployment file, but text and durations need no quotes.
-pub fn parse_param(protocol: &dyn Protocol, given: &str) -> Result<(String, Value), String> {
-    let (name, text) = given.split_once('=').ok_or_else(|| format!("`{given}` is no NAME=VALUE"))?;
+pub fn parse_param(protocol: &dyn Protocol, given: &str) -> Result<(String, Value), ParamError> {
+    let malformed = || ParamError { message: format!("`{given}` is no NAME=VALUE"), help: None };
+    let (name, text) = given.split_once('=').ok_or_else(malformed)?;
     let (name, text) = (name.trim(), text.trim());
-    let read = named(protocol, name).and_then(|info| {
-        let as_text = || typed(&info, &DeValue::String(text.into()));
-        match DeValue::parse(text) {
-            Ok(found) => typed(&info, found.get_ref()).or_else(|wrong| as_text().map_err(|_| wrong)),
-            Err(_) => as_text(),
-        }
-    });
-    read.map(|value| (name.to_owned(), value)).map_err(|Mismatch { message, help }| {
-        message + &help.map_or(String::new(), |help| format!("\n  help: {help}"))
-    })
+    let info = named(protocol, name)?;
+    let as_text = || typed(&info, &Toml::from(text));
+    let value = match text.parse::<Toml>() {
+        Ok(found) => typed(&info, &found).or_else(|wrong| as_text().map_err(|_| wrong)),
+        Err(_) => as_text(),
+    };
+    Ok((name.to_owned(), value?))
+}
+
+/// Whether `text` is a decimal integer that TOML, whose integers have 64 bits and a sign, cannot hold.
+pub(super) fn exceeds_toml_integer(text: &str) -> bool {
+    let parsed = text.replace('_', "").parse::<i64>();
+    parsed.is_err_and(|error| matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow))
 }
 
 /// The parameter with this name.
-pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, Mismatch> {
+pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, ParamError> {
     let infos = protocol.params();
     let names: Vec<&str> = infos.iter().map(|info| info.name).collect();
-    infos.into_iter().find(|info| info.name == name).ok_or_else(|| Mismatch {
+    infos.into_iter().find(|info| info.name == name).ok_or_else(|| ParamError {
         message: format!("there is no param `{name}`"),
         help: Some(match names.is_empty() {
             true => format!("{} has no params", protocol.name()),
@@ -47,26 +52,28 @@ pub(super) fn named(protocol: &dyn Protocol, name: &str) -> Result<ParamInfo, Mi
 }
 
 /// Converts a TOML value to a parameter's type.
-pub(super) fn typed(info: &ParamInfo, found: &DeValue<'_>) -> Result<Value, Mismatch> {
-    value(found, &info.schema, info.ty.trim() == "Duration").map_err(|wrong| Mismatch {
+pub(super) fn typed(info: &ParamInfo, found: &Toml) -> Result<Value, ParamError> {
+    value(found, &info.schema, info.ty.trim() == "Duration").map_err(|wrong| ParamError {
         message: format!("param `{}: {}`: {}", info.name, info.ty, wrong.message),
         ..wrong
     })
 }
 
-/// Why a value does not match its parameter.
-pub(super) struct Mismatch {
-    pub message: String,
-    pub help: Option<String>,
+/// A parameter does not exist, or a value does not match its type.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}{}", .help.as_ref().map_or(String::new(), |help| format!("\n  help: {help}")))]
+pub struct ParamError {
+    pub(super) message: String,
+    pub(super) help: Option<String>,
 }
 
 /// Converts a TOML value to `schema`. If `duration` is set, the result is a number of milliseconds.
-fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, Mismatch> {
+fn value(found: &Toml, schema: &Schema, duration: bool) -> Result<Value, ParamError> {
     if duration {
         let text = found
             .as_str()
             .ok_or_else(|| expected("a duration", found, Some("write it as \"500ms\" or \"2s\"")))?;
-        let bad = || Mismatch {
+        let bad = || ParamError {
             message: format!("{text:?} is not a duration of whole milliseconds"),
             help: Some("write it as \"500ms\", \"2s\" or \"1min\"".into()),
         };
@@ -82,19 +89,23 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
         Schema::Unit => Value::Unit,
         Schema::Bool => Value::Bool(found.as_bool().ok_or_else(|| expected("true or false", found, None))?),
         Schema::Int { signed, bits } => {
-            let integer = found.as_integer().ok_or_else(|| expected("an integer", found, None))?;
-            let n = i128::from_str_radix(integer.as_str(), integer.radix())
-                .map_err(|_| Mismatch { message: format!("{integer} is too large"), help: None })?;
+            let n = match found.as_str().filter(|text| exceeds_toml_integer(text)) {
+                Some(text) => text
+                    .replace('_', "")
+                    .parse::<i128>()
+                    .map_err(|_| ParamError { message: format!("{text} is too large"), help: None })?,
+                None => i128::from(found.as_integer().ok_or_else(|| expected("an integer", found, None))?),
+            };
             let (low, high) = int_range(*signed, *bits);
             if n < low || n > high {
                 let message = format!("{n} does not fit: the type holds {low} to {high}");
-                return Err(Mismatch { message, help: None });
+                return Err(ParamError { message, help: None });
             }
             Value::Int(n)
         }
         Schema::Duration => {
             let text = found.as_str().ok_or_else(|| expected("a duration", found, None))?;
-            let bad = || Mismatch { message: format!("{text:?} is not a duration"), help: None };
+            let bad = || ParamError { message: format!("{text:?} is not a duration"), help: None };
             Value::Duration(anabranch_core::data::parse_duration(text).ok_or_else(bad)?)
         }
         Schema::Str => Value::str(found.as_str().ok_or_else(|| expected("a string", found, None))?),
@@ -107,31 +118,31 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
             _ => Value::Option(Some(Box::new(value(found, inner, false)?))),
         },
         Schema::List(inner) => {
-            let items = items("an array")?.iter().map(|item| value(item.get_ref(), inner, false));
+            let items = items("an array")?.iter().map(|item| value(item, inner, false));
             Value::List(items.collect::<Result<_, _>>()?)
         }
         Schema::Tuple(shapes) => {
             let items = items("an array, one item per tuple field")?;
             if items.len() != shapes.len() {
                 let message = format!("expected {} items, found {}", shapes.len(), items.len());
-                return Err(Mismatch { message, help: None });
+                return Err(ParamError { message, help: None });
             }
-            let items = items.iter().zip(shapes).map(|(item, shape)| value(item.get_ref(), shape, false));
+            let items = items.iter().zip(shapes).map(|(item, shape)| value(item, shape, false));
             Value::Tuple(items.collect::<Result<_, _>>()?)
         }
         Schema::Struct(name, fields) => {
             let table = found
-                .as_table()
+                .as_inline_table()
                 .ok_or_else(|| expected(&format!("a table with the fields of {name}"), found, None))?;
             if let Some(other) =
-                table.keys().find(|key| fields.iter().all(|(field, _)| field != key.get_ref()))
+                table.iter().map(|(key, _)| key).find(|key| fields.iter().all(|(field, _)| field != key))
             {
-                return Err(Mismatch { message: format!("{name} has no field `{other}`"), help: None });
+                return Err(ParamError { message: format!("{name} has no field `{other}`"), help: None });
             }
             let field = |(field, shape): &(String, Schema)| match table.get(field.as_str()) {
-                Some(found) => value(found.get_ref(), shape, false),
+                Some(found) => value(found, shape, false),
                 None => {
-                    Err(Mismatch { message: format!("the field `{field}` of {name} is missing"), help: None })
+                    Err(ParamError { message: format!("the field `{field}` of {name} is missing"), help: None })
                 }
             };
             Value::Tuple(fields.iter().map(field).collect::<Result<_, _>>()?)
@@ -144,14 +155,14 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
             let names = || {
                 variants.iter().filter(|v| v.1.is_empty()).map(|v| format!("{:?}", v.0)).collect::<Vec<_>>()
             };
-            let index = variant.ok_or_else(|| Mismatch {
+            let index = variant.ok_or_else(|| ParamError {
                 message: format!("{text:?} is no variant of {name} without fields"),
                 help: Some(format!("choose from {}", names().join(", "))),
             })?;
             Value::Variant(index as u32, text.into(), [].into())
         }
         Schema::Addr(_) | Schema::Id | Schema::Req => {
-            return Err(Mismatch {
+            return Err(ParamError {
                 message: "a parameter of this type cannot be given in a file".into(),
                 help: None,
             });
@@ -159,20 +170,20 @@ fn value(found: &DeValue<'_>, schema: &Schema, duration: bool) -> Result<Value, 
     })
 }
 
-fn expected(what: &str, found: &DeValue<'_>, help: Option<&str>) -> Mismatch {
-    Mismatch { message: format!("expected {what}, found {}", kind(found)), help: help.map(str::to_string) }
+fn expected(what: &str, found: &Toml, help: Option<&str>) -> ParamError {
+    ParamError { message: format!("expected {what}, found {}", kind(found.type_name())), help: help.map(str::to_string) }
 }
 
-/// The type of a TOML value, for messages.
-pub(super) fn kind(found: &DeValue<'_>) -> &'static str {
-    match found {
-        DeValue::String(_) => "a string",
-        DeValue::Integer(_) => "an integer",
-        DeValue::Float(_) => "a float",
-        DeValue::Boolean(_) => "a boolean",
-        DeValue::Datetime(_) => "a date",
-        DeValue::Array(_) => "an array",
-        DeValue::Table(_) => "a table",
+/// Describes a type, given as `toml_edit` names it, for messages.
+pub(super) fn kind(type_name: &str) -> &'static str {
+    match type_name {
+        "string" => "a string",
+        "integer" => "an integer",
+        "float" => "a float",
+        "boolean" => "a boolean",
+        "datetime" => "a date",
+        "array" | "array of tables" => "an array",
+        _ => "a table",
     }
 }
 
@@ -194,9 +205,16 @@ mod tests {
         let pair = Schema::Tuple(vec![Schema::Bool; 2]);
         let schema = Schema::Struct("Two".into(), vec![("both".into(), pair)]);
         let read =
-            |text| value(DeValue::parse(text).unwrap().get_ref(), &schema, false).map_err(|why| why.message);
+            |text: &str| value(&text.parse().unwrap(), &schema, false).map_err(|why| why.message);
         assert_eq!(read("'Two { both: [true, false] }'"), Ok(read("{ both = [true, false] }").unwrap()));
         assert_eq!(read("{ both = [true, false], more = 1 }"), Err("Two has no field `more`".into()));
+    }
+
+    #[test]
+    fn only_an_integer_beyond_the_range_of_toml_is_quoted() {
+        let read = |text: &str| value(&text.into(), &Schema::Int { signed: false, bits: 64 }, false);
+        assert_eq!(read("18446744073709551615"), Ok(Value::Int(u64::MAX.into())));
+        assert_eq!(read("7").unwrap_err().message, "expected an integer, found a string");
     }
 
     #[test]

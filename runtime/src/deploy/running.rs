@@ -4,23 +4,22 @@
 //! when a node exits or is ready again, and removes it on shutdown. If a supervisor is killed, the next one overwrites
 //! its file.
 
-use super::{DeployErrors, Deployment};
+use super::{DeployErrors, Deployment, DeploymentFile};
 use anabranch_core::node::Protocol;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use toml_edit::{Array, DocumentMut, Item, Table};
 
 /// The contents of a running file: a supervisor's report on its nodes.
-#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Running {
     /// The supervisor's process id.
     pub launcher_pid: u32,
     /// Where nodes listen, by [`NodeIndex`](anabranch_core::node::NodeIndex).
     pub addresses: Vec<SocketAddr>,
     /// The exit reason of each node that is not ready again, by node name.
-    #[serde(default)]
     pub down: BTreeMap<String, String>,
 }
 
@@ -38,7 +37,14 @@ impl Running {
 
     /// Reads the running file, or returns `None` if it is missing or unreadable.
     pub fn read(deployment_file: &Path) -> Option<Running> {
-        toml::from_str(&std::fs::read_to_string(Running::path(deployment_file)).ok()?).ok()
+        let file: DocumentMut = std::fs::read_to_string(Running::path(deployment_file)).ok()?.parse().ok()?;
+        let addresses = file.get("addresses")?.as_array()?.iter().map(|text| text.as_str()?.parse().ok());
+        let down = file.get("down").and_then(Item::as_table_like).into_iter().flat_map(|table| table.iter());
+        Some(Running {
+            launcher_pid: file.get("launcher_pid")?.as_integer()?.try_into().ok()?,
+            addresses: addresses.collect::<Option<Vec<SocketAddr>>>()?,
+            down: down.filter_map(|(node, why)| Some((node.to_string(), why.as_str()?.to_string()))).collect(),
+        })
     }
 
     /// Whether the supervisor is still running. A killed supervisor leaves its file behind.
@@ -49,11 +55,12 @@ impl Running {
 
     /// Writes the running file atomically.
     pub fn write(&self, deployment_file: &Path) -> io::Result<()> {
-        let path = Running::path(deployment_file);
-        let text = toml::to_string(self).map_err(io::Error::other)?;
-        let new = path.with_extension("toml.new");
-        std::fs::write(&new, format!("# Written while the deployment runs.\n{text}"))?;
-        std::fs::rename(new, path)
+        let mut file = DocumentMut::new();
+        file.insert("launcher_pid", i64::from(self.launcher_pid).into());
+        file.insert("addresses", Array::from_iter(self.addresses.iter().map(ToString::to_string)).into());
+        file.insert("down", Table::from_iter(&self.down).into());
+        let text = format!("# Written while the deployment runs.\n{file}");
+        crate::storage::replace_file(&Running::path(deployment_file), &text, false)
     }
 
     /// Removes the running file.
@@ -66,10 +73,17 @@ impl Running {
 impl Deployment {
     /// Like [`Deployment::load`], but takes any missing addresses from the running file.
     pub fn load_running(path: &Path, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
-        let mut deployment = Deployment::load(path, protocol)?;
+        DeploymentFile::read(path)?.resolve_running(protocol)
+    }
+}
+
+impl DeploymentFile {
+    /// Like [`DeploymentFile::resolve`], but takes any missing addresses from the running file.
+    pub fn resolve_running(&self, protocol: &dyn Protocol) -> Result<Deployment, DeployErrors> {
+        let mut deployment = self.resolve(protocol)?;
         let known = deployment.addresses().is_some_and(|all| all.iter().all(|a| a.port() != 0));
         if !known
-            && let Some(running) = Running::read(path)
+            && let Some(running) = Running::read(self.path())
             && running.addresses.len() == deployment.layout().nodes() as usize
         {
             deployment.set_addresses(&running.addresses);

@@ -1,10 +1,9 @@
 //! The keys of a deployment file that concern how nodes are installed and started, and not the nodes themselves.
 
-use super::{DeployErrors, Parser, Resources, Table, table_of};
+use super::{Parser, Resources, Table, entries, table_of};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::{Path, PathBuf};
-use toml::de::DeTable;
+use std::path::PathBuf;
 
 /// The longest name of an installation. Kubernetes limits the names that are derived from it.
 const MAX_NAME: usize = 40;
@@ -66,17 +65,6 @@ impl GatewaySettings {
 }
 
 impl Installation {
-    /// Reads these keys from the text of a deployment file; `path` is for messages.
-    pub fn parse(path: &Path, text: &str) -> Result<Installation, DeployErrors> {
-        let text = &anabranch_core::saved::normalize(text);
-        let mut parser = Parser::new(text);
-        let installation = parser.installation(DeTable::parse_recoverable(text).0.get_ref());
-        match parser.errors.is_empty() {
-            true => Ok(installation),
-            false => Err(DeployErrors { path: path.to_path_buf(), errors: parser.errors }),
-        }
-    }
-
     /// A valid name that resembles the text. A valid name is returned unchanged.
     pub fn name_from(text: &str) -> String {
         let name = text.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
@@ -95,11 +83,11 @@ impl Installation {
 }
 
 impl Parser<'_> {
-    pub(super) fn installation(&mut self, top: Table<'_, '_>) -> Installation {
+    pub(super) fn installation(&mut self, top: Table<'_>) -> Installation {
         let compose = top.get("compose").and_then(|found| self.table(found));
         compose.into_iter().for_each(|table| self.known(table, "[compose]", &["subnet", "publish"]));
-        let roles = table_of(top, "roles").into_iter().flatten();
-        let roles = roles.filter_map(|(name, role)| Some((name.get_ref(), role.get_ref().as_table()?)));
+        let roles = table_of(top, "roles").into_iter().flat_map(entries);
+        let roles = roles.filter_map(|(name, role)| Some((name.get(), role.as_table_like()?)));
         Installation {
             name: self.installation_name(top),
             environment: self.environment(top),
@@ -111,20 +99,20 @@ impl Parser<'_> {
         }
     }
 
-    fn publish(&mut self, compose: Table<'_, '_>) -> Publish {
+    fn publish(&mut self, compose: Table<'_>) -> Publish {
         let Some(found) = compose.get("publish") else { return Publish::Default };
-        let first = found.get_ref().as_str().and_then(|text| text.parse::<SocketAddrV4>().ok());
+        let first = found.as_str().and_then(|text| text.parse::<SocketAddrV4>().ok());
         if let Some(first) = first.filter(|first| first.port() != 0) {
             return Publish::From(first);
         }
-        if found.get_ref().as_bool() != Some(false) {
+        if found.as_bool() != Some(false) {
             let help = "write the first node's address, as in \"127.0.0.1:17000\", or `false`";
             self.error(found.span(), "`publish` is not an IPv4 address with a port", Some(help.into()));
         }
         Publish::Off
     }
 
-    fn gateway(&mut self, top: Table<'_, '_>) -> Option<GatewaySettings> {
+    fn gateway(&mut self, top: Table<'_>) -> Option<GatewaySettings> {
         let section = top.get("gateway")?;
         let table = self.table(section)?;
         self.known(table, "[gateway]", &["listen", "token_file", "tls_cert", "tls_key", "insecure"]);
@@ -139,7 +127,7 @@ impl Parser<'_> {
             || port == 0
             || !host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c))
         {
-            let span = table.get("listen").map_or(section.span(), toml::Spanned::span);
+            let span = table.get("listen").unwrap_or(section).span();
             self.error(
                 span,
                 "`[gateway]` has no address to listen at",
@@ -152,7 +140,7 @@ impl Parser<'_> {
         Some(gateway)
     }
 
-    fn installation_name(&mut self, top: Table<'_, '_>) -> Option<String> {
+    fn installation_name(&mut self, top: Table<'_>) -> Option<String> {
         let found = top.get("installation")?;
         let name = self.string(found)?;
         let valid = Installation::name_from(name);
@@ -165,10 +153,10 @@ impl Parser<'_> {
         Some(valid)
     }
 
-    fn environment(&mut self, top: Table<'_, '_>) -> BTreeMap<String, String> {
+    fn environment(&mut self, top: Table<'_>) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
-        for (key, found) in top.get("environment").and_then(|found| self.table(found)).into_iter().flatten() {
-            let (name, value) = (key.get_ref(), self.string(found).unwrap_or_default());
+        for (key, found) in top.get("environment").and_then(|found| self.table(found)).into_iter().flat_map(entries) {
+            let (name, value) = (key.get(), self.string(found).unwrap_or_default());
             if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
                 let help = "give it a name without `=`, and use no NUL character";
                 self.error(
@@ -182,7 +170,7 @@ impl Parser<'_> {
         variables
     }
 
-    fn subnet(&mut self, compose: Table<'_, '_>) -> Option<(Ipv4Addr, u32)> {
+    fn subnet(&mut self, compose: Table<'_>) -> Option<(Ipv4Addr, u32)> {
         let found = compose.get("subnet")?;
         let text = self.string(found)?;
         let parsed = text.split_once('/').and_then(|(first, bits)| first.parse().ok().zip(bits.parse().ok()));

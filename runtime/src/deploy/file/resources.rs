@@ -1,8 +1,7 @@
 //! The tables `[resources]` and `[roles.NAME.resources]` of a deployment file.
 
 use super::{Parser, Table, kind};
-use toml::Spanned;
-use toml::de::DeValue;
+use toml_edit::Item;
 
 /// Docker refuses lower limits.
 const FEWEST_MILLICPUS: u64 = 10;
@@ -27,7 +26,7 @@ impl Resources {
 
 impl Parser<'_> {
     /// Parses the key `resources` of a table.
-    pub(super) fn resources(&mut self, parent: Table<'_, '_>) -> Resources {
+    pub(super) fn resources(&mut self, parent: Table<'_>) -> Resources {
         let Some(table) = parent.get("resources").and_then(|found| self.table(found)) else {
             return Resources::default();
         };
@@ -38,26 +37,20 @@ impl Parser<'_> {
         }
     }
 
-    fn millicpus(&mut self, found: &Spanned<DeValue<'_>>) -> Option<u64> {
-        let cpus = match found.get_ref() {
-            DeValue::Float(number) => number.as_str().parse().ok(),
-            DeValue::Integer(number) => {
-                i32::from_str_radix(number.as_str(), number.radix()).ok().map(f64::from)
-            }
-            _ => None,
-        };
+    fn millicpus(&mut self, found: &Item) -> Option<u64> {
+        let cpus = found.as_float().or(found.as_integer().map(|whole| whole as f64));
         let millicpus = cpus.filter(|cpus| *cpus <= 1e4).map(|cpus: f64| (cpus * 1000.0).round() as u64);
         let valid = millicpus.filter(|millicpus| *millicpus >= FEWEST_MILLICPUS);
         if valid.is_none() {
-            let what = cpus.map_or(kind(found.get_ref()).into(), |cpus| cpus.to_string());
+            let what = cpus.map_or(kind(found.type_name()).into(), |cpus| cpus.to_string());
             let help = "write a number from 0.01 to 10000, as in `cpus = 0.5`";
             self.error(found.span(), format!("{what} is not a number of CPUs"), Some(help.into()));
         }
         valid
     }
 
-    fn memory(&mut self, found: &Spanned<DeValue<'_>>) -> Option<u64> {
-        let text = found.get_ref().as_str().unwrap_or_default();
+    fn memory(&mut self, found: &Item) -> Option<u64> {
+        let text = found.as_str().unwrap_or_default();
         let units = [("MiB", 1 << 20), ("GiB", 1 << 30), ("MB", 1_000_000), ("GB", 1_000_000_000)];
         let bytes = units.into_iter().find_map(|(unit, size): (&str, u64)| {
             text.strip_suffix(unit)?.trim_end().parse::<u32>().ok().map(|count| u64::from(count) * size)
