@@ -47,7 +47,7 @@ mod participant;
 mod session;
 mod speculate;
 
-pub use anabranch_core::host::client::{CallError, Completion};
+pub use anabranch_core::host::client::{CallError, Completion, LinkError};
 pub use load::{LoadClient, LoadOptions};
 pub use participant::{Participant, ParticipantError, State};
 pub use session::Client;
@@ -57,8 +57,8 @@ use crate::deploy::Deployment;
 use crate::deploy::names::Names;
 use crate::slow::Clock;
 use crate::transport::channel::{Channel, Security, TlsError};
-use anabranch_core::host::Sock;
 use anabranch_core::host::client as core;
+use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::node::{NodeIndex, Protocol};
 use anabranch_core::session::directory::Directory;
 use anabranch_core::session::hello::{Dialler, Refusal};
@@ -68,10 +68,15 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Why a client could not connect.
+#[derive(thiserror::Error)]
 pub enum ConnectError {
     /// The nodes' addresses are unknown: the deployment is not running, or was not started from here.
+    #[error(
+        "the deployment gives no addresses: is it running? (`anabranch deploy` writes them beside the file)"
+    )]
     NoAddresses,
     /// A node rejected this client's handshake.
+    #[error("{node} refuses: {refusal}")]
     Refused {
         /// The node's name.
         node: String,
@@ -79,49 +84,45 @@ pub enum ConnectError {
         refusal: Refusal,
     },
     /// No node of a role could be reached in time.
+    #[error("{node} cannot be reached: {reason}")]
     Unreachable {
         /// The node that was tried.
         node: String,
         /// The error of the last attempt.
-        reason: String,
+        #[source]
+        reason: LinkError,
     },
     /// The client's or the operator's certificate cannot be used.
-    Tls(TlsError),
+    #[error("{0}")]
+    Tls(#[from] TlsError),
     /// An operating system error.
-    Io(std::io::Error),
+    #[error("{0}")]
+    Io(#[from] std::io::Error),
 }
 
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl ConnectError {
+    /// Whether a certificate or the secret is missing or was rejected. Such an error does not show that a node is down.
+    pub fn concerns_certificate(&self) -> bool {
         match self {
-            ConnectError::NoAddresses => {
-                f.write_str("the deployment gives no addresses: is it running? (`anabranch deploy` writes them beside the file)")
-            }
-            ConnectError::Refused { node, refusal } => write!(f, "{node} refuses: {refusal}"),
-            ConnectError::Unreachable { node, reason } => write!(f, "{node} cannot be reached: {reason}"),
-            ConnectError::Tls(error) => write!(f, "{error}"),
-            ConnectError::Io(error) => write!(f, "{error}"),
+            ConnectError::Tls(_)
+            | ConnectError::Refused { refusal: Refusal::Right(_) | Refusal::Secret, .. }
+            | ConnectError::Unreachable { reason: LinkError::WrongPeer(_), .. } => true,
+            ConnectError::Unreachable { reason: LinkError::Io(error), .. } => is_rejected_certificate(error),
+            ConnectError::Io(error) => is_rejected_certificate(error),
+            _ => false,
         }
     }
 }
-impl std::error::Error for ConnectError {}
+
+/// Whether a socket failed because one side rejected the other's certificate.
+pub(crate) fn is_rejected_certificate(error: &std::io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<WrongPeer>())
+}
 
 /// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-impl From<TlsError> for ConnectError {
-    fn from(error: TlsError) -> ConnectError {
-        ConnectError::Tls(error)
-    }
-}
-
-impl From<std::io::Error> for ConnectError {
-    fn from(error: std::io::Error) -> ConnectError {
-        ConnectError::Io(error)
     }
 }
 
@@ -250,7 +251,7 @@ impl<S: Sock> Core<S> {
     }
 
     fn unreachable(&self) -> ConnectError {
-        let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), "no response".into()));
+        let (node, reason) = self.client.unreachable().unwrap_or((NodeIndex(0), LinkError::NoResponse));
         let address = self.hosts.show(self.address(node.0 as usize));
         ConnectError::Unreachable {
             node: format!("{} at {address}", self.deployment.node_name(node)),

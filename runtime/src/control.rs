@@ -1,6 +1,6 @@
 //! A blocking client for tools, which queries a running node's counters and tables.
 
-use crate::client::ConnectError;
+use crate::client::{ConnectError, is_rejected_certificate};
 use crate::deploy::Deployment;
 use crate::deploy::names::Names;
 use crate::metrics::NodeStats;
@@ -14,46 +14,38 @@ use anabranch_core::session::hello::{self, Dialler, Hello, Refusal};
 use anabranch_core::session::version::Version;
 use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
-use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Why a query failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     /// The connection to the node failed.
-    Connect(ConnectError),
+    #[error("{0}")]
+    Connect(#[source] ConnectError),
+    /// A process listens at the node's address, but the TLS handshake with it failed.
+    #[error("{node}: {source}")]
+    Handshake {
+        /// The node's name and address.
+        node: String,
+        /// The reason.
+        source: io::Error,
+    },
     /// The node rejected the query, for this reason.
+    #[error("{0}")]
     Declined(String),
     /// The response could not be decoded.
-    Malformed(String),
+    #[error("malformed response ({0}): check whether another program has its port")]
+    Malformed(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
-
-impl fmt::Display for QueryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            QueryError::Connect(error) => write!(f, "{error}"),
-            QueryError::Declined(why) => f.write_str(why),
-            QueryError::Malformed(why) => {
-                write!(f, "malformed response ({why}): check whether another program has its port")
-            }
-        }
-    }
-}
-impl std::error::Error for QueryError {}
 
 impl QueryError {
     /// Whether a certificate is missing or was rejected. Such an error does not show that the node is down.
     pub fn concerns_certificate(&self) -> bool {
         match self {
-            QueryError::Connect(
-                ConnectError::Tls(_)
-                | ConnectError::Refused { refusal: Refusal::Right(_) | Refusal::Secret, .. },
-            ) => true,
-            QueryError::Declined(_) | QueryError::Connect(ConnectError::Io(_)) => {
-                ["certificate", "ended the handshake"].iter().any(|words| self.to_string().contains(words))
-            }
+            QueryError::Connect(error) => error.concerns_certificate(),
+            QueryError::Handshake { source, .. } => is_rejected_certificate(source),
             _ => false,
         }
     }
@@ -105,7 +97,7 @@ impl Control {
         let unreachable = |error: io::Error| {
             QueryError::Connect(ConnectError::Unreachable {
                 node: format!("{name} at {address}"),
-                reason: error.to_string(),
+                reason: error.into(),
             })
         };
         let connect = |at: &SocketAddr| TcpStream::connect_timeout(at, Duration::from_secs(3));
@@ -117,7 +109,9 @@ impl Control {
         socket.set_read_timeout(Some(patience))?;
         // A process is listening, so do not report the node as not running.
         let socket = security.blocking(socket, node.0).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => QueryError::Declined(format!("{name} at {address}: {error}")),
+            io::ErrorKind::InvalidData => {
+                QueryError::Handshake { node: format!("{name} at {address}"), source: error }
+            }
             _ => unreachable(error),
         })?;
         let of_role = protocol.tables().into_iter().filter(|t| t.role == seat.role);
@@ -146,14 +140,14 @@ impl Control {
                 let refusal = Refusal::decode(&payload);
                 Err(QueryError::Connect(ConnectError::Refused { node: name, refusal }))
             }
-            (kind, _) => Err(QueryError::Malformed(format!("{kind:?}"))),
+            (kind, _) => Err(QueryError::Malformed(format!("{kind:?}").into())),
         }
     }
 
     /// The node's counters.
     pub fn stats(&mut self) -> Result<NodeStats, QueryError> {
         let (_, answer) = self.ask("stats")?;
-        serde_json::from_slice(&answer).map_err(|error| QueryError::Malformed(error.to_string()))
+        serde_json::from_slice(&answer).map_err(|error| QueryError::Malformed(error.into()))
     }
 
     /// The rows of a table or view, sorted. A large table is read in chunks, so that the node does not stall. Rows may
@@ -186,9 +180,7 @@ impl Control {
                 .ok_or_else(|| QueryError::Declined(format!("there is no table `{table}`")))?;
             let mut input = Reader::new(&part);
             while !input.rest().is_empty() {
-                rows.push(
-                    schema.decode(&mut input).map_err(|error| QueryError::Malformed(error.to_string()))?,
-                );
+                rows.push(schema.decode(&mut input).map_err(|error| QueryError::Malformed(error.into()))?);
             }
             if !more {
                 rows.sort_unstable();
@@ -202,7 +194,7 @@ impl Control {
     pub fn directory(&mut self) -> Result<Directory, QueryError> {
         let (_, answer) = self.ask("directory")?;
         let text = String::from_utf8_lossy(&answer);
-        text.parse().map_err(|error: InvalidEntry| QueryError::Malformed(error.to_string()))
+        text.parse().map_err(|error: InvalidEntry| QueryError::Malformed(error.into()))
     }
 
     /// The names of the nodes that this one has seen running with a data directory.
@@ -242,7 +234,7 @@ impl Control {
                 (Kind::Bye, _) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is stopping").into());
                 }
-                (kind, _) => return Err(QueryError::Malformed(format!("{kind:?}"))),
+                (kind, _) => return Err(QueryError::Malformed(format!("{kind:?}").into())),
             }
         }
     }
@@ -257,7 +249,7 @@ impl Control {
         loop {
             // No frame limit: one row may combine data from several requests, each within the limit.
             let parsed =
-                frame::parse(&self.input, usize::MAX).map_err(|e| QueryError::Malformed(e.to_string()))?;
+                frame::parse(&self.input, usize::MAX).map_err(|e| QueryError::Malformed(e.into()))?;
             if let Some((header, payload, used)) = parsed {
                 let found = (header.kind, payload.to_vec());
                 self.input.drain(..used);

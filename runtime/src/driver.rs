@@ -42,12 +42,12 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 const ROOM_AGAIN: Duration = Duration::from_millis(4);
 
 /// Why a node exited.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Exit {
     /// The node was asked to stop.
     Stopped,
     /// The program violated one of its own declarations, such as a key.
-    Broken(Broken),
+    Broken(#[source] Broken),
     /// Messages were evicted. Such a loss must appear as a crash of their receiver or their sender.
     GivenUp {
         /// The node that dropped them; `None` if this one did.
@@ -71,9 +71,9 @@ pub enum Exit {
     /// Re-executing earlier work produced a different result.
     Differs,
     /// The WAL cannot be written.
-    Store(StoreError),
+    Store(#[from] StoreError),
     /// An operating system error.
-    Io(io::Error),
+    Io(#[from] io::Error),
 }
 
 impl fmt::Display for Exit {
@@ -95,18 +95,7 @@ impl fmt::Display for Exit {
         }
     }
 }
-impl std::error::Error for Exit {}
 
-impl From<io::Error> for Exit {
-    fn from(error: io::Error) -> Exit {
-        Exit::Io(error)
-    }
-}
-impl From<StoreError> for Exit {
-    fn from(error: StoreError) -> Exit {
-        Exit::Store(error)
-    }
-}
 impl From<host::Exit<Exit>> for Exit {
     fn from(exit: host::Exit<Exit>) -> Exit {
         match exit {

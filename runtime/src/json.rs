@@ -10,6 +10,38 @@ use anabranch_core::value::Value;
 use anabranch_core::wire::Reader;
 use serde_json::json;
 use serde_json::value::RawValue;
+use std::error::Error;
+use std::sync::Arc;
+
+/// JSON is malformed, or does not match a schema. The message names the field.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct JsonError {
+    message: String,
+    source: Option<Arc<dyn Error + Send + Sync>>,
+}
+
+impl JsonError {
+    fn new(message: String) -> JsonError {
+        JsonError { message, source: None }
+    }
+
+    /// An error whose message is `prefix`, followed by that of its source.
+    fn caused(prefix: &str, source: impl Error + Send + Sync + 'static) -> JsonError {
+        JsonError { message: format!("{prefix}{source}"), source: Some(Arc::new(source)) }
+    }
+
+    fn syntax(source: serde_json::Error) -> JsonError {
+        JsonError::caused("this is no JSON: ", source)
+    }
+}
+
+/// Compares the messages, which include those of the sources.
+impl PartialEq for JsonError {
+    fn eq(&self, other: &JsonError) -> bool {
+        self.message == other.message
+    }
+}
 
 /// The settings of a conversion between JSON text and the wire form.
 #[doc(hidden)]
@@ -39,8 +71,8 @@ pub struct BytesEncoding {
 pub struct Json(pub String);
 
 /// Parses JSON. Rejects integers that do not fit in 64 bits, since they would be rounded.
-pub fn parse(text: &[u8]) -> Result<serde_json::Value, String> {
-    let value = serde_json::from_slice(text).map_err(|error| format!("this is no JSON: {error}"))?;
+pub fn parse(text: &[u8]) -> Result<serde_json::Value, JsonError> {
+    let value = serde_json::from_slice(text).map_err(JsonError::syntax)?;
     // Blank out strings, which are delimited by unescaped quotes.
     let (mut within, mut escaped) = (false, false);
     let outside = text.iter().map(|&byte| {
@@ -54,7 +86,8 @@ pub fn parse(text: &[u8]) -> Result<serde_json::Value, String> {
     for word in words.filter(|word| word.len() > 18).filter_map(|word| std::str::from_utf8(word).ok()) {
         let whole = word.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit());
         if whole && word.parse::<i64>().is_err() && word.parse::<u64>().is_err() {
-            return Err(format!("{word} has more than 64 bits, and would be rounded: write it as a string"));
+            let message = format!("{word} has more than 64 bits, and would be rounded: write it as a string");
+            return Err(JsonError::new(message));
         }
     }
     Ok(value)
@@ -118,29 +151,33 @@ fn is_unnamed(fields: &[(String, Schema)]) -> bool {
 ///
 /// # Errors
 /// If the JSON does not match the schema. The message names the field.
-pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, String> {
+pub fn from_json(schema: &Schema, json: &serde_json::Value) -> Result<Value, JsonError> {
     let (text, mut wire) = (json.to_string(), Vec::new());
     if is_json(schema) {
         return Ok(Value::tuple([Value::str(&text)]));
     }
     Format::default().read(schema, &text, &mut wire)?;
-    schema.decode(&mut Reader::new(&wire)).map_err(|error| error.to_string())
+    schema.decode(&mut Reader::new(&wire)).map_err(|error| JsonError::caused("", error))
 }
 
 /// Decodes a [`kept`] value of this schema to JSON.
 ///
 /// # Errors
 /// If the value was written with another schema.
-pub fn read(schema: &Schema, bytes: &[u8]) -> Result<serde_json::Value, String> {
-    Ok(to_json(schema, &kept::decode_value(schema, bytes)?, &[]))
+pub fn read(schema: &Schema, bytes: &[u8]) -> Result<serde_json::Value, JsonError> {
+    Ok(to_json(
+        schema,
+        &kept::decode_value(schema, bytes).map_err(|error| JsonError::caused("", error))?,
+        &[],
+    ))
 }
 
 /// Encodes JSON as a [`kept`] value of this schema.
 ///
 /// # Errors
 /// If the JSON does not match the schema. The message names the field.
-pub fn write(schema: &Schema, json: &serde_json::Value) -> Result<Bytes, String> {
-    kept::encode_value(schema, &from_json(schema, json)?)
+pub fn write(schema: &Schema, json: &serde_json::Value) -> Result<Bytes, JsonError> {
+    kept::encode_value(schema, &from_json(schema, json)?).map_err(|error| JsonError::caused("", error))
 }
 
 #[cfg(test)]
@@ -192,7 +229,7 @@ mod tests {
     #[track_caller]
     fn refused(json: serde_json::Value, why: &str) {
         let error = write(&Way::schema(), &json).expect_err("it is wrong");
-        assert!(error.contains(why), "{error}");
+        assert!(error.message.contains(why), "{error}");
     }
 
     #[test]
@@ -206,7 +243,7 @@ mod tests {
         refused(json!(3), "expected, not 3");
     }
 
-    fn read_one<T: Data>(text: &str) -> Result<T, String> {
+    fn read_one<T: Data>(text: &str) -> Result<T, JsonError> {
         let wire = Format::default().read_columns(&[("x", T::schema())], &format!(r#"{{"x": {text}}}"#))?;
         Ok(T::decode_all(&wire).expect("it has this schema"))
     }
@@ -231,15 +268,15 @@ mod tests {
         ] {
             assert!(read_one::<Way>(text).is_err(), "{text}");
         }
-        assert!(read_one::<Json>(r#"[{"a": 1, "a": 2}]"#).is_err_and(|why| why.contains("twice")));
+        assert!(read_one::<Json>(r#"[{"a": 1, "a": 2}]"#).is_err_and(|why| why.message.contains("twice")));
         assert_eq!(read_one(r#"{"b": [1, {}], "a": "\u0041"}"#), Ok(Json(r#"{"a":"A","b":[1,{}]}"#.into())));
     }
 
     #[test]
     fn large_and_deep_text_gets_a_short_error() {
         let (long, deep) = (format!("[{}0]", "0,".repeat(100_000)), "[".repeat(10_000) + &"]".repeat(10_000));
-        assert!(read_one::<Way>(&long).is_err_and(|why| why.len() < 500));
-        assert!(read_one::<Json>(&deep).is_err_and(|why| why.contains("nested")));
+        assert!(read_one::<Way>(&long).is_err_and(|why| why.message.len() < 500));
+        assert!(read_one::<Json>(&deep).is_err_and(|why| why.message.contains("nested")));
     }
 
     #[test]
@@ -253,7 +290,7 @@ mod tests {
             assert!(parse(text.as_bytes()).is_ok(), "{text}");
         }
         for text in ["20000000000000000001", r#"{"a\"": [-9223372036854775809]}"#] {
-            assert!(parse(text.as_bytes()).is_err_and(|why| why.contains("as a string")), "{text}");
+            assert!(parse(text.as_bytes()).is_err_and(|why| why.message.contains("as a string")), "{text}");
         }
     }
 }

@@ -3,12 +3,29 @@
 //! Each value is prefixed with a four-byte hash of its schema. The plain encoding has no field names, so a later
 //! program whose type has different fields could otherwise misread the value without an error.
 
-use anabranch_core::data::{Bytes, Data, Schema};
+use anabranch_core::data::{Bytes, Data, Mismatch, Schema};
 use anabranch_core::value::Value;
-use anabranch_core::wire::Reader;
+use anabranch_core::wire::{Reader, WireError};
 use std::any::TypeId;
 use std::cell::RefCell;
 use std::collections::HashMap;
+
+/// Why a value cannot be encoded or decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeptError {
+    /// The type tag is not that of the named type.
+    #[error("it was not written as `{0}`, as that is now")]
+    OtherType(String),
+    /// More bytes follow a value of the named type.
+    #[error("there is more than one `{0}`")]
+    Trailing(String),
+    /// The bytes after the type tag are invalid.
+    #[error("{0}")]
+    Wire(#[from] WireError),
+    /// The value to encode does not match its schema.
+    #[error("{0}")]
+    Mismatch(#[from] Mismatch),
+}
 
 type Mark = [u8; 4];
 
@@ -30,8 +47,8 @@ pub fn schema_of(bytes: &[u8]) -> Option<Schema> {
 }
 
 /// Checks and strips the type tag.
-fn unmarked(bytes: &[u8], mark: Mark, schema: impl Fn() -> Schema) -> Result<&[u8], String> {
-    bytes.strip_prefix(&mark).ok_or_else(|| format!("it was not written as `{}`, as that is now", schema()))
+fn unmarked(bytes: &[u8], mark: Mark, schema: impl Fn() -> Schema) -> Result<&[u8], KeptError> {
+    bytes.strip_prefix(&mark).ok_or_else(|| KeptError::OtherType(schema().to_string()))
 }
 
 /// Encodes a value with its type tag.
@@ -46,17 +63,17 @@ pub fn encode<T: Data>(value: &T) -> Bytes {
 ///
 /// # Errors
 /// If the value was written with another type.
-pub fn decode<T: Data>(bytes: &[u8]) -> Result<T, String> {
-    T::decode_all(unmarked(bytes, mark_of::<T>(), T::schema)?).map_err(|error| error.to_string())
+pub fn decode<T: Data>(bytes: &[u8]) -> Result<T, KeptError> {
+    Ok(T::decode_all(unmarked(bytes, mark_of::<T>(), T::schema)?)?)
 }
 
 /// Like [`encode`], for a type that is known only by its schema.
 ///
 /// # Errors
 /// If the value does not match the schema.
-pub fn encode_value(schema: &Schema, value: &Value) -> Result<Bytes, String> {
+pub fn encode_value(schema: &Schema, value: &Value) -> Result<Bytes, KeptError> {
     let mut out = mark(schema).to_vec();
-    schema.encode(value, &mut out).map_err(|mismatch| mismatch.to_string())?;
+    schema.encode(value, &mut out)?;
     Ok(out.into())
 }
 
@@ -64,11 +81,11 @@ pub fn encode_value(schema: &Schema, value: &Value) -> Result<Bytes, String> {
 ///
 /// # Errors
 /// If the value was written with another type.
-pub fn decode_value(schema: &Schema, bytes: &[u8]) -> Result<Value, String> {
+pub fn decode_value(schema: &Schema, bytes: &[u8]) -> Result<Value, KeptError> {
     let mut input = Reader::new(unmarked(bytes, mark(schema), || schema.clone())?);
-    let value = schema.decode(&mut input).map_err(|error| error.to_string())?;
+    let value = schema.decode(&mut input)?;
     if !input.rest().is_empty() {
-        return Err(format!("there is more than one `{schema}`"));
+        return Err(KeptError::Trailing(schema.to_string()));
     }
     Ok(value)
 }
@@ -99,7 +116,7 @@ mod tests {
         let kept = encode(&before::Order { count: 2, cents: 500 });
         assert_eq!(decode(&kept), Ok(before::Order { count: 2, cents: 500 }));
         let why = decode::<Order>(&kept).expect_err("its fields have changed places");
-        assert_eq!(why, "it was not written as `Order`, as that is now");
+        assert_eq!(why.to_string(), "it was not written as `Order`, as that is now");
         assert!(decode::<u64>(&encode(&7i64)).is_err());
         assert!(decode::<u64>(&[]).is_err());
     }

@@ -65,11 +65,16 @@ enum Entry {
     Flush(SyncSender<()>),
 }
 
+/// A filter does not have the syntax of `RUST_LOG`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct FilterError(#[source] tracing_subscriber::filter::ParseError);
+
 /// Starts logging this process's events and panics, unless a global subscriber is already set.
 ///
 /// `filter` has the syntax of `RUST_LOG`, such as `info` or `warn,anabranch=debug`. Fails if it cannot be parsed.
-pub fn start(format: LogFormat, filter: &str) -> Result<(), String> {
-    let filter = filter.parse::<Targets>().map_err(|error| error.to_string())?;
+pub fn start(format: LogFormat, filter: &str) -> Result<(), FilterError> {
+    let filter = filter.parse::<Targets>().map_err(FilterError)?;
     let out = Box::new(|line| print(Stream::Error, line));
     if tracing::subscriber::set_global_default(Lines { format, filter, out }).is_err() {
         return Ok(());

@@ -27,7 +27,7 @@ pub enum Change {
 }
 
 /// Why a change was not made.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// The deployment does not allow the change. The message says what to do.
     Impossible(String),
@@ -57,7 +57,6 @@ impl fmt::Display for ChangeError {
         }
     }
 }
-impl std::error::Error for ChangeError {}
 
 /// A node that does not respond within this time counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -400,7 +399,7 @@ impl<'a> Survey<'a> {
         if self.is_done(node, change) {
             return Ok(());
         }
-        self.allows(node, change).and_then(|()| self.spares(node, change)).map_err(ChangeError::Impossible)
+        self.allows(node, change).and_then(|()| self.spares(node, change))
     }
 
     /// Fails unless every majority of `node`'s role contains another node that is reachable.
@@ -426,7 +425,7 @@ impl<'a> Survey<'a> {
     /// Moves a node whose state is in the log service, while no node is running. The node announces the move when it
     /// starts.
     pub fn move_offline(mut self, node: NodeIndex, address: SocketAddr) -> Result<(), ChangeError> {
-        self.allows(node, Change::Move(address)).map_err(ChangeError::Impossible)?;
+        self.allows(node, Change::Move(address))?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.directory.set(node.0, Some(address), 0, now.as_millis() as u64);
         self.place(node, address, &self.directory.change_of(node.0))
@@ -537,26 +536,26 @@ impl<'a> Survey<'a> {
     }
 
     /// Checks that a change is valid for the current membership.
-    fn allows(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+    fn allows(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
         let Survey { protocol, deployment, directory, .. } = self;
         let name = deployment.node_name(node);
         match (change, directory.is_absent(node.0)) {
             (Change::Add(_), false) => {
-                return Err(format!(
+                return impossible(format!(
                     "{name} is already a member, at another address\n  \
                      help: to change its address, use `member move`; to add another node, its role needs \
                      a `spare` instance in the deployment file"
                 ));
             }
             (Change::Move(_), true) => {
-                return Err(format!("{name} is not a member\n  help: add it with `member add`"));
+                return impossible(format!("{name} is not a member\n  help: add it with `member add`"));
             }
             (Change::Add(address) | Change::Move(address), _) => {
-                deployment.exposes(address).map_or(Ok(()), Err)?;
+                deployment.exposes(address).map_or(Ok(()), impossible)?;
                 let has_it =
                     self.present().find(|&other| other != node && self.address(other) == Some(address));
                 let Some(other) = has_it else { return Ok(()) };
-                return Err(format!("{address} is the address of {}", deployment.node_name(other)));
+                return impossible(format!("{address} is the address of {}", deployment.node_name(other)));
             }
             (Change::Remove, _) => {}
         }
@@ -575,7 +574,7 @@ impl<'a> Survey<'a> {
             false if rest == 0 => "one",
             _ => return Ok(()),
         };
-        Err(format!(
+        impossible(format!(
             "without {name} there would be {rest} of {instances} instances, and the protocol needs \
              {needs}\n  \
              help: add another instance first, or move this one with `member move`"
@@ -583,7 +582,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Checks that the other nodes can continue without the process that a change stops.
-    fn spares(&self, node: NodeIndex, change: Change) -> Result<(), String> {
+    fn spares(&self, node: NodeIndex, change: Change) -> Result<(), ChangeError> {
         let name = self.deployment.node_name(node);
         let mut peers = self.present().filter_map(|other| self.stats(other)).flat_map(|stats| &stats.peers);
         let heard = peers.any(|peer| {
@@ -592,15 +591,15 @@ impl<'a> Survey<'a> {
         let is_whole = |other| self.parts(other).into_iter().all(|part| self.runs(part));
         match change {
             Change::Remove if !self.fellows(node).into_iter().any(|other| self.works(other, node)) => {
-                Err(self.alone(node))
+                impossible(self.alone(node))
             }
             // A healthy counterpart for each part is not enough: they may belong to different instances.
-            Change::Remove if !self.fellows(node).into_iter().any(is_whole) => Err(format!(
+            Change::Remove if !self.fellows(node).into_iter().any(is_whole) => impossible(format!(
                 "{name} was not removed: no other instance of its role is running with all its parts\n  \
                  help: fix the problems that `status` reports"
             )),
             // Only the protocol knows whether the node is needed, so leave stopping it to the operator.
-            Change::Move(_) if self.runs(node) || heard => Err(format!(
+            Change::Move(_) if self.runs(node) || heard => impossible(format!(
                 "{name} is still running\n  \
                  help: check with `status` that the other nodes can work without it, stop it, and then \
                  move it"
@@ -608,4 +607,8 @@ impl<'a> Survey<'a> {
             _ => Ok(()),
         }
     }
+}
+
+fn impossible(why: String) -> Result<(), ChangeError> {
+    Err(ChangeError::Impossible(why))
 }

@@ -164,21 +164,28 @@ impl PeerStats {
     }
 }
 
+/// Why a node is not ready to serve.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NotReady(pub(crate) String);
+
 impl NodeStats {
-    /// Checks that the node is ready to serve, or returns the reason why not. `/ready`, the metrics and `status` use
-    /// this.
-    pub fn serves(&self) -> Result<(), String> {
+    /// Checks that the node is ready to serve. `/ready`, the metrics and `status` use this.
+    pub fn serves(&self) -> Result<(), NotReady> {
         let away = self.peers.iter().filter(|peer| !peer.connected);
         let away: Vec<&str> = away.map(|peer| &*peer.node).collect();
         // One unhealthy node must not keep all nodes that start later from becoming ready.
         let goes_without = self.uptime_ms >= SLOW_MS && 2 * away.len() <= self.peers.len();
         if !self.ready && !goes_without && !self.is_waiting() {
-            return Err(format!("it has not connected to all other nodes yet: {}", away.join(", ")));
+            return Err(NotReady(format!(
+                "it has not connected to all other nodes yet: {}",
+                away.join(", ")
+            )));
         }
         if self.hangs() {
-            return Err("its disk hangs".into());
+            return Err(NotReady("its disk hangs".into()));
         }
-        self.alarms.first().map_or(Ok(()), |why| Err(why.clone()))
+        self.alarms.first().map_or(Ok(()), |why| Err(NotReady(why.clone())))
     }
 
     /// Whether the node waits for the nodes that share its fate, and has run no tick since it started.

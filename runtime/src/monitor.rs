@@ -9,7 +9,7 @@
 
 pub(crate) mod http;
 
-use crate::metrics::{HealthProblem, NodeStats, time};
+use crate::metrics::{HealthProblem, NodeStats, NotReady, time};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -87,29 +87,29 @@ impl Look {
             Look::Turns(stats) | Look::Vacant(stats) => stats.health_problems(),
             // Keep the last problems: none is known to be resolved.
             Look::Stuck(_, stats) => {
-                let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err() };
+                let stuck = HealthProblem { with: "the loop".into(), text: self.live().unwrap_err().0 };
                 [stats.health_problems(), vec![stuck]].concat()
             }
         }
     }
 
     /// Fails if the node should be killed.
-    fn live(&self) -> Result<(), String> {
+    fn live(&self) -> Result<(), NotReady> {
         match self {
             Look::Recovers | Look::Turns(_) | Look::Vacant(_) => Ok(()),
             Look::Stuck(since, _) => {
                 let time = time(since.as_millis() as u64);
-                Err(format!("the node has stalled for {time}: kill it, and start it again"))
+                Err(NotReady(format!("the node has stalled for {time}: kill it, and start it again")))
             }
         }
     }
 
     /// Fails if the node is not ready to serve.
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NotReady> {
         self.live()?;
         match self {
             Look::Turns(stats) | Look::Vacant(stats) => stats.serves(),
-            _ => Err("it is recovering from its WAL".into()),
+            _ => Err(NotReady("it is recovering from its WAL".into())),
         }
     }
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Why a node cannot be replaced.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     /// The node has no durable state.
     Nothing {
@@ -34,7 +34,7 @@ pub enum ReplaceError {
         node: String,
     },
     /// The data directory cannot be used: the node is running, or the disk has failed.
-    Store(StoreError),
+    Store(#[from] StoreError),
 }
 
 impl fmt::Display for ReplaceError {
@@ -58,13 +58,7 @@ impl fmt::Display for ReplaceError {
         }
     }
 }
-impl std::error::Error for ReplaceError {}
 
-impl From<StoreError> for ReplaceError {
-    fn from(error: StoreError) -> ReplaceError {
-        ReplaceError::Store(error)
-    }
-}
 impl From<DiskError> for ReplaceError {
     fn from(error: DiskError) -> ReplaceError {
         ReplaceError::Store(error.into())

@@ -24,7 +24,7 @@ mod relations;
 pub use agent::Agent;
 #[doc(hidden)]
 pub use coordinate::{Converted, Host, Rescaling, Service, Stopped};
-pub use error::RescaleError;
+pub use error::{RescaleError, SupervisorError};
 #[doc(hidden)]
 pub use link::{Link, serve};
 pub(crate) use relations::misplaced;
@@ -32,7 +32,7 @@ pub(crate) use relations::misplaced;
 use crate::deploy::{Deployment, Durability};
 use crate::store::Nodes;
 use anabranch_core::node::Protocol;
-use error::{Result, refused, unwritten};
+use error::{Result, refused, storage_error};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -79,7 +79,7 @@ pub fn rescale_roles(
         return refused(error.to_string());
     }
     // The file may already have the new numbers, even for roles that are not named.
-    let list = Nodes::of(&deployment.data_dir).map_err(unwritten(deployment.data_dir.display()))?;
+    let list = Nodes::of(&deployment.data_dir).map_err(storage_error(deployment.data_dir.display()))?;
     let mut before = deployment.clone();
     for role in &mut before.roles {
         role.partitions = list.partitions(&role.name).unwrap_or(role.partitions);

@@ -19,10 +19,16 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 /// Why a node or a cluster could not be started.
+#[derive(thiserror::Error)]
 pub enum StartError {
     /// The deployment does not match the protocol. Has one message per problem.
+    #[error("{}", .0.join("\n"))]
     Invalid(Vec<String>),
     /// The node's address is already in use.
+    #[error(
+        "{node}: the port of {address} is in use: stop what listens there, or choose another port under \
+         `addresses` (or none, for a free one)"
+    )]
     PortInUse {
         /// The node's name.
         node: String,
@@ -30,29 +36,36 @@ pub enum StartError {
         address: SocketAddr,
     },
     /// Binding the node's address failed for another reason.
+    #[error("{node}: cannot listen at {address}: {error}")]
     Bind {
         /// The node's name.
         node: String,
         /// Its address.
         address: SocketAddr,
         /// The reason.
+        #[source]
         error: io::Error,
     },
     /// The node's durable state cannot be read or written.
+    #[error("{node}: {error}")]
     Store {
         /// The node's name.
         node: String,
         /// The reason.
+        #[source]
         error: StoreError,
     },
     /// The node's certificate cannot be used.
+    #[error("{node}: {error}")]
     Tls {
         /// The node's name.
         node: String,
         /// The reason.
+        #[source]
         error: TlsError,
     },
     /// A node's process exited, or sent unexpected output, before it was ready.
+    #[error("{node}: {reason}")]
     Process {
         /// The node's name.
         node: String,
@@ -60,43 +73,17 @@ pub enum StartError {
         reason: String,
     },
     /// These nodes did not connect to their peers in time.
+    #[error("not ready in time: {}", .0.join(", "))]
     NotReady(Vec<String>),
     /// An operating system error.
-    Io(io::Error),
+    #[error("{0}")]
+    Io(#[from] io::Error),
 }
 
 /// Same as `Display`, because a `main` that returns this error prints it with `Debug`.
 impl fmt::Debug for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::Invalid(problems) => f.write_str(&problems.join("\n")),
-            StartError::PortInUse { node, address } => write!(
-                f,
-                "{node}: the port of {address} is in use: stop what listens there, or choose another port under `addresses` \
-                 (or none, for a free one)"
-            ),
-            StartError::Bind { node, address, error } => {
-                write!(f, "{node}: cannot listen at {address}: {error}")
-            }
-            StartError::Store { node, error } => write!(f, "{node}: {error}"),
-            StartError::Tls { node, error } => write!(f, "{node}: {error}"),
-            StartError::Process { node, reason } => write!(f, "{node}: {reason}"),
-            StartError::NotReady(nodes) => write!(f, "not ready in time: {}", nodes.join(", ")),
-            StartError::Io(error) => write!(f, "{error}"),
-        }
-    }
-}
-impl std::error::Error for StartError {}
-
-impl From<io::Error> for StartError {
-    fn from(error: io::Error) -> StartError {
-        StartError::Io(error)
     }
 }
 
@@ -205,8 +192,7 @@ pub(crate) fn driver(
     let (hosts, own) = (Names::of(deployment), &mut addresses[layout.index(seat).0 as usize]);
     // A supervisor may have read the file while the node's name did not resolve, or had another address.
     *own = hosts.locate(*own).unwrap_or(*own);
-    let guests = room_for_clients(addresses.len())
-        .map_err(|reason| StartError::Process { node: name.clone(), reason })?;
+    let guests = room_for_clients(&name, addresses.len())?;
     let failed = |error| StartError::Store { node: name.clone(), error };
     // The WAL thread starts before the event loop that it wakes exists.
     let loop_to_wake: Arc<OnceLock<Remote>> = Arc::default();
@@ -368,7 +354,7 @@ pub fn raise_file_limit() -> Option<nix::sys::resource::rlim_t> {
 
 /// Raises the limit of open files, and returns how many clients may connect. Descriptors are reserved for all other
 /// kinds of connection, so that the WAL can always open a file.
-fn room_for_clients(nodes: usize) -> Result<usize, String> {
+fn room_for_clients(node: &str, nodes: usize) -> Result<usize, StartError> {
     /// Descriptors for the WAL, the event loops and the program's own files.
     const OWN: usize = 56;
     const FEWEST_CLIENTS: usize = 16;
@@ -377,9 +363,10 @@ fn room_for_clients(nodes: usize) -> Result<usize, String> {
     let room = usize::try_from(most).unwrap_or(usize::MAX).saturating_sub(reserved);
     if room < FEWEST_CLIENTS {
         let least = reserved + FEWEST_CLIENTS;
-        return Err(format!(
+        let reason = format!(
             "it may open {most} files, and needs {least} at least: raise the limit (`ulimit -n`, `LimitNOFILE`)"
-        ));
+        );
+        return Err(StartError::Process { node: node.into(), reason });
     }
     Ok(room)
 }

@@ -68,25 +68,18 @@ mod world;
 use anabranch_core::node::Protocol;
 use anabranch_core::saved;
 use script::{Line, single_spaced, split};
-use std::fmt;
 use std::path::Path;
 use world::World;
 
 /// A step that cannot be executed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {message}")]
 pub struct TranscriptError {
     /// The step's line number, starting at 1.
     pub line: usize,
     /// A description of the error.
     pub message: String,
 }
-
-impl fmt::Display for TranscriptError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.message)
-    }
-}
-impl std::error::Error for TranscriptError {}
 
 /// Runs a script, and returns it with the nodes' behaviour below each step. Any previously recorded output is replaced.
 pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, TranscriptError> {
@@ -101,9 +94,7 @@ pub fn run(protocol: &'static dyn Protocol, script: &str) -> Result<String, Tran
         match line {
             Line::Keep(text) => out += text,
             Line::Step(text) => {
-                let lines = world
-                    .step(&single_spaced(text))
-                    .map_err(|message| TranscriptError { line: number, message })?;
+                let lines = world.step(number, &single_spaced(text))?;
                 out += &format!("> {text}\n");
                 out.extend(lines.into_iter().map(|l| l + "\n"));
                 continue;

@@ -7,8 +7,6 @@ mod sim;
 
 pub use sim::{Crash, SimDisk};
 
-use std::fmt;
-
 /// A data directory. Names are plain file names.
 ///
 /// An implementation must provide these semantics:
@@ -96,7 +94,8 @@ impl<D: Disk + ?Sized> Disk for Box<D> {
 }
 
 /// A failed disk operation.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("cannot {op} `{name}`: {kind}")]
 pub struct DiskError {
     /// The operation, as a verb such as `write` or `sync`.
     pub op: &'static str,
@@ -107,27 +106,18 @@ pub struct DiskError {
 }
 
 /// Kinds of disk errors.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DiskErrorKind {
     /// No space is left.
+    #[error("no space is left on the disk")]
     Full,
     /// There is no such file.
+    #[error("there is no such file")]
     NotFound,
     /// The simulated machine has crashed. All operations fail until [`SimDisk::restart`].
+    #[error("the machine has crashed")]
     Crashed,
     /// Any other error, with the operating system's message.
+    #[error("{0}")]
     Other(String),
 }
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot {} `{}`: ", self.op, self.name)?;
-        match &self.kind {
-            DiskErrorKind::Full => f.write_str("no space is left on the disk"),
-            DiskErrorKind::NotFound => f.write_str("there is no such file"),
-            DiskErrorKind::Crashed => f.write_str("the machine has crashed"),
-            DiskErrorKind::Other(message) => f.write_str(message),
-        }
-    }
-}
-impl std::error::Error for DiskError {}

@@ -15,6 +15,14 @@ use crate::wire::{Reader, WireError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// An address names an instance that the [`Layout`] does not have.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("there is no {address}: the deployment has {instances}, counted from 0")]
+pub struct UnknownNode {
+    address: String,
+    instances: u32,
+}
+
 /// How many instances and partitions each role has; numbers all nodes densely from 0.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Layout {
@@ -79,13 +87,11 @@ impl Layout {
         None
     }
     /// Checks that every address in `value` names an existing instance. `roles` gives the role names for the error.
-    pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), String> {
+    pub fn has_all(&self, value: &Value, roles: &[&str]) -> Result<(), UnknownNode> {
         match value {
             Value::Addr(role, instance) => match self.roles[usize::from(*role)].instances {
                 n if *instance < n => Ok(()),
-                n => {
-                    Err(format!("there is no {}: the deployment has {n}, counted from 0", value.named(roles)))
-                }
+                instances => Err(UnknownNode { address: value.named(roles), instances }),
             },
             Value::Tuple(items) | Value::List(items) | Value::Variant(_, _, items) => {
                 items.iter().try_for_each(|item| self.has_all(item, roles))
@@ -250,18 +256,12 @@ pub struct TimerRow {
 }
 
 /// A violated invariant of the program. The node must stop.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Broken {
     /// Describes the violation in the protocol's terms, and names the rules by file and line.
     pub message: String,
 }
-
-impl std::fmt::Display for Broken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-impl std::error::Error for Broken {}
 
 /// One instance of a role, or one partition of an instance.
 pub trait Node: Send {

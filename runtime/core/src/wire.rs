@@ -5,7 +5,6 @@
 //! integer. Each number has exactly one encoding; overlong encodings are rejected.
 
 use crate::data::Bytes;
-use std::fmt;
 
 /// Reads encoded data; every read is checked.
 #[derive(Clone, Debug)]
@@ -240,29 +239,21 @@ pub fn unzigzag(n: u64) -> i64 {
 }
 
 /// Why bytes could not be decoded.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
     /// The input ends within a value.
+    #[error("the input ends within a value")]
     Truncated,
     /// The bytes are not a valid value of the named type.
+    #[error("invalid {0}")]
     Invalid(&'static str),
     /// No message or request has this tag here.
+    #[error("no message or request here has the tag {0}")]
     UnknownTag(u16),
     /// More input follows the end of the value.
+    #[error("more input than the value takes")]
     Trailing,
 }
-
-impl fmt::Display for WireError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WireError::Truncated => f.write_str("the input ends within a value"),
-            WireError::Invalid(what) => write!(f, "invalid {what}"),
-            WireError::UnknownTag(tag) => write!(f, "no message or request here has the tag {tag}"),
-            WireError::Trailing => f.write_str("more input than the value takes"),
-        }
-    }
-}
-impl std::error::Error for WireError {}
 
 #[cfg(test)]
 mod tests {

@@ -58,7 +58,15 @@ impl<E: fmt::Display> fmt::Display for ParticipantError<E> {
         }
     }
 }
-impl<E: fmt::Debug + fmt::Display> std::error::Error for ParticipantError<E> {}
+impl<E: fmt::Debug + fmt::Display> std::error::Error for ParticipantError<E> {
+    /// The state's error is no source, because its type need not be an `Error`.
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            ParticipantError::Client(error) => Some(error),
+            _ => None,
+        }
+    }
+}
 
 impl<E> From<ConnectError> for ParticipantError<E> {
     fn from(error: ConnectError) -> ParticipantError<E> {

@@ -465,7 +465,8 @@ impl Task {
                     busy |= self.submit(window, now);
                 }
                 Poll::Ready(Some(Ask::Admit(tag, args, answer))) => {
-                    let _ = answer.send(self.core.client.admit(tag, &args).err());
+                    let _ =
+                        answer.send(self.core.client.admit(tag, &args).err().map(|error| error.to_string()));
                 }
                 Poll::Ready(Some(Ask::Dropped)) => (busy, dropped) = (true, true),
                 Poll::Ready(None) => {

@@ -20,7 +20,6 @@
 //! `run` returns an [`Uncommitted`], which only [`Uncommitted::barrier`] unwraps.
 
 use super::{Client, ConnectError};
-use std::fmt;
 
 /// A speculative session, whose responses arrive immediately but may be rolled back. Clones share the session.
 ///
@@ -41,15 +40,9 @@ pub struct Uncommitted<T> {
 ///
 /// The session's requests may still have taken effect, as after [`CallError::Unknown`](super::CallError::Unknown). The
 /// session sends no more requests: start a new one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a response was rolled back, because a node lost changes that it depended on: start over")]
 pub struct RolledBack;
-
-impl fmt::Display for RolledBack {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a response was rolled back, because a node lost changes that it depended on: start over")
-    }
-}
-impl std::error::Error for RolledBack {}
 
 impl Client {
     /// Starts a speculative session, with its own connections. Responses from nodes that do not speculate are committed

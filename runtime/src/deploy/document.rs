@@ -34,7 +34,8 @@ impl DeploymentFile {
             let message = saved::syntax_error(&normalized, span.start, error.message());
             let mut error = DeployError::at(&normalized, span.start, DeployErrorKind::Syntax, message);
             if normalized.get(span).is_some_and(super::param::exceeds_toml_integer) {
-                error.help = Some("TOML integers have 64 bits and a sign: write a larger param in quotes".into());
+                error.help =
+                    Some("TOML integers have 64 bits and a sign: write a larger param in quotes".into());
             }
             DeployErrors::new(path, vec![error])
         })?;
@@ -64,7 +65,9 @@ impl DeploymentFile {
     pub fn name(&self) -> &str {
         // Two installations must not share their streams in log storage, which are named after the deployment.
         let name = self.string(&["name"]).or(self.string(&["installation"]));
-        name.or(self.path.file_stem().and_then(|stem| stem.to_str())).or(self.protocol_name()).unwrap_or_default()
+        name.or(self.path.file_stem().and_then(|stem| stem.to_str()))
+            .or(self.protocol_name())
+            .unwrap_or_default()
     }
 
     /// A role's `addresses`, as written.
@@ -102,7 +105,8 @@ impl DeploymentFile {
     /// The comment lines at the start of the file.
     pub fn heading(&self) -> &str {
         let text = self.document.raw();
-        let lines = text.split_inclusive('\n').take_while(|line| line.starts_with('#') && line.ends_with('\n'));
+        let lines =
+            text.split_inclusive('\n').take_while(|line| line.starts_with('#') && line.ends_with('\n'));
         &text[..lines.map(str::len).sum::<usize>()]
     }
 
@@ -152,7 +156,9 @@ impl DeploymentFile {
 
     /// Removes the value or table at `keys`. Returns whether there was one.
     pub fn remove(&mut self, keys: &[&str]) -> bool {
-        let Some((last, table)) = keys.split_last().filter(|_| self.get(keys).is_some()) else { return false };
+        let Some((last, table)) = keys.split_last().filter(|_| self.get(keys).is_some()) else {
+            return false;
+        };
         self.retain(table, |key| key != *last);
         true
     }
@@ -247,7 +253,8 @@ mod tests {
 
     #[test]
     fn edits_keep_comments_and_line_ends() {
-        let mut file = parse("\u{feff}# ours\r\nname = \"x\"\r\n\r\n[roles.a] # here\r\npartitions = 3 # three\r\n");
+        let mut file =
+            parse("\u{feff}# ours\r\nname = \"x\"\r\n\r\n[roles.a] # here\r\npartitions = 3 # three\r\n");
         assert!(file.remove(&["name"]));
         file.set(&["roles", "a", "partitions"], 5);
         file.set(&["roles", "b", "partitions"], 2);
@@ -260,7 +267,8 @@ mod tests {
 
     #[test]
     fn all_forms_of_a_table_are_edited_alike() {
-        for text in ["roles = { b = { instances = 1 } }", "roles.b.instances = 1", "[roles.b]\ninstances = 1"] {
+        for text in ["roles = { b = { instances = 1 } }", "roles.b.instances = 1", "[roles.b]\ninstances = 1"]
+        {
             let mut file = parse(text);
             file.set(&["roles", "b", "partitions"], 2);
             file.set_addresses("a", ["host:1"]);

@@ -66,7 +66,8 @@ impl DeploymentFile {
         // Stop here if the file is for another protocol: any further errors would mislead.
         self.check(|parser, top| {
             if let Some(other) = self.protocol_name().filter(|name| *name != protocol.name()) {
-                let message = format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
+                let message =
+                    format!("this deployment is of protocol `{other}`, not of `{}`", protocol.name());
                 let help = format!("a program that uses it needs the module `{other}`");
                 parser.error(top.get("protocol").and_then(Item::span), message, Some(help));
             }
@@ -284,12 +285,7 @@ impl Parser<'_> {
     }
 
     /// Parses `instances` of a role that is not a part.
-    fn instances(
-        &mut self,
-        key: &Key,
-        table: Table<'_>,
-        role: &mut RoleDeployment,
-    ) {
+    fn instances(&mut self, key: &Key, table: Table<'_>, role: &mut RoleDeployment) {
         match table.get("instances") {
             None => self.error(key.span(), format!("`instances` of `{}` is missing", role.name), None),
             Some(found) => match self.integer(found) {
@@ -297,7 +293,8 @@ impl Parser<'_> {
                     let help = Some("every role needs at least one instance".into());
                     self.error(found.span(), format!("`{}` has zero instances", role.name), help);
                 }
-                Some(n) if n > MAX_COUNT => self.too_many(found.span(), format!("{n} instances are too many: the limit is {MAX_COUNT}")),
+                Some(n) if n > MAX_COUNT => self
+                    .too_many(found.span(), format!("{n} instances are too many: the limit is {MAX_COUNT}")),
                 Some(n) => role.instances = n as u32,
                 None => {}
             },
@@ -312,7 +309,9 @@ impl Parser<'_> {
                 let help = Some("every instance has at least one partition".into());
                 self.error(found.span(), format!("`{}` has zero partitions", role.name), help);
             }
-            Some(n) if n > MAX_COUNT => self.too_many(found.span(), format!("{n} partitions are too many: the limit is {MAX_COUNT}")),
+            Some(n) if n > MAX_COUNT => {
+                self.too_many(found.span(), format!("{n} partitions are too many: the limit is {MAX_COUNT}"))
+            }
             Some(n) if n > 1 && !partitioned => {
                 let help = Some("leave `partitions` out".into());
                 self.error(
@@ -432,11 +431,9 @@ impl Parser<'_> {
             None => None,
         };
         for (name, found) in given.into_iter().flat_map(entries) {
- let Ok(value) = found.clone().into_value() else { continue };
+            let Ok(value) = found.clone().into_value() else { continue };
             let info = param::named(protocol, name.get()).map_err(|wrong| (name.span(), wrong));
-            match info
-                .and_then(|info| param::typed(&info, &value).map_err(|wrong| (found.span(), wrong)))
-            {
+            match info.and_then(|info| param::typed(&info, &value).map_err(|wrong| (found.span(), wrong))) {
                 Ok(value) => _ = params.insert(name.get().to_string(), value),
                 Err((span, wrong)) => self.error(span, wrong.message, wrong.help),
             }

@@ -141,9 +141,10 @@ fn value(found: &Toml, schema: &Schema, duration: bool) -> Result<Value, ParamEr
             }
             let field = |(field, shape): &(String, Schema)| match table.get(field.as_str()) {
                 Some(found) => value(found, shape, false),
-                None => {
-                    Err(ParamError { message: format!("the field `{field}` of {name} is missing"), help: None })
-                }
+                None => Err(ParamError {
+                    message: format!("the field `{field}` of {name} is missing"),
+                    help: None,
+                }),
             };
             Value::Tuple(fields.iter().map(field).collect::<Result<_, _>>()?)
         }
@@ -171,7 +172,10 @@ fn value(found: &Toml, schema: &Schema, duration: bool) -> Result<Value, ParamEr
 }
 
 fn expected(what: &str, found: &Toml, help: Option<&str>) -> ParamError {
-    ParamError { message: format!("expected {what}, found {}", kind(found.type_name())), help: help.map(str::to_string) }
+    ParamError {
+        message: format!("expected {what}, found {}", kind(found.type_name())),
+        help: help.map(str::to_string),
+    }
 }
 
 /// Describes a type, given as `toml_edit` names it, for messages.
@@ -204,8 +208,7 @@ mod tests {
     fn structs_have_their_fields_and_no_others() {
         let pair = Schema::Tuple(vec![Schema::Bool; 2]);
         let schema = Schema::Struct("Two".into(), vec![("both".into(), pair)]);
-        let read =
-            |text: &str| value(&text.parse().unwrap(), &schema, false).map_err(|why| why.message);
+        let read = |text: &str| value(&text.parse().unwrap(), &schema, false).map_err(|why| why.message);
         assert_eq!(read("'Two { both: [true, false] }'"), Ok(read("{ both = [true, false] }").unwrap()));
         assert_eq!(read("{ both = [true, false], more = 1 }"), Err("Two has no field `more`".into()));
     }

@@ -43,7 +43,9 @@ impl Running {
         Some(Running {
             launcher_pid: file.get("launcher_pid")?.as_integer()?.try_into().ok()?,
             addresses: addresses.collect::<Option<Vec<SocketAddr>>>()?,
-            down: down.filter_map(|(node, why)| Some((node.to_string(), why.as_str()?.to_string()))).collect(),
+            down: down
+                .filter_map(|(node, why)| Some((node.to_string(), why.as_str()?.to_string())))
+                .collect(),
         })
     }
 

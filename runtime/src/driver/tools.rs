@@ -73,7 +73,7 @@ impl Driver {
         }
         match self.host.change(node, address) {
             Ok(()) => tell(0, b""),
-            Err(why) => tell(2, why.as_bytes()),
+            Err(why) => tell(2, why.to_string().as_bytes()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reads JSON text into the wire form of a schema, without building a tree.
 
-use super::{Format, in_some, is_json, is_unnamed, parse};
+use super::{Format, JsonError, in_some, is_json, is_unnamed, parse};
 use anabranch_core::data::{Bytes, Data, Schema};
 use anabranch_core::value::Value;
 use anabranch_core::wire::put_varint;
@@ -18,25 +18,36 @@ fn shortened(text: &str) -> Cow<'_, str> {
     text.char_indices().nth(200).map_or(text.into(), |(end, _)| format!("{}…", &text[..end]).into())
 }
 
+/// Wraps an error that may quote a long value.
+fn brief(source: impl std::error::Error + Send + Sync + 'static) -> JsonError {
+    let error = JsonError::caused("", source);
+    JsonError { message: shortened(&error.message).into_owned(), source: error.source }
+}
+
+/// A [`JsonError`] with a formatted message.
+macro_rules! invalid {
+    ($($message:tt)*) => { JsonError::new(format!($($message)*)) };
+}
+
 impl Format<'_> {
     /// Encodes the members of a JSON object as these columns.
     ///
     /// # Errors
     /// If the text is no JSON, is ambiguous, or does not match. The message names the field.
-    pub fn read_columns(&self, columns: &[(&str, Schema)], text: &str) -> Result<Vec<u8>, String> {
-        let raw = serde_json::from_str::<&RawValue>(text)
-            .map_err(|error| format!("this is no JSON: {error}"))?
-            .get();
+    pub fn read_columns(&self, columns: &[(&str, Schema)], text: &str) -> Result<Vec<u8>, JsonError> {
+        let raw = serde_json::from_str::<&RawValue>(text).map_err(JsonError::syntax)?.get();
         if !raw.starts_with('{') {
-            return Err("the body must be a JSON object, with a member for each argument".into());
+            return Err(JsonError::new(
+                "the body must be a JSON object, with a member for each argument".into(),
+            ));
         }
         let mut out = Vec::new();
         self.read_members(columns, raw, &mut out).map(|()| out)
     }
 
     /// Appends the wire form of `raw`, which is valid JSON without whitespace around it.
-    pub(super) fn read(&self, schema: &Schema, raw: &str, out: &mut Vec<u8>) -> Result<(), String> {
-        let mismatch = || format!("`{schema}` is expected, not {}", shortened(raw));
+    pub(super) fn read(&self, schema: &Schema, raw: &str, out: &mut Vec<u8>) -> Result<(), JsonError> {
+        let mismatch = || invalid!("`{schema}` is expected, not {}", shortened(raw));
         match (schema, raw.as_bytes()[0]) {
             _ if is_json(schema) => {
                 let mut text = String::new();
@@ -56,7 +67,7 @@ impl Format<'_> {
                     count += 1;
                     self.read(inner, item, out)?;
                     let most = self.most_bytes.filter(|most| out.len() > *most);
-                    most.map_or(Ok(()), |most| Err(format!("the encoded arguments exceed {most} bytes")))
+                    most.map_or(Ok(()), |most| Err(invalid!("the encoded arguments exceed {most} bytes")))
                 })?;
                 put_varint(count, &mut length);
                 out.splice(start..start, length);
@@ -71,7 +82,7 @@ impl Format<'_> {
             }
             (Schema::Enum(_, variants), first @ (b'"' | b'{')) => {
                 let mut only = if first == b'"' { Some((string(raw)?.into_owned(), "{}")) } else { None };
-                let several = || format!("`{schema}` is an object with one member, not {}", shortened(raw));
+                let several = || invalid!("`{schema}` is an object with one member, not {}", shortened(raw));
                 if first == b'{' {
                     each(raw, |name, inside| {
                         only.replace((name.into(), inside)).map_or(Ok(()), |_| Err(several()))
@@ -80,13 +91,13 @@ impl Format<'_> {
                 let (name, inside) = only.ok_or_else(several)?;
                 let index = variants.iter().position(|(known, _)| *known == name);
                 let index = index
-                    .ok_or_else(|| format!("there is no variant `{}` in `{schema}`", shortened(&name)))?;
+                    .ok_or_else(|| invalid!("there is no variant `{}` in `{schema}`", shortened(&name)))?;
                 put_varint(index as u64, out);
                 self.read_fields(schema, &variants[index].1, inside, out)?;
             }
             (Schema::Int { .. }, b'-' | b'0'..=b'9') => {
-                let n = integer(raw).ok_or_else(|| format!("{} is not an integer", shortened(raw)))?;
-                schema.encode(&Value::Int(n), out).map_err(|_| format!("{n} does not fit `{schema}`"))?;
+                let n = integer(raw).ok_or_else(|| invalid!("{} is not an integer", shortened(raw)))?;
+                schema.encode(&Value::Int(n), out).map_err(|_| invalid!("{n} does not fit `{schema}`"))?;
             }
             (_, b'"') => self.read_string(schema, &string(raw)?, out)?,
             _ => return Err(mismatch()),
@@ -94,13 +105,13 @@ impl Format<'_> {
         Ok(())
     }
 
-    fn read_string(&self, schema: &Schema, text: &str, out: &mut Vec<u8>) -> Result<(), String> {
+    fn read_string(&self, schema: &Schema, text: &str, out: &mut Vec<u8>) -> Result<(), JsonError> {
         let value = match (schema, self.bytes) {
             (Schema::Str, _) => Value::str(text),
             (Schema::Bytes, Some(encoding)) => {
                 let bytes = (encoding.decode)(text);
                 Value::Bytes(
-                    bytes.ok_or_else(|| format!("{:?} is not {}", shortened(text), encoding.name))?.into(),
+                    bytes.ok_or_else(|| invalid!("{:?} is not {}", shortened(text), encoding.name))?.into(),
                 )
             }
             // `Schema::parse` would skip whitespace before a literal.
@@ -109,15 +120,13 @@ impl Format<'_> {
             }
             // In a string, these would have their bytes in the other encoding.
             (Schema::Tuple(_) | Schema::List(_), Some(_)) => {
-                return Err(format!("`{schema}` is an array, not the string {:?}", shortened(text)));
+                return Err(invalid!("`{schema}` is an array, not the string {:?}", shortened(text)));
             }
             // Large integers, durations, bytes, ids and addresses.
-            _ => {
-                schema.parse(text, self.roles).map_err(|error| shortened(&error.to_string()).into_owned())?
-            }
+            _ => schema.parse(text, self.roles).map_err(brief)?,
         };
-        self.layout.map_or(Ok(()), |layout| layout.has_all(&value, self.roles))?;
-        schema.encode(&value, out).map_err(|mismatch| shortened(&mismatch.to_string()).into_owned())
+        self.layout.map_or(Ok(()), |layout| layout.has_all(&value, self.roles)).map_err(brief)?;
+        schema.encode(&value, out).map_err(brief)
     }
 
     /// Reads the fields of the struct or enum `of`.
@@ -127,8 +136,8 @@ impl Format<'_> {
         fields: &[(String, Schema)],
         raw: &str,
         out: &mut Vec<u8>,
-    ) -> Result<(), String> {
-        let mismatch = || format!("`{of}` is expected, not {}", shortened(raw));
+    ) -> Result<(), JsonError> {
+        let mismatch = || invalid!("`{of}` is expected, not {}", shortened(raw));
         match (fields, is_unnamed(fields), raw.as_bytes()[0]) {
             ([(_, only)], true, _) => self.read(only, raw, out),
             (_, true, b'[') => self.read_items(fields.iter().map(|(_, field)| field), raw, out, &mismatch),
@@ -142,8 +151,8 @@ impl Format<'_> {
         mut parts: impl Iterator<Item = &'s Schema>,
         raw: &str,
         out: &mut Vec<u8>,
-        mismatch: &dyn Fn() -> String,
-    ) -> Result<(), String> {
+        mismatch: &dyn Fn() -> JsonError,
+    ) -> Result<(), JsonError> {
         each(raw, |_, item| self.read(parts.next().ok_or_else(mismatch)?, item, out))?;
         parts.next().map_or(Ok(()), |_| Err(mismatch()))
     }
@@ -153,35 +162,37 @@ impl Format<'_> {
         fields: &[(impl AsRef<str>, Schema)],
         raw: &str,
         out: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), JsonError> {
         let mut members = vec![None; fields.len()];
         each(raw, |name, member| {
             let at = fields.iter().position(|(known, _)| known.as_ref() == name).ok_or_else(|| {
                 let known = Vec::from_iter(fields.iter().map(|(known, _)| known.as_ref())).join(", ");
-                format!("there is no field `{}` among ({known})", shortened(name))
+                invalid!("there is no field `{}` among ({known})", shortened(name))
             })?;
             members[at].replace(member).map_or(Ok(()), |_| Err(twice(name)))
         })?;
         fields.iter().zip(members).try_for_each(|((name, schema), member)| {
             let name = name.as_ref();
             match member {
-                Some(member) => self.read(schema, member, out).map_err(|why| format!("{name}: {why}")),
+                Some(member) => {
+                    self.read(schema, member, out).map_err(|why| JsonError::caused(&format!("{name}: "), why))
+                }
                 // Optional fields may be omitted.
-                None => self.read(schema, "null", out).map_err(|_| format!("the field `{name}` is missing")),
+                None => self.read(schema, "null", out).map_err(|_| invalid!("the field `{name}` is missing")),
             }
         })
     }
 }
 
-fn twice(name: &str) -> String {
-    format!("the member `{}` is given twice", shortened(name))
+fn twice(name: &str) -> JsonError {
+    invalid!("the member `{}` is given twice", shortened(name))
 }
 
-fn string(raw: &str) -> Result<Cow<'_, str>, String> {
+fn string(raw: &str) -> Result<Cow<'_, str>, JsonError> {
     match raw.contains('\\') {
         true => serde_json::from_str::<String>(raw)
             .map(Cow::from)
-            .map_err(|error| format!("in a string: {error}")),
+            .map_err(|error| JsonError::caused("in a string: ", error)),
         false => Ok(raw[1..raw.len() - 1].into()),
     }
 }
@@ -196,13 +207,11 @@ fn integer(raw: &str) -> Option<i128> {
 }
 
 /// Appends JSON without whitespace and with sorted members, so that equal values have equal text.
-fn normalize(raw: &str, depth: usize, out: &mut String) -> Result<(), String> {
+fn normalize(raw: &str, depth: usize, out: &mut String) -> Result<(), JsonError> {
     let Some(end) = ['}', ']'].into_iter().find(|end| raw.ends_with(*end)) else {
-        return parse(raw.as_bytes())
-            .map(|value| *out += &value.to_string())
-            .map_err(|why| shortened(&why).into());
+        return parse(raw.as_bytes()).map(|value| *out += &value.to_string()).map_err(brief);
     };
-    let depth = depth.checked_sub(1).ok_or_else(|| format!("more than {DEPTH} levels are nested"))?;
+    let depth = depth.checked_sub(1).ok_or_else(|| invalid!("more than {DEPTH} levels are nested"))?;
     out.push_str(&raw[..1]);
     let (start, mut members) = (out.len(), BTreeMap::new());
     let mut append = |name: Option<String>, value| {
@@ -220,7 +229,10 @@ fn normalize(raw: &str, depth: usize, out: &mut String) -> Result<(), String> {
 }
 
 /// Visits the members of an object, or the items of an array, whose names are empty.
-fn each<'t>(raw: &'t str, mut visit: impl FnMut(&str, &'t str) -> Result<(), String>) -> Result<(), String> {
+fn each<'t>(
+    raw: &'t str,
+    mut visit: impl FnMut(&str, &'t str) -> Result<(), JsonError>,
+) -> Result<(), JsonError> {
     struct Each<'v, 't>(&'v mut dyn FnMut(&str, &'t str) -> bool);
 
     impl<'t> Visitor<'t> for Each<'_, 't> {
@@ -248,5 +260,5 @@ fn each<'t>(raw: &'t str, mut visit: impl FnMut(&str, &'t str) -> Result<(), Str
         visited = visit(name, value);
         visited.is_ok()
     }));
-    visited.and(parsed.map_err(|error| format!("this is no JSON: {error}")))
+    visited.and(parsed.map_err(JsonError::syntax))
 }

@@ -26,14 +26,14 @@ pub fn child(find: impl Fn(&str) -> Option<Arc<dyn Protocol>>) -> i32 {
             }
             exit.to_string()
         }
-        Err(why) => why,
+        Err(error) => error.to_string(),
     };
     logs::flush();
     say(&format!("failed {}", one_line(&why)));
     1
 }
 
-fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, String> {
+fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, Box<dyn std::error::Error>> {
     let mut lines = BufReader::new(io::stdin()).lines().map_while(Result::ok);
     let spec = lines.next().ok_or("the supervisor has exited")?;
     let spec: Spec =
@@ -47,17 +47,17 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
     logs::name(&spec.seat);
     // Set the name that `top` shows, where the system allows it.
     let _ = std::fs::write("/proc/self/comm", &spec.seat);
-    let board = monitor::start(spec.monitor).map_err(|error| error.to_string())?;
+    let board = monitor::start(spec.monitor)?;
     let listener = bind_patiently(&deployment, &spec.seat, address, patience)
         .map_err(|e| without_name(&e, &spec.seat))?;
-    let at = start::bound(&listener, address).map_err(|e| e.to_string())?;
+    let at = start::bound(&listener, address)?;
     say(&format!("listening {at}"));
     // The supervisor may stop this node while it waits for another node's address.
     let Some(peers) = lines.next() else { return Ok(Exit::Stopped) };
     let peers = peers.strip_prefix("peers ").ok_or("the supervisor runs a different version")?;
     let peers: Result<Vec<SocketAddr>, _> = peers.split(' ').map(str::parse).collect();
-    let peers = peers.map_err(|e| e.to_string())?;
-    store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run).map_err(|e| e.to_string())?;
+    let peers = peers?;
+    store::check_present(protocol.as_ref(), &deployment, seat, spec.has_run)?;
     let handle = Handle::default();
     let node = Incarnations {
         protocol: &protocol,
@@ -82,7 +82,7 @@ fn launched(find: &dyn Fn(&str) -> Option<Arc<dyn Protocol>>) -> Result<Exit, St
         stopper.stop();
     });
     when_ready(handle, board, || say("ready"));
-    node.run(driver, || say("reset")).map_err(|e| without_name(&e, &spec.seat))
+    Ok(node.run(driver, || say("reset")).map_err(|e| without_name(&e, &spec.seat))?)
 }
 
 /// Calls `tell` once the node has connected to all its peers, or is ready without some of them.

@@ -78,7 +78,7 @@ fn complete(input: &[u8]) -> bool {
 fn answer(input: &[u8], look: &Look) -> String {
     let request = std::str::from_utf8(input).ok().filter(|_| complete(input));
     let words: Vec<&str> = request.and_then(|r| r.lines().next()).unwrap_or("").split(' ').collect();
-    let health = |state: Result<(), String>| match state {
+    let health = |state: Result<(), crate::metrics::NotReady>| match state {
         Ok(()) => ("200 OK", "ok\n".to_string()),
         Err(why) => ("503 Service Unavailable", format!("{why}\n")),
     };

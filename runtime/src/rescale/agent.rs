@@ -4,7 +4,7 @@
 //! node can start while the directory `rescaling` exists.
 
 use super::directories::{Directories, remove, sync};
-use super::error::{RescaleError, Result, refused, unwritten};
+use super::error::{RescaleError, Result, refused, storage_error};
 use super::export::{Chunk, export};
 use super::import::Target;
 use super::journal::{Journal, Phase};
@@ -151,7 +151,7 @@ impl<'a> Agent<'a> {
             Step::Import { plan, old, new } => report = self.import(&plan, old, new)?,
             other => self.advance(other).map_err(|error| match error.downcast() {
                 Ok(known) => *known,
-                Err(error) => unwritten(self.data_dir.display())(error),
+                Err(error) => storage_error(self.data_dir.display())(error),
             })?,
         }
         Ok((report, Vec::new()))
@@ -160,7 +160,7 @@ impl<'a> Agent<'a> {
     fn lock(&mut self) -> Result<()> {
         if self.lock.is_none() {
             let opened = fs::create_dir_all(&self.data_dir).and_then(|()| File::open(&self.data_dir));
-            let (folder, began) = (opened.map_err(unwritten(self.data_dir.display()))?, Instant::now());
+            let (folder, began) = (opened.map_err(storage_error(self.data_dir.display()))?, Instant::now());
             // Not every file system can lock a directory.
             while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) {
                 if began.elapsed() > LOCK_TIMEOUT {
@@ -209,7 +209,7 @@ impl<'a> Agent<'a> {
             return refused("the journal is gone".into());
         };
         journal.enter(Phase::Frozen, &self.data_dir)?;
-        remove(&directories.staged("")).map_err(unwritten(self.data_dir.display()))?;
+        remove(&directories.staged("")).map_err(storage_error(self.data_dir.display()))?;
         // A node that has left gets no data directory, and is listed so that it must be replaced before it rejoins.
         let members = Vec::from_iter(new.iter().filter(|node| plan.targets.contains_key(*node)).cloned());
         let work = members.iter().map(|node| (node, chunks.remove(node).unwrap_or_default())).collect();
@@ -237,7 +237,7 @@ impl<'a> Agent<'a> {
     }
 
     /// Carries out a step that only moves the journal and the directories on. A step that is already done does nothing.
-    fn advance(&self, step: Step) -> std::result::Result<(), Box<dyn std::error::Error>> {
+    fn advance(&self, step: Step) -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let (data_dir, marker) = (&*self.data_dir, self.data_dir.join(RESCALING));
         let directories = Directories { deployment: self.deployment, data_dir };
         let set_frozen = |is_frozen: bool| {

@@ -4,7 +4,7 @@
 //! moves its old directories, a run starts from the beginning. From then on it only completes the switch.
 
 use super::agent::{Agent, Report, Step};
-use super::error::{RescaleError, Result, refused};
+use super::error::{RescaleError, Result, SupervisorError, refused};
 use super::export::Chunk;
 use super::in_parallel;
 use super::journal::{Journal, Phase};
@@ -26,13 +26,13 @@ pub trait Service {
     /// Whether nodes may be running, so that they have to drain.
     fn is_running(&self) -> bool;
     /// Stops all old nodes, and waits until they have exited.
-    fn stop_old(&self) -> std::result::Result<(), String>;
+    fn stop_old(&self) -> std::result::Result<(), SupervisorError>;
     /// Starts the old nodes that are not running.
-    fn start_old(&self) -> std::result::Result<(), String>;
+    fn start_old(&self) -> std::result::Result<(), SupervisorError>;
     /// Stops any new nodes.
-    fn stop_new(&self) -> std::result::Result<(), String>;
+    fn stop_new(&self) -> std::result::Result<(), SupervisorError>;
     /// Starts the new nodes, and waits until they are ready.
-    fn start_new(&self) -> std::result::Result<(), String>;
+    fn start_new(&self) -> std::result::Result<(), SupervisorError>;
 }
 
 /// A deployment whose nodes the user stops and starts.
@@ -42,16 +42,16 @@ impl Service for Stopped {
     fn is_running(&self) -> bool {
         false
     }
-    fn stop_old(&self) -> std::result::Result<(), String> {
+    fn stop_old(&self) -> std::result::Result<(), SupervisorError> {
         Ok(())
     }
-    fn start_old(&self) -> std::result::Result<(), String> {
+    fn start_old(&self) -> std::result::Result<(), SupervisorError> {
         Ok(())
     }
-    fn stop_new(&self) -> std::result::Result<(), String> {
+    fn stop_new(&self) -> std::result::Result<(), SupervisorError> {
         Ok(())
     }
-    fn start_new(&self) -> std::result::Result<(), String> {
+    fn start_new(&self) -> std::result::Result<(), SupervisorError> {
         Ok(())
     }
 }
@@ -237,7 +237,7 @@ impl<'a> Rescaling<'a> {
         service.announce("releasing");
         self.each(|_| Step::Release)?;
         service.announce("starting");
-        service.start_new().map_err(failed)?;
+        service.start_new().map_err(RescaleError::Supervisor)?;
         self.each(|_| Step::Finish)?;
         Ok(converted)
     }
@@ -255,7 +255,7 @@ impl<'a> Rescaling<'a> {
             }
         }
         service.announce("stopping");
-        service.stop_old().map_err(failed)?;
+        service.stop_old().map_err(RescaleError::Supervisor)?;
         service.announce("exporting");
         let Survey { plan, found, sources } = self.survey(true)?;
         let hosts = Vec::from_iter(self.hosts.iter().zip(sources));
@@ -338,12 +338,7 @@ impl<'a> Rescaling<'a> {
         // The first attempt may only find out that a link has broken.
         match self.undo(service).or_else(|_| self.undo(service)) {
             Ok(()) => error,
-            Err(other) => RescaleError::Write(
-                error.to_string(),
-                format!(
-                    "\nthe old nodes cannot serve yet: {other}\n  help: run this command again, or with `--undo`"
-                ),
-            ),
+            Err(undo) => RescaleError::NotUndone { source: Box::new(error), undo: Box::new(undo) },
         }
     }
 
@@ -366,11 +361,11 @@ impl<'a> Rescaling<'a> {
             && (0..journals.len()).any(|host| is_ours(host) && phase(host) >= Some(Phase::Switched))
         {
             each(|| Step::Refreeze)?;
-            service.stop_new().map_err(failed)?;
+            service.stop_new().map_err(RescaleError::Supervisor)?;
             started = self.journals()?.1;
             if started.is_some() {
                 self.each(|_| Step::Release)?;
-                service.start_new().map_err(failed)?;
+                service.start_new().map_err(RescaleError::Supervisor)?;
             }
         }
         if let Some(node) = started {
@@ -383,11 +378,7 @@ impl<'a> Rescaling<'a> {
         each(|| Step::BeginUndo)?;
         each(|| Step::Restore)?;
         each(|| Step::Thaw)?;
-        service.start_old().map_err(failed)?;
+        service.start_old().map_err(RescaleError::Supervisor)?;
         each(|| Step::Forget).map(drop)
     }
-}
-
-fn failed(why: String) -> RescaleError {
-    RescaleError::Write("the nodes".into(), why)
 }

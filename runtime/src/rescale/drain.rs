@@ -75,8 +75,7 @@ impl Drain {
         // The first report covers an interval without requests. If it cannot be written, the rescale finds the rows
         // after the stop.
         if was_draining && self.is_draining {
-            let new = self.file.with_added_extension("new");
-            let _ = fs::write(&new, report).and_then(|()| fs::rename(new, &self.file));
+            let _ = crate::storage::replace_file(&self.file, &report, false);
         }
     }
 }

@@ -2,11 +2,15 @@
 
 use crate::store::StoreError;
 use anabranch_core::log::RebuildError;
-use std::fmt;
+use std::error::Error;
 use std::path::PathBuf;
+use std::{fmt, io};
+
+/// The error of a [`Service`](super::Service) that cannot stop or start nodes.
+pub type SupervisorError = Box<dyn Error + Send + Sync>;
 
 /// Why rescaling failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RescaleError {
     /// The deployment or the role does not allow rescaling. Has one message per problem.
     Impossible(Vec<String>),
@@ -36,11 +40,46 @@ pub enum RescaleError {
     /// A rescaling by an earlier release was interrupted.
     Leftover(PathBuf),
     /// A node's data directory cannot be opened: the node is running, or the directory is damaged.
-    Open(String, Box<StoreError>),
+    Open(String, #[source] Box<StoreError>),
     /// A node's WAL does not match this program.
-    Rebuild(String, RebuildError),
-    /// A directory cannot be written, or its host cannot be reached.
-    Write(String, String),
+    Rebuild(String, #[source] RebuildError),
+    /// A file or a data directory cannot be read or written.
+    Storage {
+        /// The path, or the node.
+        place: String,
+        /// The reason.
+        source: Box<dyn Error + Send + Sync>,
+    },
+    /// The process for a host's agent cannot be started.
+    Spawn {
+        /// The host's name, and the program.
+        host: String,
+        /// The reason.
+        source: io::Error,
+    },
+    /// The connection to a host's agent has ended.
+    Disconnected {
+        /// The host's name.
+        host: String,
+        /// The reason.
+        source: io::Error,
+    },
+    /// A step has failed in another process.
+    Remote {
+        /// The host's name.
+        host: String,
+        /// The text of that process's error.
+        message: String,
+    },
+    /// The nodes cannot be stopped or started.
+    Supervisor(#[source] SupervisorError),
+    /// A conversion has failed, and so has the attempt to undo it.
+    NotUndone {
+        /// Why the conversion failed.
+        source: Box<RescaleError>,
+        /// Why it cannot be undone.
+        undo: Box<RescaleError>,
+    },
 }
 
 impl fmt::Display for RescaleError {
@@ -75,11 +114,21 @@ impl fmt::Display for RescaleError {
             }
             RescaleError::Open(node, error) => write!(f, "{node}: {error}"),
             RescaleError::Rebuild(node, error) => write!(f, "{node}: {error}"),
-            RescaleError::Write(node, error) => write!(f, "{node}: {error}"),
+            RescaleError::Storage { place, source } => write!(f, "{place}: {source}"),
+            RescaleError::Spawn { host, source } => write!(f, "{host}: {source}"),
+            RescaleError::Disconnected { host, source } => {
+                write!(f, "{host}: the connection has ended: {source}")
+            }
+            RescaleError::Remote { host, message } => write!(f, "{host}: {message}"),
+            RescaleError::Supervisor(error) => write!(f, "the nodes: {error}"),
+            RescaleError::NotUndone { source, undo } => write!(
+                f,
+                "{source}: \nthe old nodes cannot serve yet: {undo}\n  \
+                 help: run this command again, or with `--undo`"
+            ),
         }
     }
 }
-impl std::error::Error for RescaleError {}
 
 pub(super) type Result<T> = std::result::Result<T, RescaleError>;
 
@@ -96,7 +145,9 @@ pub(super) fn foreign_rows<T>(problem: &str) -> Result<T> {
     ))
 }
 
-/// Converts the error of a write to `place`.
-pub(super) fn unwritten<E: fmt::Display>(place: impl fmt::Display) -> impl Fn(E) -> RescaleError {
-    move |error| RescaleError::Write(place.to_string(), error.to_string())
+/// Converts the error of a read or write at `place`.
+pub(super) fn storage_error<E: Into<Box<dyn Error + Send + Sync>>>(
+    place: impl fmt::Display,
+) -> impl Fn(E) -> RescaleError {
+    move |error| RescaleError::Storage { place: place.to_string(), source: error.into() }
 }

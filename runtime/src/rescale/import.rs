@@ -1,6 +1,6 @@
 //! Import: assembles a new node's snapshot from the chunks of the old nodes, and writes its data directory.
 
-use super::error::{RescaleError, Result, foreign_rows, refused, unwritten};
+use super::error::{RescaleError, Result, foreign_rows, refused, storage_error};
 use super::export::Chunk;
 use super::plan::{Plan, Section};
 use super::relations::{InitialValues, empty_node};
@@ -220,7 +220,7 @@ impl Target<'_> {
 
     /// Writes a data directory with this image, whose next start exceeds `incarnation`.
     pub fn write(&self, image: &Image, folder: &Path, incarnation: u64, is_replaced: bool) -> Result<()> {
-        let write = || -> std::result::Result<(), Box<dyn std::error::Error>> {
+        let write = || -> std::result::Result<(), Box<dyn std::error::Error + Send + Sync>> {
             let mut disk: Box<dyn Disk> = Box::new(FsDisk::open(folder)?);
             let identity = store::identity(self.protocol, self.deployment, self.seat);
             claim(&mut disk, &identity, incarnation - 1, is_replaced)?;
@@ -236,6 +236,6 @@ impl Target<'_> {
             }
             Ok(log.close()?)
         };
-        write().map_err(unwritten(self.name()))
+        write().map_err(storage_error(self.name()))
     }
 }

@@ -1,6 +1,6 @@
 //! The journal: how far a rescale has come in one `data_dir`, so that it can be completed or undone after a crash.
 
-use super::error::{Result, unwritten};
+use super::error::{Result, storage_error};
 use crate::storage::write_atomically;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
@@ -69,8 +69,8 @@ impl Journal {
         let path = data_dir.join(FILE);
         match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => serde_json::from_slice(&read.map_err(unwritten(path.display()))?)
-                .map_err(unwritten(path.display())),
+            read => serde_json::from_slice(&read.map_err(storage_error(path.display()))?)
+                .map_err(storage_error(path.display())),
         }
     }
 
@@ -78,11 +78,11 @@ impl Journal {
     pub fn enter(&mut self, phase: Phase, data_dir: &Path) -> Result<()> {
         self.phase = phase;
         let (path, text) = (data_dir.join(FILE), serde_json::to_string(self).expect("plain data"));
-        write_atomically(&path, &text).map_err(unwritten(path.display()))
+        write_atomically(&path, &text).map_err(storage_error(path.display()))
     }
 
     pub fn remove(data_dir: &Path) -> Result<()> {
         let removed = std::fs::remove_file(data_dir.join(FILE));
-        removed.and_then(|()| super::directories::sync(data_dir)).map_err(unwritten(data_dir.display()))
+        removed.and_then(|()| super::directories::sync(data_dir)).map_err(storage_error(data_dir.display()))
     }
 }

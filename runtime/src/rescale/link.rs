@@ -4,7 +4,7 @@
 //! when its input ends, after the step that it is in.
 
 use super::agent::{Agent, Report, Step};
-use super::error::{RescaleError, Result, unwritten};
+use super::error::{RescaleError, Result};
 use super::export::Chunk;
 use crate::deploy::Deployment;
 use anabranch_core::node::Protocol;
@@ -40,7 +40,10 @@ impl Link {
 
     fn start(name: &str, command: &mut Command) -> Result<(Child, BufReader<ChildStdout>)> {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = spawned.map_err(unwritten(format!("{name}: {:?}", command.get_program())))?;
+        let mut child = spawned.map_err(|source| RescaleError::Spawn {
+            host: format!("{name}: {:?}", command.get_program()),
+            source,
+        })?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         Ok((child, output))
     }
@@ -73,10 +76,10 @@ impl Link {
         match exchange() {
             Ok((Ok(report), chunks)) => Ok((report, chunks)),
             Ok((Err((true, why)), _)) => Err(RescaleError::Impossible(vec![format!("{}: {why}", self.name)])),
-            Ok((Err((false, why)), _)) => Err(RescaleError::Write(self.name.clone(), why)),
+            Ok((Err((false, message)), _)) => Err(RescaleError::Remote { host: self.name.clone(), message }),
             Err(error) => {
                 self.is_broken = true;
-                Err(RescaleError::Write(self.name.clone(), format!("the connection has ended: {error}")))
+                Err(RescaleError::Disconnected { host: self.name.clone(), source: error })
             }
         }
     }

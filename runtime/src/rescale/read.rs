@@ -1,7 +1,7 @@
 //! Reads the old data directories of one host, and describes them for the plan.
 
 use super::directories::Directories;
-use super::error::{RescaleError, Result, refused, unwritten};
+use super::error::{RescaleError, Result, refused, storage_error};
 use super::relations::{InitialValues, Purpose};
 use crate::storage::{Unlocked, read_note};
 use crate::store::{self, Nodes, Program, Samples, StoreError};
@@ -77,8 +77,8 @@ pub(super) struct Inventory {
 pub(super) fn inventory(directories: &Directories<'_>, from: &str) -> Result<Inventory> {
     let (data_dir, deployment) = (directories.data_dir, directories.deployment);
     let mut found = Inventory::default();
-    for entry in std::fs::read_dir(data_dir).map_err(unwritten(data_dir.display()))? {
-        let path = entry.map_err(unwritten(data_dir.display()))?.path();
+    for entry in std::fs::read_dir(data_dir).map_err(storage_error(data_dir.display()))? {
+        let path = entry.map_err(storage_error(data_dir.display()))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if name.ends_with(".directory") {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -137,7 +137,7 @@ pub(super) fn read(
         Unlocked(folder.clone()).recover(&identity)
     };
     let recovered = recovered.map_err(|error| failed(error.into()))?;
-    let list = Nodes::of(directories.data_dir).map_err(unwritten(directories.data_dir.display()))?;
+    let list = Nodes::of(directories.data_dir).map_err(storage_error(directories.data_dir.display()))?;
     if is_stopped && recovered.is_uncertain() {
         return Err(RescaleError::Rebuild(node.into(), RebuildError::Uncertain));
     }

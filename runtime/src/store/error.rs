@@ -10,14 +10,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 /// Why a node's durable state cannot be read or written.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The WAL cannot be opened.
-    Open(Box<OpenError>),
+    Open(#[source] Box<OpenError>),
     /// The WAL cannot be written. Outputs that were not yet durable are never sent.
-    Log(LogError),
+    Log(#[from] LogError),
     /// The WAL was read, but this program cannot rebuild the node's state from it.
-    Rebuild(RebuildError),
+    Rebuild(#[source] RebuildError),
     /// The node has run before, but its data directory is empty.
     Gone {
         /// The node's name.
@@ -109,7 +109,7 @@ pub enum StoreError {
         folder: PathBuf,
     },
     /// The deployment's `data_dir` cannot be used.
-    Data(PathBuf, io::Error),
+    Data(PathBuf, #[source] io::Error),
 }
 
 impl fmt::Display for StoreError {
@@ -300,14 +300,6 @@ fn write_superseded(f: &mut fmt::Formatter<'_>, node: &str, by: &str, folder: &P
                  again",
         folder.display()
     )
-}
-
-impl std::error::Error for StoreError {}
-
-impl From<LogError> for StoreError {
-    fn from(error: LogError) -> StoreError {
-        StoreError::Log(error)
-    }
 }
 
 impl From<OpenError> for StoreError {

@@ -1,6 +1,6 @@
 //! Prints and parses values in transcripts, with short names for ids and requests.
 
-use anabranch_core::data::Schema;
+use anabranch_core::data::{Schema, TextError};
 use anabranch_core::id::{Id, Req};
 use anabranch_core::value::Value;
 use std::collections::BTreeMap;
@@ -78,7 +78,7 @@ impl Names {
     }
 
     /// Parses a value, in which names such as `id1` stand for ids.
-    pub fn parse(&self, schema: &Schema, text: &str) -> Result<Value, String> {
+    pub fn parse(&self, schema: &Schema, text: &str) -> Result<Value, TextError> {
         let mut spelled = text.to_owned();
         loop {
             // The parser fails at each short name, but not at similar text inside a string.
@@ -91,7 +91,7 @@ impl Names {
                 .and_then(|rest| rest.split(|c: char| !c.is_alphanumeric()).next())
                 .unwrap_or("");
             let Some((id, _)) = self.ids.iter().find(|(_, n)| word == format!("id{n}")) else {
-                return Err(format!("`{text}` is no {schema}: {error}"));
+                return Err(error);
             };
             spelled.replace_range(
                 error.at..error.at + word.len(),

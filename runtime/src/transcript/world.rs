@@ -1,8 +1,9 @@
 //! Executes a transcript's steps on its nodes and the messages in flight between them.
 
+use super::TranscriptError;
 use super::script::{before_and, call};
 use super::text::{Names, request};
-use crate::deploy::Deployment;
+use crate::deploy::{Deployment, DeploymentFile};
 use anabranch_core::count;
 use anabranch_core::data::Schema;
 use anabranch_core::id::Req;
@@ -16,7 +17,12 @@ const LIMIT: usize = 10_000;
 /// A macro-step with more ticks than this is assumed to loop forever.
 const DEFERRED: usize = 1_000;
 
+/// The output of a step, or the message of its [`TranscriptError`].
 type Step<T = Vec<String>> = Result<T, String>;
+
+fn parse_value(names: &Names, schema: &Schema, text: &str) -> Step<Value> {
+    names.parse(schema, text).map_err(|error| format!("`{text}` is no {schema}: {error}"))
+}
 
 pub(super) struct World {
     protocol: &'static dyn Protocol,
@@ -82,7 +88,11 @@ impl World {
         }
     }
 
-    pub fn step(&mut self, text: &str) -> Step {
+    pub fn step(&mut self, line: usize, text: &str) -> Result<Vec<String>, TranscriptError> {
+        self.execute(text).map_err(|message| TranscriptError { line, message })
+    }
+
+    fn execute(&mut self, text: &str) -> Step {
         let (verb, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         let rest = rest.trim();
         if verb == "deploy" {
@@ -119,30 +129,30 @@ impl World {
 
     /// Builds a deployment file, so that parameters have the same syntax and checks.
     fn deploy(&mut self, rest: &str) -> Step {
-        let mut file = format!("protocol = {:?}\n", self.protocol.name());
-        let mut params = String::from("[params]\n");
+        let mut file = DeploymentFile::new(Path::new("deploy"), self.protocol.name());
+        let literal = |text: &str| text.parse::<toml_edit::Value>().unwrap_or_else(|_| text.into());
         for word in rest.split_whitespace() {
             let (name, value) =
                 word.split_once('=').ok_or_else(|| format!("expected `name=value`, found `{word}`"))?;
             if self.protocol.roles().contains(&name) {
                 // `role=2`, `role=2x3` with partitions, `part=x3`.
                 let (instances, partitions) = value.split_once('x').unwrap_or((value, "1"));
-                file += &format!("[roles.{name}]\npartitions = {partitions}\n");
+                file.set(&["roles", name, "partitions"], literal(partitions));
                 if !instances.is_empty() {
-                    file += &format!("instances = {instances}\n");
+                    file.set(&["roles", name, "instances"], literal(instances));
                 }
             } else if value.parse::<f64>().is_ok()
                 || value == "true"
                 || value == "false"
                 || value.starts_with(['"', '['])
             {
-                params += &format!("{name} = {value}\n");
+                file.set(&["params", name], literal(value));
             } else {
-                params += &format!("{name} = {value:?}\n");
+                file.set(&["params", name], value);
             }
         }
-        file += &params;
-        let deployment = Deployment::parse(Path::new("deploy"), &file, self.protocol)
+        let deployment = file
+            .resolve(self.protocol)
             .map_err(|e| e.errors.iter().map(|e| e.message.clone()).collect::<Vec<_>>().join("; "))?;
         let nodes = deployment.layout().nodes();
         *self = World::new(self.protocol, std::mem::take(&mut self.shown));
@@ -333,14 +343,14 @@ impl World {
         }
         let mut bytes = Vec::new();
         for ((_, schema), text) in reply.iter().zip(results) {
-            schema.encode(&self.names.parse(schema, text)?, &mut bytes).map_err(|e| e.to_string())?;
+            schema.encode(&parse_value(&self.names, schema, text)?, &mut bytes).map_err(|e| e.to_string())?;
         }
         self.end_call(&called, Ok(&bytes))
     }
 
     fn fail_call(&mut self, rest: &str) -> Step {
         let (name, why) = rest.split_once(' ').ok_or("expected `fail c1 \"why\"`")?;
-        let Value::Str(why) = self.names.parse(&Schema::Str, why.trim())? else {
+        let Value::Str(why) = parse_value(&self.names, &Schema::Str, why.trim())? else {
             return Err("a reason is text".into());
         };
         let called = self.take_call(name)?;
@@ -423,7 +433,7 @@ impl World {
         }
         let mut bytes = Vec::new();
         for ((_, schema), text) in info.args.iter().zip(args) {
-            schema.encode(&self.names.parse(schema, text)?, &mut bytes).map_err(|e| e.to_string())?;
+            schema.encode(&parse_value(&self.names, schema, text)?, &mut bytes).map_err(|e| e.to_string())?;
         }
         let number = self.requests.len() as u64 + 1;
         let at = match info.route {

@@ -3,16 +3,16 @@
 use super::proof::Handshake;
 use super::tls::{Credentials, Session};
 use crate::deploy::{Deployment, Secret};
-use anabranch_core::host::{Fill, Sock, append_by};
+use anabranch_core::host::{Fill, Sock, WrongPeer, append_by};
 use anabranch_core::session::hello::{Dialler, Refusal};
-use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Why a certificate cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", .path.display())]
 pub struct TlsError {
     /// The certificate's file.
     pub path: PathBuf,
@@ -25,13 +25,6 @@ impl TlsError {
         TlsError { path: path.to_path_buf(), reason: reason.into() }
     }
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.reason)
-    }
-}
-impl std::error::Error for TlsError {}
 
 /// What a process shows to the others. An `insecure` deployment has neither.
 #[derive(Clone)]
@@ -159,7 +152,7 @@ impl<S: Sock> Sock for Channel<S> {
     fn permits(&self, who: Dialler) -> Result<(), Refusal> {
         self.session.as_ref().map_or(Ok(()), |session| session.permits(who))
     }
-    fn verify(&self, node: u32) -> Result<(), String> {
+    fn verify(&self, node: u32) -> Result<(), WrongPeer> {
         self.session.as_ref().map_or(Ok(()), |session| session.verify(node))
     }
     fn other_end(&self) -> Option<SocketAddr> {

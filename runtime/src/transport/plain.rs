@@ -2,7 +2,7 @@
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::Deployment;
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::session::hello::{Dialler, Refusal};
 use std::io::{self, IoSlice};
 use std::net::TcpStream;
@@ -43,7 +43,7 @@ impl Session {
     pub fn flush(&mut self, _: &mut impl Sock) -> io::Result<bool> {
         match *self {}
     }
-    pub fn verify(&self, _: u32) -> Result<(), String> {
+    pub fn verify(&self, _: u32) -> Result<(), WrongPeer> {
         match *self {}
     }
     pub fn permits(&self, _: Dialler) -> Result<(), Refusal> {

@@ -12,7 +12,7 @@ mod any_node;
 
 use super::channel::{ReadWrite, TlsError};
 use crate::deploy::{Deployment, certificate_name};
-use anabranch_core::host::Sock;
+use anabranch_core::host::{Sock, WrongPeer};
 use anabranch_core::session::hello::{Dialler, Refusal};
 use any_node::AnyNode;
 use rustls::client::{Resumption, verify_server_name};
@@ -291,13 +291,13 @@ impl Session {
     }
 
     /// Checks that the certificate of a dialled node names `node`.
-    pub fn verify(&self, node: u32) -> Result<(), String> {
+    pub fn verify(&self, node: u32) -> Result<(), WrongPeer> {
         let shown =
             self.tls.peer_certificates().and_then(<[_]>::first).ok_or(rustls::Error::NoCertificatesPresented);
         let name = &self.own.names[place(Dialler::Node(node))];
         shown
             .and_then(|shown| verify_server_name(&ParsedCertificate::try_from(shown)?, name))
-            .map_err(|error| explain(&error))
+            .map_err(|error| WrongPeer(explain(&error)))
     }
 
     /// Checks that the peer's certificate names `who`, the identity that its `Hello` claims.
@@ -349,8 +349,14 @@ impl Write for Blocking {
 
 /// Rewrites a rustls error as a message that says what to do. Returns other errors unchanged.
 fn explained(error: io::Error) -> io::Error {
-    let why = error.get_ref().and_then(|inner| inner.downcast_ref()).map(explain);
-    why.map_or(error, |why| io::Error::new(ErrorKind::InvalidData, why))
+    use rustls::Error::{AlertReceived, InvalidCertificate, NoCertificatesPresented};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(cause @ (InvalidCertificate(_) | NoCertificatesPresented | AlertReceived(_))) => {
+            io::Error::new(ErrorKind::InvalidData, WrongPeer(explain(cause)))
+        }
+        Some(cause) => io::Error::new(ErrorKind::InvalidData, explain(cause)),
+        None => error,
+    }
 }
 
 fn explain(error: &rustls::Error) -> String {

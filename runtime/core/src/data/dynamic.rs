@@ -5,24 +5,17 @@ use crate::data::Bytes;
 use crate::id::{Id, Req};
 use crate::value::Value;
 use crate::wire::{Reader, WireError, put_varint};
-use std::fmt;
 use std::time::Duration;
 
 /// The error for a value that does not match its schema.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("expected {expected}, found {found:?}")]
 pub struct Mismatch {
     /// The expected type.
     pub expected: String,
     /// The actual value.
     pub found: Value,
 }
-
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "expected {}, found {:?}", self.expected, self.found)
-    }
-}
-impl std::error::Error for Mismatch {}
 
 impl Schema {
     /// Appends the wire form of a value of this schema. After an error, `out` holds a partial encoding.

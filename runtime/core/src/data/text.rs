@@ -14,20 +14,14 @@ use std::fmt::{self, Write};
 use std::time::Duration;
 
 /// The error for text that does not parse as a value of the schema.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("expected {expected} at column {}", .at + 1)]
 pub struct TextError {
     /// The byte offset of the error.
     pub at: usize,
     /// What was expected at that offset.
     pub expected: String,
 }
-
-impl fmt::Display for TextError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "expected {} at column {}", self.expected, self.at + 1)
-    }
-}
-impl std::error::Error for TextError {}
 
 /// Reads a duration such as `500ms`, `1.5s`, `20µs`, `3min`, `1h`, which must be whole nanoseconds.
 pub fn parse_duration(text: &str) -> Option<Duration> {

@@ -9,11 +9,14 @@
 
 mod alarms;
 mod detour;
+mod error;
 mod follow;
 mod late;
 mod speculate;
 mod take;
 mod window;
+
+pub use error::{AdmitError, LinkError};
 
 use super::clock::Lead;
 use super::conn::{Conn, Sock};
@@ -85,7 +88,7 @@ struct Remote<S> {
     /// Requests that wait for the connection, or for room in it.
     waiting: Vec<u64>,
     dirty: bool,
-    problem: Option<String>,
+    problem: Option<LinkError>,
     refusal: Option<Refusal>,
     /// The node's member slot is empty.
     absent: bool,
@@ -537,11 +540,11 @@ impl<S: Sock> Client<S> {
     }
 
     /// The first node that is not connected, and why.
-    pub fn unreachable(&self) -> Option<(NodeIndex, String)> {
+    pub fn unreachable(&self) -> Option<(NodeIndex, LinkError)> {
         let down = |remote: &Remote<S>| remote.phase != Phase::Up && !remote.absent;
         let i = self.remotes.iter().position(|remote| remote.as_ref().is_some_and(down))?;
         let problem = self.remotes[i].as_ref()?.problem.clone();
-        Some((NodeIndex(i as u32), problem.unwrap_or_else(|| "no response".into())))
+        Some((NodeIndex(i as u32), problem.unwrap_or(LinkError::NoResponse)))
     }
 
     /// The nodes to dial now. Report each attempt with [`Client::dialled`].
@@ -573,7 +576,7 @@ impl<S: Sock> Client<S> {
                 remote.phase = Phase::Dialled;
             }
             Err(error) => {
-                remote.problem = Some(error.to_string());
+                remote.problem = Some(error.into());
                 self.broken(node, now);
             }
         }
@@ -629,7 +632,11 @@ impl<S: Sock> Client<S> {
         let RoleLayout { instances, partitions } = self.layout.roles[usize::from(role)];
         let shard = match self.admit(tag, &args) {
             Ok(shard) => shard,
-            Err(why) => return self.done.push(Completion { token, outcome: Err(CallError::NotSent(why)) }),
+            Err(why) => {
+                return self
+                    .done
+                    .push(Completion { token, outcome: Err(CallError::NotSent(why.to_string())) });
+            }
         };
         // The node indices of the first instance equal their shard numbers.
         let index = shard.map_or(0, |shard| self.window_of(shard));
@@ -745,25 +752,22 @@ impl<S: Sock> Client<S> {
 
     /// Checks that a request can ever be sent. Returns its shard, if the protocol is sharded.
     #[inline(always)]
-    pub fn admit(&self, tag: u16, args: &[u8]) -> Result<Option<u32>, String> {
+    pub fn admit(&self, tag: u16, args: &[u8]) -> Result<Option<u32>, AdmitError> {
         let room = self.frame_bytes.saturating_sub(64);
         if args.len() > room {
-            return Err(format!(
-                "{} bytes of arguments exceed the frame limit, which leaves {room}",
-                args.len()
-            ));
+            return Err(AdmitError::TooLarge { bytes: args.len(), room });
         }
         self.is_sharded.then(|| self.shard(tag, args)).transpose()
     }
 
     /// The shard that takes a request of a sharded protocol, or why there is none.
-    fn shard(&self, tag: u16, args: &[u8]) -> Result<u32, String> {
+    fn shard(&self, tag: u16, args: &[u8]) -> Result<u32, AdmitError> {
         let kind = self.kinds[usize::from(tag)].as_ref().expect("a known request");
         let shards = self.layout.roles[usize::from(kind.role)].partitions;
         match kind.route.and_then(|route| route(Req { session: 0, number: 0 }, &mut Reader::new(args))) {
-            None => Err("the request has no key (see `Machine::key`), so no shard takes it".into()),
+            None => Err(AdmitError::NoKey),
             Some(shard) if kind.is_per_shard && shard >= shards.into() => {
-                Err(format!("there is no shard {shard}: the deployment has {shards}, counted from 0"))
+                Err(AdmitError::NoSuchShard { shard, shards })
             }
             Some(route) => Ok(partition_of(route, shards)),
         }

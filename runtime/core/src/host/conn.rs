@@ -18,6 +18,11 @@ const LONG_FRAMES: Range<usize> = 64 << 10..2 << 20;
 /// The buffers that one vectored write takes.
 const SLICES: usize = 8;
 
+/// One side of a connection has rejected the other's certificate. The text says why, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WrongPeer(pub String);
+
 /// A non-blocking socket.
 pub trait Sock {
     /// Reads available bytes. Returns 0 at the end of the stream, and `WouldBlock` if there are none yet.
@@ -39,7 +44,7 @@ pub trait Sock {
         Ok(())
     }
     /// Checks that the other side of an outgoing connection is `node`, if the socket has not required that itself.
-    fn verify(&self, _node: u32) -> Result<(), String> {
+    fn verify(&self, _node: u32) -> Result<(), WrongPeer> {
         Ok(())
     }
     /// The address of the other side, for log output.

@@ -23,6 +23,27 @@ use std::time::Duration;
 /// The value of `by` in [`Exit::Superseded`](super::Exit::Superseded) when the node's member slot was changed.
 pub const DEPLOYMENT: &str = "the deployment";
 
+/// Why a node refuses to change a member slot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    /// The layout has no node with this index.
+    #[error("there is no node {0}")]
+    NoSuchNode(u32),
+    /// The node with this name is the fencing coordinator.
+    #[error(
+        "{0} cannot be removed: it is the fencing coordinator, which decides where the WAL of a silent node \
+         ends; to run it elsewhere, use `member move`"
+    )]
+    FencingCoordinator(String),
+    /// The node with this name speculates, is down, and was not fenced.
+    #[error(
+        "{0} cannot be removed while it is down: other nodes may depend on its WAL, and only it knows where \
+         that WAL ends. Start the node once more, then remove it. Before that start, run `anabranch member \
+         move` if its machine is lost, and `anabranch replace` if its disk is lost"
+    )]
+    Down(String),
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Slot {
     Taken,

@@ -44,13 +44,13 @@ mod trace;
 
 pub use backpressure::PROGRESS_TIMEOUT;
 pub use config::{Config, Limits, Pace};
-pub use conn::{Fill, Sock, append_by};
+pub use conn::{Fill, Sock, WrongPeer, append_by};
 pub use counters::Counters;
 pub use exit::Exit;
 pub use gone::{HEARD, LEFT};
 pub use group::GroupPolicy;
 pub use links::STRANGERS;
-pub use membership::DEPLOYMENT;
+pub use membership::{DEPLOYMENT, MembershipError};
 pub use outside::{Environment, HostObserver};
 pub use speculation::{Breach, SpeculationConfig};
 pub use trace::{Input, Span};
@@ -223,10 +223,10 @@ impl<O: Environment> Host<O> {
     }
 
     /// Moves a node to `address` from the next round on, or removes it if that is `None`. This supersedes the process
-    /// that had the member slot. Fails with the reason if the change is impossible.
-    pub fn change(&mut self, node: u32, address: Option<SocketAddr>) -> Result<(), String> {
+    /// that had the member slot.
+    pub fn change(&mut self, node: u32, address: Option<SocketAddr>) -> Result<(), MembershipError> {
         if !self.net.peers.numbers().contains(&node) {
-            return Err(format!("there is no node {node}"));
+            return Err(MembershipError::NoSuchNode(node));
         }
         if let Some(speculation) = self.speculation.as_ref().filter(|s| address.is_none() && s.with(node)) {
             return speculation.remove(node, &mut self.members, self.clock.wall_ms());

@@ -5,10 +5,10 @@ use crate::disk::DiskError;
 use std::fmt;
 
 /// Why a WAL cannot be opened. Nothing was changed on the disk.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
     /// The disk failed.
-    Disk(DiskError),
+    Disk(#[from] DiskError),
     /// Durable data is damaged or missing.
     Corrupt {
         /// The file.
@@ -32,12 +32,6 @@ pub enum OpenError {
         /// The node that tried to open it.
         expected: Box<Identity>,
     },
-}
-
-impl From<DiskError> for OpenError {
-    fn from(error: DiskError) -> OpenError {
-        OpenError::Disk(error)
-    }
 }
 
 impl fmt::Display for OpenError {
@@ -84,30 +78,15 @@ impl fmt::Display for OpenError {
         }
     }
 }
-impl std::error::Error for OpenError {}
 
 /// Why an open WAL cannot continue. The node must stop: records not reported as durable may or may not be on the disk,
 /// and an fsync after a failed one succeeds without writing them.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LogError {
     /// The disk failed.
-    Disk(DiskError),
+    #[error("the WAL cannot be written: {0}")]
+    Disk(#[from] DiskError),
     /// An earlier operation failed.
+    #[error("the WAL is unusable after an earlier failure")]
     Failed,
 }
-
-impl From<DiskError> for LogError {
-    fn from(error: DiskError) -> LogError {
-        LogError::Disk(error)
-    }
-}
-
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LogError::Disk(error) => write!(f, "the WAL cannot be written: {error}"),
-            LogError::Failed => f.write_str("the WAL is unusable after an earlier failure"),
-        }
-    }
-}
-impl std::error::Error for LogError {}

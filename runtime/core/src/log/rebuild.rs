@@ -9,7 +9,6 @@ use crate::node::{Node, Protocol};
 use crate::session::points::Points;
 use crate::wire::{Reader, WireError, hand_over, put_varint};
 use std::borrow::Cow;
-use std::fmt;
 use std::ops::Range;
 
 /// Moves a tick's durable changes into `record`. All ticks of a round (one turn of the event loop) share one WAL
@@ -139,41 +138,23 @@ pub struct RecoveredHistory {
 }
 
 /// Why a node cannot start from its WAL.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RebuildError {
     /// The program cannot decode the WAL.
-    Unreadable(WireError),
+    #[error("the WAL does not fit this program: {0}")]
+    Unreadable(#[from] WireError),
     /// Another version of the program wrote the WAL, and its tables are incompatible. Has one message per problem.
+    #[error("another version of the program wrote this data directory, and its rows do not fit:\n  {}", .0.join("\n  "))]
     Changed(Vec<String>),
     /// The WAL depends on records that other nodes may have lost, and the node does not speculate, so it cannot ask
     /// them.
+    #[error(
+        "the node's last changes depend on changes that other nodes may have lost: start the deployment once \
+         more with `durability = \"speculative\"`, for the same roles as before and with the same nodes, and \
+         stop it gracefully"
+    )]
     Uncertain,
 }
-
-impl From<WireError> for RebuildError {
-    fn from(error: WireError) -> RebuildError {
-        RebuildError::Unreadable(error)
-    }
-}
-
-impl fmt::Display for RebuildError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RebuildError::Unreadable(error) => write!(f, "the WAL does not fit this program: {error}"),
-            RebuildError::Changed(problems) => write!(
-                f,
-                "another version of the program wrote this data directory, and its rows do not fit:\n  {}",
-                problems.join("\n  ")
-            ),
-            RebuildError::Uncertain => f.write_str(
-                "the node's last changes depend on changes that other nodes may have lost: start the \
-                 deployment once more with `durability = \"speculative\"`, for the same roles as before \
-                 and with the same nodes, and stop it gracefully",
-            ),
-        }
-    }
-}
-impl std::error::Error for RebuildError {}
 
 impl Recovered {
     /// Whether the last records depend on records that other nodes may have lost.

@@ -158,19 +158,9 @@ impl fmt::Display for Directory {
 }
 
 /// The error for a line that is not a valid directory entry.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0:?} does not say of a node where it is: a number, a version, an incarnation, an address")]
 pub struct InvalidEntry(pub String);
-
-impl fmt::Display for InvalidEntry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} does not say of a node where it is: a number, a version, an incarnation, an address",
-            self.0
-        )
-    }
-}
-impl std::error::Error for InvalidEntry {}
 
 impl FromStr for Directory {
     type Err = InvalidEntry;

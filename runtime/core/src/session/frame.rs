@@ -30,7 +30,6 @@
 //! outlive their connections.
 
 use crate::data::Bytes;
-use std::fmt;
 use std::sync::LazyLock;
 
 /// The version of this format; checked in the handshake and in every frame.
@@ -127,40 +126,30 @@ impl Header {
 }
 
 /// Why bytes are not a valid frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Another version of the format, or no frame at all.
+    #[error("frame of version {0}, expected {expected}", expected = VERSION)]
     Version(u8),
     /// An unknown kind.
+    #[error("unknown kind of frame {0}")]
     Kind(u8),
     /// Longer than the limit.
+    #[error("frame of {0} bytes is over the limit")]
     Oversized(usize),
     /// The checksum is wrong.
+    #[error("wrong checksum")]
     Checksum,
     /// The sequence number is unexpected, missing, or too far ahead.
+    #[error("frame out of sequence")]
     Sequence,
     /// A dependency header longer than its frame.
+    #[error("dependency header longer than its frame")]
     Dependencies,
     /// The bytes are a TLS record.
+    #[error("the other side encrypts, this one does not: use one deployment file, with its `tls`, for all")]
     Encrypted,
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::Version(v) => write!(f, "frame of version {v}, expected {VERSION}"),
-            FrameError::Kind(k) => write!(f, "unknown kind of frame {k}"),
-            FrameError::Oversized(n) => write!(f, "frame of {n} bytes is over the limit"),
-            FrameError::Checksum => f.write_str("wrong checksum"),
-            FrameError::Sequence => f.write_str("frame out of sequence"),
-            FrameError::Dependencies => f.write_str("dependency header longer than its frame"),
-            FrameError::Encrypted => f.write_str(
-                "the other side encrypts, this one does not: use one deployment file, with its `tls`, for all",
-            ),
-        }
-    }
-}
-impl std::error::Error for FrameError {}
 
 /// The tracing context of a frame that results from a traced request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -121,13 +121,6 @@ impl<R: Row + Clone> Net<R> {
         self.gone[index.len()..].iter().for_each(|&at| index.push(of(&self.rows[at].0)));
         index.group(&hash).collect()
     }
-    /// Drops the disappeared rows, as if they had never been in the relation.
-    pub fn forget_disappeared(&mut self) {
-        if self.lost && self.rows.iter().any(|r| r.1 < 0) {
-            let rows = std::mem::take(self).rows;
-            rows.into_iter().filter(|r| r.1 > 0).for_each(|r| self.plus(&r.0));
-        }
-    }
     /// Whether nothing was noted.
     #[inline]
     pub fn is_empty(&self) -> bool {

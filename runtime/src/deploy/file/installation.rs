@@ -155,7 +155,9 @@ impl Parser<'_> {
 
     fn environment(&mut self, top: Table<'_>) -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();
-        for (key, found) in top.get("environment").and_then(|found| self.table(found)).into_iter().flat_map(entries) {
+        for (key, found) in
+            top.get("environment").and_then(|found| self.table(found)).into_iter().flat_map(entries)
+        {
             let (name, value) = (key.get(), self.string(found).unwrap_or_default());
             if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
                 let help = "give it a name without `=`, and use no NUL character";

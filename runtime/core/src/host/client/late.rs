@@ -101,7 +101,7 @@ impl<S: Sock> Client<S> {
             remote.waiting.retain(|number| *number >= oldest);
             let Some(conn) = &mut remote.conn else { continue };
             if now.saturating_sub(conn.last_heard) > SILENT {
-                remote.problem = Some("silent for too long".into());
+                remote.problem = Some(super::LinkError::Silent);
                 self.broken(node, now);
                 continue;
             }
@@ -169,7 +169,8 @@ impl<S: Sock> Client<S> {
                 ))
             }
             (false, _) => {
-                let problem = remote.problem.as_deref().unwrap_or("not connected");
+                let problem =
+                    remote.problem.as_ref().map_or("not connected".to_string(), ToString::to_string);
                 let away = if several { &away } else { "" };
                 CallError::NotSent(format!("{name} could not be reached: {problem}{away}"))
             }

@@ -114,12 +114,12 @@ impl<S: Sock> Client<S> {
     }
 
     /// After the handshake, tells a node that this client speculates.
-    pub(super) fn introduce(&mut self, node: usize, now: Duration) -> Result<(), String> {
+    pub(super) fn introduce(&mut self, node: usize, now: Duration) -> Result<(), super::LinkError> {
         let remote = self.remotes[node].as_mut().expect("it answered");
         remote.phase = Phase::Met;
         let Some(conn) = &mut remote.conn else { return Ok(()) };
         conn.push(Header::side(Kind::Barrier), &Barrier::default().encode());
-        conn.flush(None, now).map_err(|error| error.to_string())
+        Ok(conn.flush(None, now)?)
     }
 
     /// Handles a node's verdict on a barrier. For barrier 0, the verdict says whether the node speculates.

@@ -1,13 +1,14 @@
 //! The client's receive path: handshakes, responses and redirects.
 
 use super::{
-    ACK_BYTES, CallError, Client, HEARD, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, Ticket, nanos,
+    ACK_BYTES, CallError, Client, HEARD, LinkError, Phase, QUICK_REDIRECTS, REDIRECT_PAUSE, Remote, Ticket,
+    nanos,
 };
 use crate::host::conn::{Fill, Sock};
 use crate::node::NodeIndex;
 use crate::session::attach;
 use crate::session::directory::Directory;
-use crate::session::frame::{Header, Kind};
+use crate::session::frame::{FrameError, Header, Kind};
 use crate::session::hello::{Dialler, Hello, Refusal, Welcome};
 use crate::session::placement::Placement;
 use crate::session::points::MAX_DEPENDENCY_HEADER;
@@ -51,7 +52,7 @@ impl<S: Sock> Client<S> {
                 }
                 Ok(false) => return,
                 Err(error) => {
-                    remote.problem = Some(error.to_string());
+                    remote.problem = Some(error.into());
                     return self.broken(node, now);
                 }
             }
@@ -64,7 +65,7 @@ impl<S: Sock> Client<S> {
                 (Ok(()), Ok(Fill::Drained)) => break,
                 (Ok(()), Ok(Fill::More)) => continue,
                 (Ok(()), Ok(Fill::Closed)) => None,
-                (Ok(()), Err(error)) => Some(error.to_string()),
+                (Ok(()), Err(error)) => Some(LinkError::from(error)),
                 (Err(problem), _) => Some(problem),
             };
             if let Some(remote) = &mut self.remotes[node] {
@@ -77,31 +78,33 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    fn frames(&mut self, node: usize, now: Duration) -> Result<(), String> {
+    fn frames(&mut self, node: usize, now: Duration) -> Result<(), LinkError> {
         loop {
             let Some(remote) = &mut self.remotes[node] else { return Ok(()) };
             let Some(conn) = &mut remote.conn else { return Ok(()) };
             let limit = self.frame_bytes + MAX_DEPENDENCY_HEADER;
-            let Some((header, payload, used)) = conn.frame(limit).map_err(|e| e.to_string())? else {
+            let Some((header, payload, used)) = conn.frame(limit)? else {
                 return Ok(());
             };
             match (remote.phase, header.kind) {
                 (Phase::Greeted, Kind::Welcome) => {
                     conn.sock.verify(node as u32)?;
-                    let welcome = Welcome::decode(payload).ok_or("malformed handshake")?;
+                    let welcome =
+                        Welcome::decode(payload).ok_or(LinkError::violation("malformed handshake"))?;
                     conn.consume(used);
                     self.welcomed(node, welcome, now)?;
                     continue;
                 }
                 (Phase::Met | Phase::Up, Kind::Directory) => {
-                    let said =
-                        Directory::decode(payload, self.layout.nodes()).ok_or("malformed directory")?;
+                    let said = Directory::decode(payload, self.layout.nodes())
+                        .ok_or(LinkError::violation("malformed directory"))?;
                     conn.consume(used);
                     self.learn(&said, now);
                     continue;
                 }
                 (Phase::Greeted, Kind::Directory) => {
-                    let placement = Placement::decode(payload).ok_or("malformed placement")?;
+                    let placement =
+                        Placement::decode(payload).ok_or(LinkError::violation("malformed placement"))?;
                     conn.consume(used);
                     self.offered(placement);
                     continue;
@@ -112,7 +115,7 @@ impl<S: Sock> Client<S> {
                     if !matches!(refusal, Refusal::Layout | Refusal::Fingerprint { .. }) {
                         conn.sock.verify(node as u32)?;
                     }
-                    let problem = refusal.to_string();
+                    let problem = LinkError::Refused(Box::new(refusal.clone()));
                     conn.consume(used);
                     match refusal {
                         Refusal::Stopping => {}
@@ -124,7 +127,7 @@ impl<S: Sock> Client<S> {
                         Refusal::Clock { .. } if remote.phase == Phase::Up => {
                             for ticket in self.tickets(self.window_of(node as u32)) {
                                 if self.pending_mut(ticket).is_some_and(|p| p.sent && p.node == node as u32) {
-                                    self.complete(ticket, Err(CallError::Unknown(problem.clone())));
+                                    self.complete(ticket, Err(CallError::Unknown(problem.to_string())));
                                 }
                             }
                             self.lost(node, now);
@@ -136,35 +139,36 @@ impl<S: Sock> Client<S> {
                 (Phase::Met | Phase::Up, Kind::Barrier) => {
                     let payload = payload.to_vec();
                     conn.consume(used);
-                    self.answered(node, &payload).map_err(|e| e.to_string())?;
+                    self.answered(node, &payload)?;
                     continue;
                 }
                 (Phase::Met | Phase::Up, Kind::Replies) => {
                     if !remote.stream.acked(header.ack) {
-                        return Err("acknowledges what was not sent".into());
+                        return Err(LinkError::violation("acknowledges what was not sent"));
                     }
                     match remote.stream.accept(header.seq, used) {
                         Accept::New => {
-                            let rests = conn.dependencies().map_err(|e| e.to_string())?;
+                            let rests = conn.dependencies()?;
                             if let Some(payload) = remote.stream.whole(&header, payload) {
                                 let payload = payload.into_owned();
                                 self.add_dependencies(node, rests);
-                                self.replies(self.window_of(node as u32), &payload, now)
-                                    .map_err(|e| e.to_string())?;
+                                self.replies(self.window_of(node as u32), &payload, now)?;
                             }
                         }
                         Accept::Duplicate => {}
-                        Accept::Gap => return Err("frame out of sequence".into()),
+                        Accept::Gap => return Err(FrameError::Sequence.into()),
                     }
                 }
                 (Phase::Met | Phase::Up, Kind::Beat) => {
                     remote.clock.read(payload, now.as_millis() as u64);
                     if !remote.stream.acked(header.ack) {
-                        return Err("acknowledges what was not sent".into());
+                        return Err(LinkError::violation("acknowledges what was not sent"));
                     }
                 }
-                (_, Kind::Bye) => return Err("the node stopped".into()),
-                (phase, kind) => return Err(format!("unexpected {kind:?} while {phase:?}")),
+                (_, Kind::Bye) => return Err(LinkError::Stopped),
+                (phase, kind) => {
+                    return Err(LinkError::Violation(format!("unexpected {kind:?} while {phase:?}").into()));
+                }
             }
             let Some(Remote { conn: Some(conn), stream, dirty, .. }) = &mut self.remotes[node] else {
                 return Ok(());
@@ -178,7 +182,7 @@ impl<S: Sock> Client<S> {
         }
     }
 
-    fn welcomed(&mut self, node: usize, welcome: Welcome, now: Duration) -> Result<(), String> {
+    fn welcomed(&mut self, node: usize, welcome: Welcome, now: Duration) -> Result<(), LinkError> {
         let session = self.windows[self.window_of(node as u32)].session;
         let remote = self.remotes[node].as_mut().expect("it answered");
         if remote.last_boot.is_some_and(|boot| boot != welcome.boot) {
@@ -191,7 +195,7 @@ impl<S: Sock> Client<S> {
         let knows_us = welcome.peer_boot == session;
         if !knows_us || !attach(&mut remote.boot, &mut remote.stream, welcome.boot, true, welcome.received) {
             self.lost(node, now);
-            return Err("malformed handshake".into());
+            return Err(LinkError::violation("malformed handshake"));
         }
         remote.backoff = Duration::ZERO;
         (remote.problem, remote.refusal, remote.clock) = (None, None, Default::default());

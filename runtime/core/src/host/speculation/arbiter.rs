@@ -19,7 +19,7 @@ use super::{Speculation, about, read};
 use crate::host::clock::Clock;
 use crate::host::conn::Sock;
 use crate::host::durability::Durability;
-use crate::host::membership::Membership;
+use crate::host::membership::{Membership, MembershipError};
 use crate::host::network::Network;
 use crate::host::peers::Peers;
 use crate::session::directory::Directory;
@@ -361,13 +361,10 @@ impl Speculation {
 
     /// Permanently removes `node`, whose WAL others may depend on. The node itself must say where its WAL ends, unless
     /// it was fenced.
-    pub fn remove(&self, node: u32, members: &mut Membership, clock_ms: u64) -> Result<(), String> {
+    pub fn remove(&self, node: u32, members: &mut Membership, clock_ms: u64) -> Result<(), MembershipError> {
         let (name, arbiter) = (self.name(node), &self.arbiter);
         if arbiter.node == Some(node) {
-            return Err(format!(
-                "{name} cannot be removed: it is the fencing coordinator, which decides where the WAL of \
-                 a silent node ends; to run it elsewhere, use `member move`"
-            ));
+            return Err(MembershipError::FencingCoordinator(name.to_string()));
         }
         if node == self.me {
             members.begin_leaving();
@@ -377,11 +374,7 @@ impl Speculation {
             members.vacate(node, cut.ends.clone(), clock_ms);
             return Ok(());
         }
-        Err(format!(
-            "{name} cannot be removed while it is down: other nodes may depend on its WAL, and only it \
-             knows where that WAL ends. Start the node once more, then remove it. Before that start, run \
-             `anabranch member move` if its machine is lost, and `anabranch replace` if its disk is lost"
-        ))
+        Err(MembershipError::Down(name.to_string()))
     }
 
     /// Leaves the cluster as soon as all records of this node are committed.
